@@ -1,4 +1,4 @@
-//! The program's allocator, and what the node asks of it. See the manual of jemalloc, "MALLCTL NAMESPACE".
+//! The program's allocator, and the controls that the node uses. See the manual of jemalloc, "MALLCTL NAMESPACE".
 #![allow(unsafe_code, reason = "the allocator's own interface")]
 
 use std::{
@@ -23,10 +23,10 @@ static MALLOC_CONF: Option<&'static c_char> =
     // SAFETY: a C string has at least its terminator.
     Some(unsafe { &*os::ALLOCATOR_OPTIONS.as_ptr() });
 
-/// A size class is left alone if less than this part of its blocks is free.
+/// A size class is not defragmented if fewer than one in this many of its blocks are free.
 const FREE_SHARE_MIN: usize = 64;
 
-/// 4096 stands for all arenas.
+/// In jemalloc's control names, the arena index 4096 means all arenas.
 static PURGE: LazyLock<Control> = LazyLock::new(|| Control::named(c"arena.4096.purge"));
 static DECAY: LazyLock<Control> = LazyLock::new(|| Control::named(c"arena.4096.decay"));
 static ARENA_OF_BLOCK: LazyLock<Control> = LazyLock::new(|| Control::named(c"arenas.lookup"));
@@ -38,7 +38,7 @@ thread_local! {
     static ARENA: Cell<Option<c_uint>> = const { Cell::new(None) };
 }
 
-/// A name that was looked up once. Empty if jemalloc does not know it.
+/// A `mallctl` name, translated to its numeric path (MIB). Empty if jemalloc does not know the name.
 struct Control(Vec<usize>);
 
 impl Control {
@@ -51,10 +51,10 @@ impl Control {
         Self(path)
     }
 
-    /// `()` stands for no input, or no output.
+    /// Calls the control. `()` stands for no input, or no output.
     ///
     /// # Safety
-    /// The types are those of the manual, and so is the input's meaning.
+    /// `In`, `Out` and the input's value must match this control's description in jemalloc's manual.
     unsafe fn call<In, Out: Default>(&self, mut input: In) -> Option<Out> {
         let (mut output, mut len) = (Out::default(), size_of::<Out>());
         let (old, old_len) =
@@ -87,29 +87,31 @@ pub(crate) struct Jemalloc;
 
 impl Allocator for Jemalloc {
     fn return_free_pages(&self, returns_all: bool) {
-        // SAFETY: both take and return nothing.
+        // SAFETY: `PURGE` and `DECAY` take no input and return no output.
         unsafe { if returns_all { &PURGE } else { &DECAY }.call::<(), ()>(()) };
     }
 
     fn bypass_thread_cache(&self) {
-        // SAFETY: it takes a `bool`.
+        // SAFETY: `THREAD_CACHE` takes a `bool`.
         unsafe { THREAD_CACHE.call::<bool, ()>(false) };
     }
 }
 
 impl Pages for Jemalloc {
     fn is_sparse(&self, block: *const u8) -> bool {
-        // SAFETY: the first takes any address. The second takes one that the first knows, and returns these six words.
+        // SAFETY: `ARENA_OF_BLOCK` accepts any address. `UTILIZATION` gets only an address that this lookup has found,
+        // and returns the six words of `Utilization`.
         let slab = unsafe { ARENA_OF_BLOCK.call::<_, c_uint>(block).and_then(|_| UTILIZATION.call(block)) };
         let Some(slab): Option<Utilization> = slab else { return false };
         let is_next = block.addr().wrapping_sub(slab.next_slab) < slab.bytes;
         let is_worthwhile = slab.all_free >= (2 * slab.blocks).max(slab.all_blocks / FREE_SHARE_MIN);
-        // A slab with less than half of the average gap rather gets blocks than gives them.
+        // Do not drain a slab with less than half of the average free space. It should receive blocks instead.
         is_worthwhile && !is_next && 2 * slab.free * slab.all_blocks >= slab.all_free * slab.blocks
     }
 
     fn allocate_beside(&self, block: *const u8) {
-        // SAFETY: the first takes any address and returns an arena's number, which the second takes.
+        // SAFETY: `ARENA_OF_BLOCK` accepts any address and returns an arena's index, which is the input of
+        // `THREAD_ARENA`.
         unsafe {
             if let Some(arena) = ARENA_OF_BLOCK.call::<_, c_uint>(block)
                 && ARENA.replace(Some(arena)) != Some(arena)

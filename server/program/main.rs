@@ -74,7 +74,7 @@ fn main() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Print it whatever the log level is, because this is why there is no node.
+            // Print the error regardless of the log level, because it explains why the program exits.
             complain(&*error);
             ExitCode::FAILURE
         }
@@ -99,13 +99,13 @@ fn complain(error: &dyn Error) {
 }
 
 fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
-    // First of all, so that no signal gets the system's default handling once the node runs.
+    // Install the signal handlers first, so that no signal gets the system's default handling once the node runs.
     let signals = Signals::new()?;
     let hangup = signals.listen(SignalKind::hangup())?;
     if settings.process.is_daemon && detach(&settings)? {
         return Ok(());
     }
-    // With a huge page for each arena, an empty node would need 11 MB more.
+    // Start without huge pages. With a huge page for each arena, an empty node would need 11 MB more.
     let starts_small = os::allow_huge_pages(false);
     thread::Builder::new().name("log".to_owned()).spawn(logging::install(&settings)?)?;
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
@@ -125,11 +125,11 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         tracing::warn!("cannot write the pidfile: {error}");
     }
     running.wait();
-    // Nothing can be done if it stays.
+    // Best effort: the process exits anyway.
     let _ = pid_file.map(fs::remove_file);
     if finish_merge(&node)? {
         log_queue::flush();
-        // The same process starts again, so that no supervisor has to.
+        // Restart with `exec`, so that the merge needs no supervisor.
         let mut args = env::args_os();
         let mut again = Command::new(env::current_exe()?);
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
@@ -137,27 +137,27 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
 }
 
-/// Starts the program again in a session of its own. Returns `false` in that process, and under systemd.
+/// Daemonizes by starting the program again in a new session. Returns `false` in the new process, and under systemd.
 fn detach(settings: &Settings) -> Result<bool, Box<dyn Error>> {
     const MARK: &str = "IS_RONDACHE_DAEMON";
     if env::var_os("NOTIFY_SOCKET").is_some() {
         return Ok(false);
     }
     if env::var_os(MARK).is_some() {
-        // It fails if the process has started again for a merge, and leads its session already.
+        // `setsid` fails harmlessly if the process has restarted for a merge, and is already a session leader.
         let _ = rustix::process::setsid();
         return Ok(false);
     }
     let (mut args, mut daemon) = (env::args_os(), Command::new(env::current_exe()?));
     daemon.arg0(args.next().unwrap_or_default()).args(args).env(MARK, "1").current_dir(env::current_dir()?);
-    // Mistakes are reported while there still is a terminal.
+    // Validate the settings before detaching, while errors can still reach the terminal.
     start::enter_dir(settings)?;
     start::prepare(&mut settings.clone())?;
     daemon.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     Ok(true)
 }
 
-/// Reads the configuration again at each signal. `configured` is the first reading.
+/// Reads the configuration again at each signal. `configured` is the configuration at startup.
 async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
     while signal.recv().await.is_some() {
         let read = Settings::from_sources_in(&started_in, env::args_os(), env::vars_os());
@@ -187,7 +187,7 @@ fn print_secret() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The first signal ends a copy. One that follows its source catches up first.
+/// Runs an import or export. The first signal stops it. A transfer that follows its source catches up first.
 fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>> {
     let is_stopped = Arc::new(AtomicBool::new(false));
     let stop = is_stopped.clone();

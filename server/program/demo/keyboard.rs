@@ -20,20 +20,20 @@ impl Keyboard {
     /// Sends each byte of the standard input to `keys`, until the input ends.
     pub(super) fn listen(keys: SyncSender<u8>) -> Self {
         let input = io::stdin();
-        // The system would stop a job in the background that touches its terminal.
+        // A background job must not touch its terminal, or the system suspends it.
         if input.is_terminal() && tcgetpgrp(&input).ok() != Some(getpgrp()) {
             return Self(None);
         }
         let before = tcgetattr(&input).ok();
         if let Some(mut modes) = before.clone() {
             modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
-            // Otherwise the keys need Enter.
+            // If this fails, the user has to press Enter after each key.
             let _ = tcsetattr(&input, OptionalActions::Now, &modes);
         }
         thread::spawn(move || {
             let mut bytes = [0; 64];
             while let Ok(len @ 1..) = input.lock().read(&mut bytes) {
-                // Function keys send letters after an escape.
+                // Ignore escape sequences, such as function keys: their letters would start scenes.
                 bytes[..len].iter().take_while(|key| **key != ESCAPE).for_each(|key| _ = keys.send(*key));
             }
         });

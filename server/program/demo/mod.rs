@@ -19,10 +19,10 @@ use self::keyboard::Keyboard;
 
 /// The key that ends the demo.
 pub(crate) const QUIT: u8 = b'q';
-/// How many keys may wait while a scene plays.
+/// How many key presses may wait while a scene plays.
 pub(crate) const KEYS_MAX: usize = 16;
 
-/// The index of `nothing` in `LOG_LEVELS`. The scenes cause the faults that the nodes would warn of.
+/// The index of `nothing` in `LOG_LEVELS`. Logging is off, because the scenes cause faults on purpose.
 const LOG_LEVEL: usize = 4;
 
 const MENU: &str = "\n[s] a stampede   [k] kill a node   [j] a node joins   [t] TTL jitter   [q] or Ctrl-C: quit\n";
@@ -46,7 +46,7 @@ pub(crate) enum DemoError {
 /// # Errors
 /// The first nodes cannot start.
 pub(crate) fn run(demo: Demo, keys: SyncSender<u8>, pressed: &Receiver<u8>) -> Result<(), DemoError> {
-    // Only a log file can fail.
+    // Cannot fail, because the demo has no log file.
     let _ = logging::install(&Settings { log_level: LOG_LEVEL, ..Settings::default() }).map(std::thread::spawn);
     let mut stage = Stage { first_port: demo.port, nodes: Vec::new() };
     (0..demo.nodes).try_for_each(|_| stage.add().map(drop))?;
@@ -69,7 +69,7 @@ pub(crate) fn run(demo: Demo, keys: SyncSender<u8>, pressed: &Receiver<u8>) -> R
     Ok(())
 }
 
-/// If the output is closed, the nodes run anyway.
+/// Prints a line. Ignores errors, so that the nodes keep running if stdout is closed.
 fn say(text: impl Display) {
     let _ = writeln!(io::stdout(), "{text}");
 }

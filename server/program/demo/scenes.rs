@@ -20,9 +20,9 @@ use rondache_protocol::resp::value::Value;
 
 use super::{DemoError, Stage, say};
 
-/// The clients of a stampede.
+/// The number of clients in a stampede.
 const CLIENTS: usize = 60;
-/// The origin runs so many queries at a time, and each takes this long.
+/// The number of queries that the origin runs concurrently. Each takes `QUERY_TIME`.
 const ORIGIN_CONNECTIONS: usize = 4;
 const QUERY_TIME: Duration = Duration::from_millis(200);
 
@@ -52,7 +52,7 @@ impl Origin {
     }
 }
 
-/// What a client that reads all the time has seen.
+/// The statistics of a client that reads continuously.
 #[derive(Default)]
 struct Tally {
     reads: u64,
@@ -91,7 +91,7 @@ impl Stage {
         })
     }
 
-    /// `take` makes the keys new ones.
+    /// Shows a cache stampede without and with the shield. `take` numbers the run, so that each run uses new keys.
     pub(super) fn stampede(&self, take: usize) -> Result<(), DemoError> {
         say(format_args!(
             "{CLIENTS} clients want the same page, which is not cached. Each sends GET, and on a miss queries\nthe \
@@ -149,7 +149,7 @@ impl Stage {
         self.under_load(|stage| stage.add().map(|port| say(format_args!("A node on port {port} joins now …"))))
     }
 
-    /// Changes the cluster while a client reads through the first node, and says what that client has seen.
+    /// Changes the cluster while a client reads through the first node, and prints that client's statistics.
     fn under_load(&mut self, change: impl FnOnce(&mut Self) -> Result<(), DemoError>) -> Result<(), DemoError> {
         let mut client = self.client()?;
         let keys: Vec<String> = (0..PAGES).map(|number| format!("item:{number}")).collect();

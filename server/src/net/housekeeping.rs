@@ -68,8 +68,8 @@ fn is_idle(client: &Client, settings: &Settings, now_ms: u64) -> bool {
 
 /// Closes the clients with the largest buffers, until the others use less than `maxmemory-clients`.
 ///
-/// A closed client keeps its memory until its turn, and hundreds of others can come first. So if the container is in danger, the
-/// client that has just `grown` is closed, too, if its buffers are large. It frees them at once.
+/// A closed client frees its memory only when its task runs, possibly after hundreds of others. So near the container's
+/// limit, the calling client (`grown`) is also closed if its buffers are large, because it frees them at once.
 pub(crate) fn enforce(node: &Node, grown: Option<&Client>) {
     let bytes_max = node.settings.load().client_bytes_max();
     if bytes_max == 0 {

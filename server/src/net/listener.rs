@@ -29,7 +29,7 @@ connect. To let others in, do one of these: 1) set a password, with the variable
 'CONFIG SET requirepass ...' from the machine itself; 2) turn protected mode off, with --protected-mode no, or with 'CONFIG \
 SET protected-mode no' from the machine itself, once you are sure that only friends can reach this port.\r\n";
 
-/// The reply while the node has not joined its cluster yet. From the first word clients know that this is temporary.
+/// The reply while the node has not joined its cluster yet. Clients recognise `LOADING` as a temporary error.
 const LOADING: &str = "-LOADING Rondache is joining its cluster and does not know the cluster's users yet\r\n";
 
 /// How long to pause if the process has no free file descriptor.
@@ -42,14 +42,14 @@ const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
 pub(crate) fn bind_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<Socket> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_socket && UnixStream::connect(path).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
-        // Its process has ended.
+        // The socket file is left over from a process that has ended.
         fs::remove_file(path)?;
     }
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.bind(&SockAddr::unix(path)?)?;
     if mode != 0 {
-        // Before `listen`: until then nobody can connect.
+        // Set the permissions before `listen`, while no client can connect yet.
         fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     }
     socket.listen(backlog)?;
@@ -103,7 +103,7 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
         };
         match accepted {
             Ok((socket, peer)) => {
-                // A new file gets the lowest free number, so that number counts all files that are open.
+                // The kernel assigns the lowest free descriptor, so at least this many files are open.
                 let lacks_files = socket.as_raw_fd() as usize >= files_max;
                 if let Some(refusal) = refusal_at_once(&node, peer, uses_tls, lacks_files) {
                     node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
@@ -123,8 +123,8 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
     }
 }
 
-/// The reply to a client that is refused before it has sent anything. With TLS it could not read the reason then. So its
-/// connection is only closed, and all that can wait until after the handshake does.
+/// Returns the error for a client that is refused right after `accept`. A TLS client cannot read an error yet: it is
+/// closed silently if the node is full, and the other checks wait until after its handshake.
 fn refusal_at_once(node: &Node, peer: Option<SocketAddr>, uses_tls: bool, lacks_files: bool) -> Option<&'static str> {
     let is_full = lacks_files || node.clients.len() >= node.settings.load().clients_max;
     if uses_tls {
@@ -136,13 +136,14 @@ fn refusal_at_once(node: &Node, peer: Option<SocketAddr>, uses_tls: bool, lacks_
     refusal(node, peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.ip()))
 }
 
-/// The line for a client that may not connect, or `None` if it may.
+/// The error reply for a client that may not connect, or `None` if it may.
 pub(super) fn refusal(node: &Node, peer: IpAddr) -> Option<&'static str> {
     let settings = node.settings.load();
     if settings.is_protected() && !peer.to_canonical().is_loopback() {
         return Some(DENIED);
     }
-    // A client that connects now would not have to authenticate, and would stay connected.
+    // The node does not know the cluster's users yet. A client that connects now would not have to authenticate, and
+    // would stay connected.
     if !settings.cluster.secret.is_empty() && !node.cluster.catalog.read(Catalog::is_known) {
         return Some(LOADING);
     }

@@ -1,4 +1,5 @@
-//! Serves the clients of a worker that is held up by an overdue script: it runs the script, or waits for its shards.
+//! Serves the clients of a worker that is held up by a script that has exceeded `busy-reply-threshold`. The worker
+//! either runs the script, or waits for its shards.
 //!
 //! A worker's thread runs one task at a time. Without this module, an endless script would block all connections of such
 //! threads, and none of them could send SCRIPT KILL. The script's instruction hook and the wait for a shard call [`look`]
@@ -41,7 +42,7 @@ use crate::remote::worker::Worker;
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
 
-/// The bits of [`Client::missed_steps`], in the order in which they have happened.
+/// The bits of [`Client::missed_steps`], in the order in which `catch_up` applies them.
 mod step {
     pub(super) const ENDED: u8 = 1;
     pub(super) const OPENED: u8 = 1 << 1;
@@ -54,13 +55,13 @@ type Socket = (Arc<Client>, Arc<Transport>);
 thread_local! {
     /// The connections of this thread's worker.
     static SOCKETS: RefCell<HashMap<u64, Socket>> = RefCell::default();
-    /// Their node. It is taken while [`look`] runs, so that it does not run inside itself.
+    /// The worker's node. [`look`] takes it out while it runs, which prevents re-entry.
     static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
-    /// The worker state for commands that run here. Created for the first of them.
+    /// The worker state for commands that this module runs. Created on first use.
     static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
-/// Makes this thread stand in for its connections.
+/// Sets up this thread to serve its connections while a script blocks it.
 pub(super) fn install(node: &Arc<Node>) {
     NODE.set(Some(node.clone()));
     node.store.set_stand_in(look);
@@ -76,7 +77,8 @@ pub(super) fn forget(client: &Client) {
     let _ = SOCKETS.try_with(|sockets| sockets.borrow_mut().remove(&client.id));
 }
 
-/// Applies the steps that the client's transaction has made here.
+/// Applies to the session the transaction changes (ended, opened, failed) that happened while a script blocked the
+/// worker.
 #[inline]
 pub(super) fn catch_up(node: &Node, session: &mut Session) {
     if session.client.missed_steps.load(Relaxed) != 0 {
@@ -100,9 +102,9 @@ fn apply_steps(node: &Node, session: &mut Session) {
 
 /// The result of a request.
 enum Answer {
-    /// It has a reply.
+    /// The request has got a reply.
     Given,
-    /// It waits until its connection's own task runs again.
+    /// The request waits until its connection's own task runs again.
     None,
 }
 
@@ -174,7 +176,7 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
     let steps = match (was_open, client.facts.lock().queued.is_some()) {
         (false, false) => before,
         (false, true) => before | step::OPENED,
-        // No command is queued here, so this one has failed.
+        // This module never queues commands, so a command inside a transaction has failed, and EXEC must abort.
         (true, true) => before | step::BROKEN,
         (true, false) => step::ENDED,
     };

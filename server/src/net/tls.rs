@@ -32,8 +32,8 @@ use super::transport::note_drained;
 /// The most bytes that are encrypted before they are sent. That is four records of the largest size.
 const PLAIN_LEN: usize = 64 * 1024;
 
-/// Each record is up to 40 bytes longer than its content. Each slice of a write begins a new one, and there are 64 slices
-/// at most.
+/// Leaves room for TLS overhead. Each record is up to 40 bytes longer than its content. Each slice of a write begins a
+/// new one, and there are 64 slices at most.
 const BUFFER_LEN: usize = PLAIN_LEN + 4096;
 
 thread_local! {
@@ -63,7 +63,7 @@ struct State {
     ///
     /// Bound: the length of the thread's buffer. Nothing more is encrypted before they are sent.
     unsent: Vec<u8>,
-    /// How many bytes of the caller `unsent` contains. They count as written when all of `unsent` is sent.
+    /// How many plaintext bytes `unsent` contains. They count as written when all of `unsent` is sent.
     unsent_plain: usize,
     /// Whether the client has sent its last byte.
     has_ended: bool,
@@ -140,7 +140,7 @@ impl TlsStream {
         }
         if state.decrypted.is_empty() {
             let receive = |buf: &mut [u8]| Ok(recv(self.socket.as_fd(), buf, RecvFlags::DONTWAIT)?.0);
-            // With no room for the bytes, they are kept.
+            // Pass a `room` of 0, so that all bytes stay in `decrypted`.
             state.receive(&self.socket, receive, 0, &mut |_| {})?;
         }
         let len = buf.len().min(state.decrypted.len());
@@ -238,8 +238,7 @@ impl State {
             Ok(len)
         };
         let result = self.decrypt(receive, room, put);
-        // Replies to messages of the handshake, or the reason why the connection ends. If the socket is full, they are
-        // sent later.
+        // Send pending handshake messages or alerts. If the socket is full, they are sent later.
         let _ = self.flush(socket);
         result
     }
@@ -259,8 +258,8 @@ impl State {
             buffer[..begun].copy_from_slice(&self.received[..begun]);
             let len = receive(&mut buffer[begun..])?;
             if len == 0 {
-                // Many clients close the connection without the message for that. In RESP nothing can be cut off
-                // unnoticed.
+                // Many clients close without `close_notify`. That is harmless, because RESP's framing detects
+                // truncation.
                 self.has_ended = true;
                 return Ok(());
             }
@@ -285,7 +284,7 @@ impl State {
         })
     }
 
-    /// Lets rustls process received records. Returns the length of those that are done.
+    /// Lets rustls process received records. Returns the number of consumed bytes.
     fn process(&mut self, records: &mut [u8], put: &mut impl FnMut(&[u8])) -> io::Result<usize> {
         let mut done = 0;
         loop {
@@ -301,7 +300,7 @@ impl State {
                 Ok(ConnectionState::EncodeTlsData(mut message)) => {
                     append(&mut self.unsent, |room| message.encode(room))?;
                 }
-                // It is part of `unsent`, which is sent before anything else.
+                // The message is already in `unsent`, which is sent before anything else.
                 Ok(ConnectionState::TransmitTlsData(sent)) => sent.done(),
                 Ok(ConnectionState::PeerClosed | ConnectionState::Closed) => {
                     self.has_ended = true;
@@ -320,10 +319,10 @@ impl State {
         }
     }
 
-    /// After an error, encodes the message that gives the client the reason.
+    /// After an error, encodes the TLS alert for the client.
     fn encode_alert(&mut self) {
         while self.connection.wants_write() {
-            // As long as there are messages to send, rustls looks at no record.
+            // Empty input is enough: rustls reads no record while it has messages to send.
             let status = self.connection.process_tls_records(&mut []);
             let Ok(ConnectionState::EncodeTlsData(mut message)) = status.state else { return };
             if append(&mut self.unsent, |room| message.encode(room)).is_err() {
@@ -332,7 +331,7 @@ impl State {
         }
     }
 
-    /// Encrypts what is sent to the client. `None`: nothing more can be sent.
+    /// Returns the rustls handle that encrypts output. `None`: nothing more can be sent.
     fn writer(&mut self) -> Option<WriteTraffic<'_, ServerConnectionData>> {
         if self.is_broken {
             return None;
@@ -391,8 +390,7 @@ impl State {
 }
 
 impl Drop for TlsStream {
-    /// Sends the message that nothing more follows. Without it the client would have to suspect that something was cut
-    /// off.
+    /// Sends `close_notify`. Without it the client would have to assume that the stream was truncated.
     fn drop(&mut self) {
         let state = self.state.get_mut();
         if !state.unsent.is_empty() || state.connection.is_handshaking() {
@@ -411,7 +409,7 @@ impl Drop for TlsStream {
 /// Appends a message of the handshake to the bytes that wait to be sent.
 fn append(unsent: &mut Vec<u8>, mut encode: impl FnMut(&mut [u8]) -> Result<usize, EncodeError>) -> io::Result<()> {
     let from = unsent.len();
-    // Without room, the error contains the length.
+    // Encode into an empty buffer first: the error reports the required size.
     if let Err(EncodeError::InsufficientSize(needed)) = encode(&mut []) {
         unsent.resize(from + needed.required_size, 0);
         encode(&mut unsent[from..]).map_err(io::Error::other)?;

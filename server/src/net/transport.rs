@@ -127,7 +127,7 @@ impl Transport {
         Ok(len)
     }
 
-    /// The same, with up to 64 slices.
+    /// Like `try_write`, with up to 64 slices.
     pub(super) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let len = match self {
             Self::Tcp(stream) => stream.try_write_vectored(slices)?,
@@ -140,7 +140,7 @@ impl Transport {
         Ok(len)
     }
 
-    /// Copies received bytes, which can be read again. Works also while the thread's runtime does not run.
+    /// Copies received bytes without consuming them. Works also while the thread's runtime does not run.
     pub(super) fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
         if let Self::Tls(stream) = self {
             return stream.peek(buf);
@@ -156,7 +156,7 @@ impl Transport {
         Ok(recv(self.as_fd(), buf, RecvFlags::DONTWAIT)?.0)
     }
 
-    /// As [`Transport::try_write`], while the thread's runtime does not run. It may not have seen yet that a new socket
+    /// As [`Transport::try_write`], but bypasses the runtime. A blocked runtime may not have noticed that a new socket
     /// is writable.
     pub(super) fn write_directly(&self, bytes: &[u8]) -> io::Result<usize> {
         if let Self::Tls(_) = self {

@@ -43,7 +43,7 @@ impl Unsent {
         self.len == 0
     }
 
-    /// The memory that it keeps, in bytes. The store may have dropped its long strings.
+    /// The memory held, in bytes. Long strings count too, because the store may have dropped its own reference.
     #[inline]
     pub(super) fn memory_usage(&self) -> usize {
         if self.is_empty() { 0 } else { self.len.max(self.bytes.capacity()) }

@@ -1,7 +1,7 @@
 //! Workers: threads that serve clients. Each has its own single-threaded runtime, and its own connections.
 //!
-//! If an overdue script holds up all workers, a reserve worker is started for new connections, so that an operator can
-//! log in and kill the script.
+//! If a long-running script holds up all workers, a reserve worker is started for new connections, so that an operator
+//! can log in and kill the script.
 
 use std::{
     future::poll_fn,
@@ -125,7 +125,7 @@ type Reserve = (Arc<Queue>, thread::JoinHandle<()>);
 #[derive(Clone, Debug)]
 pub struct Workers {
     queues: Arc<[Arc<Queue>]>,
-    /// Bound: [`RESERVE_MAX`].
+    /// Extra workers for when scripts block all regular ones. Bound: [`RESERVE_MAX`].
     reserve: Arc<Mutex<Vec<Reserve>>>,
     next_client: Arc<AtomicUsize>,
     next_peer: Arc<AtomicUsize>,
@@ -204,7 +204,7 @@ impl Workers {
         let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };
         let mut rooms: JoinSet<_> = self.queues.iter().map(|queue| queue.sender.clone().reserve_owned()).collect();
         while let Some(room) = rooms.join_next().await {
-            // A worker that has ended has no room. Then the node is shutting down.
+            // Reserving fails only if the worker has ended, which means that the node is shutting down.
             if let Ok(Ok(room)) = room {
                 room.send(incoming);
                 return;
@@ -212,7 +212,7 @@ impl Workers {
         }
     }
 
-    /// All queues, starting with the next one.
+    /// All queues in round-robin order.
     fn in_turn(&self, next: &AtomicUsize) -> impl Iterator<Item = &Arc<Queue>> {
         let (behind, from) = self.queues.split_at(next.fetch_add(1, Ordering::Relaxed) % self.queues.len());
         from.iter().chain(behind)

@@ -39,13 +39,14 @@ use super::{
 /// How often the task checks whether there are other nodes. A new cluster sends messages after this time at the latest.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A connection breaks if the peer takes nothing for this long. A busy peer's kernel makes room only now and then.
+/// A connection breaks if the peer reads nothing for this long. The timeout is long, because a busy peer's TCP window
+/// opens only occasionally.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Keeps the kernel's queue short, because the messages of all clients wait in it.
+/// The size of the socket's send buffer. It is small, because the messages of all clients wait in it.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 
-/// Messages that some peers still wait for.
+/// A batch of published messages, shared by the queues of all peers.
 struct Parcel {
     messages: Messages,
     node: Arc<Node>,
@@ -58,7 +59,7 @@ impl Drop for Parcel {
     }
 }
 
-/// A parcel in a peer's queue. It counts as lost unless it was sent.
+/// An entry in a peer's queue. Its messages count as lost if it is dropped unsent.
 struct Queued {
     parcel: Arc<Parcel>,
     queue_bytes: Arc<AtomicUsize>,
@@ -77,7 +78,7 @@ impl Drop for Queued {
 
 /// The queue to a live peer. Its task ends when this is dropped.
 struct Outlet {
-    /// Bound: [`QUEUE_BYTES_MAX`] and one parcel.
+    /// Bound: [`QUEUE_BYTES_MAX`] and one more batch of messages.
     queue: mpsc::UnboundedSender<Queued>,
     bytes: Arc<AtomicUsize>,
     _task: DropGuard,
@@ -105,7 +106,7 @@ impl Outlet {
     }
 }
 
-/// Sends a peer's queue over one connection, until that ends.
+/// Sends a peer's queue over one connection, until the connection ends.
 async fn send(
     node: &Node,
     peer: PeerIndex,
@@ -123,7 +124,7 @@ async fn send(
         drop(queued);
         next = tokio::select! {
             biased;
-            // The peer sends nothing, so this is the connection's end.
+            // The peer never sends on this connection, so a completed read means that it was closed.
             _ = stream.read_u8() => None,
             next = more.recv() => next,
         };

@@ -69,7 +69,7 @@ use super::{
 
 /// The state of a batch's remote requests.
 pub(crate) enum Progress {
-    /// It waits for replies, for a change of a route, or for its next retry.
+    /// The batch waits for replies, for a change of a route, or for its next retry.
     Waiting,
     /// This node's own writes must first be acknowledged by replicas.
     Written(Vec<UnackedWrite>),
@@ -115,7 +115,8 @@ impl<'e> EntryNode<'e> {
             return (end, None);
         }
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
-        // The owner may log even the quickest commands. A client with a name wants to be recognised there, too.
+        // Send the client's address and name if a request may enter the owner's slow log. A client with a name always
+        // sends them, because the owner may log even fast commands.
         remote.client = (remote.is_timed || !name.is_empty()).then_some((client.addr, name));
         if self.session.read_wait.is_over {
             remote.end_read_wait();
@@ -142,7 +143,8 @@ impl<'e> EntryNode<'e> {
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
-            // The next round may name the same dead owner, so its pause and its deadline come first.
+            // Drop requests for dead nodes only after the retry pause and before the deadline. The next round may pick
+            // the same dead owner, and must not spin.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
             if !remote.gathers.is_empty() && is_due && !routing.is_late(remote.schedule.deadline, now) {
                 remote.leave_out(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
@@ -160,7 +162,7 @@ impl<'e> EntryNode<'e> {
                 if remote.ready_len() > 0 {
                     return Progress::Partial;
                 }
-                // The data of other nodes may be larger than that of this one.
+                // Allow twice the local reply limit, because other nodes may hold more data than this one.
                 let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
                 if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max) {
                     remote.give_up_waiting(ForwardFailure::ReplyTooLarge);
@@ -202,7 +204,8 @@ impl<'e> EntryNode<'e> {
         }
     }
 
-    /// The step of a batch's kind when all of its requests have their replies. Returns whether it has new requests.
+    /// Starts the next round of a multi-round batch, once all replies have arrived. Returns whether there are new
+    /// requests.
     fn begin_next_round(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) -> bool {
         let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
         let Some(remote) = links.remote(key) else { return false };
@@ -232,8 +235,8 @@ impl<'e> EntryNode<'e> {
         true
     }
 
-    /// Executes those remote requests that have become this node's own task: slots that it owns now, and its part
-    /// of divided commands.
+    /// Executes the requests that this node must run itself: requests for slots that it now owns, and its part of split
+    /// commands.
     fn run_here(&mut self, key: RemoteBatchKey, here: &[usize], now: Instant) {
         let Some(mut remote) = self.worker.links.borrow(key) else { return };
         // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
@@ -281,7 +284,7 @@ impl<'e> EntryNode<'e> {
         };
         // Use a separate session, because the client's own may already have another database or an open transaction.
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
-        // Its scripts run with the client's permissions. The calls themselves were checked before.
+        // Scripts need the client's permissions for their nested commands. The requests themselves are already checked.
         session.login.user.clone_from(&self.session.login.user);
         session.take_manner(&manner, worker.links.origin());
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
@@ -304,7 +307,7 @@ impl<'e> EntryNode<'e> {
         let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
         self.session.pushes.tracking = session.pushes.tracking.take();
         if manner.is_unit && first_target == Target::Here {
-            // These are a transaction's commands about the connection.
+            // The transaction's keyless commands may have changed connection modes. Copy these to the client's session.
             (self.session.modes.no_touch, self.session.modes.reads_replicas) =
                 (session.modes.no_touch, session.modes.reads_replicas);
             self.session.modes.closes |= session.modes.closes;
@@ -343,7 +346,7 @@ impl<'e> EntryNode<'e> {
                 Status::Unknown => remote.resolve(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewReplicas => remote.note_lacking(*index, true),
                 Status::NotMine | Status::Moved => remote.note_lacking(*index, false),
-                // The last two only concern writes that have waited for replicas.
+                // `Unconfirmed` and `Lost` only concern writes that have waited for replicas.
                 Status::Later | Status::Unconfirmed | Status::Lost => {}
             }
             from = *end;
@@ -354,7 +357,7 @@ impl<'e> EntryNode<'e> {
     }
 }
 
-/// Whether two items can be executed in the same batch.
+/// Whether two requests can be executed in the same batch.
 fn joins(remote: &RemoteBatch, before: usize, after: usize) -> bool {
     let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
     before.request.end == after.request.start
@@ -368,7 +371,8 @@ fn joins(remote: &RemoteBatch, before: usize, after: usize) -> bool {
 /// The error for a request that was not executed before its deadline.
 fn why_waiting(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
     match item.target {
-        // Without a quorum, where that matters, no node takes the slot over. So it is not between owners.
+        // Without a quorum, `partition-policy majority` allows no failover. The slot is then unreachable, not between
+        // owners.
         Target::Owner if cluster.may_write() && !matches!(cluster.routing.route(item.slot), Route::Peer(_)) => {
             ForwardFailure::BetweenOwners
         }
@@ -377,7 +381,8 @@ fn why_waiting(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
 }
 
 impl Collector for RemoteBatch {
-    /// A request that must be alone in its batch is added when the present ones have their replies.
+    /// Adds a request to the batch. A request that needs a batch of its own waits until the earlier requests have their
+    /// replies.
     fn join(
         &mut self,
         executor: &mut Executor<'_, '_>,
@@ -392,7 +397,8 @@ impl Collector for RemoteBatch {
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
         let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_wait(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-        // The client's watch must stay until such a transaction has run, so the client must start nothing else before.
+        // A transaction that waits for replicas still needs the client's WATCH, so no later command may start before it
+        // has run.
         let keeps_watch = matches!(place, Place::Unit(_)) && lacks_replicas && session.watch.is_some();
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
@@ -403,13 +409,14 @@ impl Collector for RemoteBatch {
         if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(Delay::Replies));
         }
-        // The owner checks only what it finds itself: the commands of scripts, and the keys behind the patterns of SORT.
-        // A transaction may contain both.
+        // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's
+        // patterns name. A transaction may contain both.
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
             || matches!(place, Place::Unit(_) | Place::Units);
         let user = if runs_more { session.user_id() } else { 0 };
-        // Only the owner knows which keys a script reads, and when a blocked command reads. And with NOLOOP, the client's
-        // own earlier write may remove the record of this read without an invalidation.
+        // Decide whether the owner must report the keys read. Only the owner knows which keys a script reads, and when
+        // a blocked command reads. And with NOLOOP, the client's own earlier write may remove the record of this read
+        // without an invalidation.
         let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
             let is_tracked = state.remembers() && (runs_more || is_blocking || state.tracker.options.noloop);
             state.caching = false;
@@ -511,7 +518,7 @@ fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &
         && (manner.reader == 0 || settings.shield.protecting(args.get(1)).is_none())
 }
 
-/// Names the client that reads, and says whether it can wait for another client's load.
+/// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
 fn for_reader(
     executor: &Executor<'_, '_>,
     spec: &CommandSpec,
@@ -606,14 +613,14 @@ fn push_units(
 /// Encodes a queued command for the node that runs its transaction.
 fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
     if spec.waits_for_replicas() && generic::wait::check(args).is_ok() {
-        // The other node does not know what the connection has written.
+        // Send the connection's written slots with WAIT, because the other node does not know them.
         let written = describe(session.remote.written.iter().flat_map(|written| written.iter()));
         return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
     }
     write_request(args.from(0), requests);
 }
 
-/// How the session's requests must be executed at other nodes.
+/// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests.
 fn manner_of(session: &mut Session, needs_client: bool) -> Manner {
     let mut manner = Manner {
         db: session.db as u8,
@@ -664,8 +671,8 @@ fn push_everywhere(
 ) {
     let (owners, peers) = (owners(routing), routing.peers());
     let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
-    // A node has subscribers before its first slot, and needs all code by then. But it may not have the catalog yet, so
-    // its reply to a change of code is ignored.
+    // Include nodes without slots: they may have subscribers, and need all scripts before they get a slot. Their
+    // replies to scripting commands are ignored, because they may not have the catalog yet.
     let others = live.filter(|at| matches!(group, Group::PubSub | Group::Scripting) && !owners.contains(at));
     let targets = std::iter::once((Target::Here, new_request.is_silent))
         .chain(owners.iter().map(|at| (Target::Node(*at), false)))
@@ -674,7 +681,7 @@ fn push_everywhere(
     let mut parts = 0;
     for (target, is_silent) in targets {
         remote.push(NewRequest { target, is_silent, ..new_request }, Some(gather), |requests| match target {
-            // Only this section of other nodes' reports is needed.
+            // Only the keyspace section of the other nodes' INFO is needed.
             Target::Node(_) if merge == Merge::Keyspace => {
                 write_request([&b"INFO"[..], b"keyspace"].into_iter(), requests);
             }
@@ -730,8 +737,8 @@ fn owners(routing: &Routing) -> Vec<PeerIndex> {
     owners
 }
 
-/// Gives a client the watch of a WATCH that has waited for an owner, and has found this node. Otherwise its transaction
-/// would abort although no key has changed.
+/// Moves a WATCH into the client's session, if it waited for an owner and then ran on this node. Otherwise the
+/// transaction would abort although no key has changed.
 fn keep_watch(session: &mut Session, watch: Watch) {
     // Later commands of the batch may have ended the watch, or begun another.
     if session.remote.watched != Slots::None && session.watch.is_none() {

@@ -1,5 +1,5 @@
-//! Frames that are sent over a link apart from immediate replies: replies to requests that waited, for their keys or
-//! for the replicas' acknowledgement, and invalidations.
+//! Frames that an owner sends later than its immediate replies: invalidations, and replies to requests that were
+//! blocked or waited for replicas.
 
 use std::sync::Arc;
 
@@ -29,12 +29,12 @@ pub(super) fn write_written(id: u64, written: &[Written], out: &mut Vec<u8>) {
     }
     let begun = frame::begin(out, kind::WRITTEN, 0);
     forward::encode_written(id, written.iter().map(|written| (written.slot, written.at)), out);
-    // It has a few bytes for each request of a frame, which fitted itself.
+    // Cannot fail: this frame has only a few bytes per request, and the requests fitted into one frame.
     let _ = frame::finish(out, begun, FRAME_LEN_MAX);
 }
 
-/// Appends what the entry node needs to send a blocked request to the next owner: its turn, and its form if that has
-/// changed.
+/// Appends what the entry node needs to send a blocked request to the next owner: its position among blocked clients,
+/// and its rewritten arguments, if any.
 pub(super) fn write_blocked(id: u64, blocked: &Blocked, out: &mut Vec<u8>) {
     if !blocked.yields_to_input() {
         let begun = frame::begin(out, kind::TURN, 0);
@@ -68,7 +68,7 @@ pub(super) async fn confirm(
         forward::set_reply_status(&mut payload, write.nth.unwrap_or(0), status);
     }
     late.push_frame(|frames| {
-        // Its length was checked when the requests had run.
+        // Cannot fail: the payload's length was checked after the requests ran.
         let _ = frame::encode(frames, kind::REPLY, 0, &payload, FRAME_LEN_MAX);
     });
     if writes.len() < count && node.hub.interest().tracking() {

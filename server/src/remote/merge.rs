@@ -14,7 +14,7 @@ use rondache_request::{encode::header, failure::ForwardFailure};
 
 use super::batch::RemoteBatch;
 
-/// A command whose parts are consecutive requests of a [`RemoteBatch`].
+/// A split command. Its parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
 pub(crate) struct Gather {
     pub(crate) merge: Merge,
@@ -138,7 +138,8 @@ pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
     }
 }
 
-/// Writes the first part, in which each number is combined with those of the same name in the others.
+/// Merges map replies that have the same layout. Numbers with the same name are summed, and durations get their
+/// maximum.
 fn add_up(parts: &[&[u8]], is_duration: fn(&[u8]) -> bool, reply: &mut ReplyWriter<'_>) {
     let first = parts.first().copied().unwrap_or_default();
     reply.raw(&first[..first.len() - header(first).map_or(0, |(_, rest)| rest.len())]);

@@ -196,7 +196,7 @@ impl Entering {
         self.collect(lines).expect("it waits")
     }
 
-    /// Runs a batch. Returns the key of what waits.
+    /// Runs a batch. Returns the key of its remote batch, if requests are still waiting.
     fn collect(&mut self, lines: &[&str]) -> Option<RemoteBatchKey> {
         let (mut parser, mut out) = (RequestParser::new(RequestLimits::default()), Vec::new());
         let mut entry = EntryNode::new(&self.node, &mut self.session, &mut self.worker);

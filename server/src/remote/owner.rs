@@ -54,10 +54,11 @@ use super::{
 /// was down.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Once the replies to one read have this many bytes, the entry node has to send its further frames again.
+/// Once the replies to one socket read reach this size, the remaining frames are rejected, and the entry node sends
+/// them again.
 const OUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Published messages are delivered for this long at a time.
+/// The time slice for delivering published messages, after which other tasks run.
 const DELIVERY_TURN: Duration = Duration::from_micros(500);
 
 /// A connection over which another node sends requests. Dropped with its socket.
@@ -75,9 +76,9 @@ pub(crate) struct PeerConnection {
 /// The state that the requests of a link run with. It knows only frames, no sockets.
 pub(crate) struct Serving {
     node: Arc<Node>,
-    /// For requests that need no state of their client.
+    /// The shared session for requests that need no state of their client.
     session: Session,
-    /// The state of clients that have any at this node, by their ids at the entry node.
+    /// The sessions of clients that have state at this node, by their ids at the entry node.
     ///
     /// Bound: the entry node's clients that watch keys, which `maxclients` limits.
     clients: HashMap<u64, Box<Session>>,
@@ -85,7 +86,7 @@ pub(crate) struct Serving {
     blocked: Option<Blocked>,
     /// Blocked clients: the guard that ends the wait, and their ids at this node.
     waiting: HashMap<u64, (DropGuard, u64)>,
-    /// Frames that are sent apart from immediate replies.
+    /// The queue for invalidations and delayed replies.
     pub(crate) late: Arc<Late>,
     parser: RequestParser,
 }
@@ -188,7 +189,7 @@ impl PeerConnection {
                 out.clear();
             }
             if let Some(first) = self.published.first() {
-                // Only the first can be longer than one read.
+                // Count only the first message: the others fitted into one socket read.
                 self.charge.set_if_large(self.unsent.capacity() + first.len());
                 return Poll::Ready(Ok(()));
             }
@@ -318,16 +319,18 @@ impl Serving {
             return refuse_too_long(forward.id, count, out);
         }
         if !written.is_empty() {
-            // The positions are sent first, because the batch may end with the replies.
+            // Send the write positions before the replies, because the entry node may finish the batch as soon as it
+            // has the replies.
             out.splice(start..start, written);
         }
         Ok(())
     }
 
-    /// Drops what is kept for a client that waits no more.
+    /// Removes the state of a client that is no longer blocked.
     fn forget_waiting(&self, waiting: Option<(DropGuard, u64)>) {
         if let Some((_, id)) = waiting {
-            // At once, because the next request of the link may push what it has waited for.
+            // Unblock immediately. Otherwise the link's next request could push an element, and the abandoned command
+            // would pop it.
             self.node.blocked.unblock(&self.node.stats, id, true);
             self.node.hub.tracking.forget_writer(id);
         }
@@ -336,10 +339,11 @@ impl Serving {
     /// Replies to a frame once its only request is no longer blocked.
     fn reply_later(&mut self, id: u64, manner: &Manner, blocked: Blocked) {
         let ended = CancellationToken::new();
-        // A reader has no state here, and waits for a short time only.
+        // A read that waits for a load needs no entry: it has no client state here, and waits only briefly.
         if manner.client != 0 {
             let before = self.waiting.insert(manner.client, (ended.clone().drop_guard(), blocked.client_id()));
-            // A client with watched keys keeps its id here. Then the earlier wait is over, and the id is that of this one.
+            // A client with watched keys keeps its local id. Do not cancel its earlier wait then: that wait is over,
+            // and the id now belongs to the new one.
             self.forget_waiting(before.filter(|(_, id)| *id != blocked.client_id()));
         }
         tokio::spawn(late::wait(self.node.clone(), id, blocked, ended, self.late.clone()));
@@ -406,7 +410,7 @@ impl Serving {
         if manner.is_noloop && self.blocked.is_none() {
             self.node.hub.tracking.forget_writer(writer_id);
         }
-        // A rejected transaction is still queued.
+        // Discard a rejected transaction, whose commands are still queued.
         session.transaction = None;
         if is_unwatched {
             session.watch = None;
@@ -470,7 +474,7 @@ fn refuse_too_long(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     frame::finish(out, begun, FRAME_LEN_MAX).map_err(io::Error::other)
 }
 
-/// A link between a node and a peer that may send anything.
+/// One end of a link without a socket, to which tests and fuzz targets can pass arbitrary frames.
 pub struct Wire {
     node: Arc<Node>,
     worker: Worker,

@@ -38,7 +38,7 @@ use super::{
     worker::{Worker, with_worker},
 };
 
-/// Limit for connecting, the handshake included.
+/// Timeout for connecting, the handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// Reads in a row before other tasks of the worker run.
@@ -66,7 +66,7 @@ async fn run(node: Arc<Node>, peer: PeerIndex) {
     }
 }
 
-/// Opens a connection for frames that the peer's [`owner`](super::owner) takes.
+/// Opens a connection to a peer, where [`owner`](super::owner) serves it.
 pub(super) async fn connect(node: &Node, peer: PeerIndex) -> io::Result<BusStream> {
     let known = node.cluster.routing.peer(peer).ok_or(io::ErrorKind::NotFound)?;
     let dialled = node.cluster.forwarding.dialler().dial(known);
@@ -165,7 +165,7 @@ pub(crate) fn take_frame(
                 Invalidation::KeyBy(writer, key) => tracking.invalidate_for_peer(Some(writer), key),
                 Invalidation::ReadBy(reader, key) => _ = tracking.remember_if_own(reader, key),
                 Invalidation::All => tracking.invalidate_all_for_peer(),
-                // Keys that were read before this point may have changed before it.
+                // The peer reports changes only from now on, so values that were read earlier may be outdated.
                 Invalidation::Begun => tracking.invalidate_after_gap(),
             }
             Ok(())
@@ -179,12 +179,12 @@ pub(crate) fn take_frame(
 const PENDING_KEPT_MAX: usize = 256 * 1024;
 
 thread_local! {
-    /// One such buffer for all links of a thread, which may have thousands.
+    /// A spare buffer for incomplete frames. All links of a thread share it, because there may be thousands.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Bytes that are read at once after the start of an incomplete frame. They grow with what has arrived, not with the
-/// announced length, which a peer could invent.
+/// The bounds of the read size for the rest of an incomplete frame. The size grows with the bytes received, because the
+/// announced length cannot be trusted.
 const STEP_MIN: usize = 64 * 1024;
 const STEP_MAX: usize = 1024 * 1024;
 

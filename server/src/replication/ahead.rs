@@ -82,7 +82,7 @@ impl<'f> Window<'f> {
         Ahead::Effect(Planned { effect, command, words: (from, self.words.len()), key })
     }
 
-    /// Loads the entries of the keys. By now their buckets have arrived, or nearly.
+    /// Prefetches the keys' entries. Their hash buckets were prefetched earlier, and should be in the CPU cache by now.
     fn prefetch_entries(&self, store: &Store) {
         let pinned = crossbeam_epoch::pin();
         for ahead in &self.records {

@@ -2,9 +2,9 @@
 //!
 //! Effects run as commands, with the owner's time, and without events, eviction or expiry of their own.
 //!
-//! A record that does not fit ends the slot's replica: after a gap, for another epoch, or if the command fails. The
-//! owner is informed and makes the replica again. Until then this node keeps the data it had, unless it differs from
-//! the owner's. There is one exception: a record of any other node is refused, but does not harm the replica.
+//! The slot's replica is given up if a record cannot be applied: after a gap, for another epoch, or if the command
+//! fails. The owner is informed, and copies the slot again. Until then this node keeps its data, unless that has
+//! diverged from the owner's. A record from any other node is refused too, but leaves the replica intact.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -55,7 +55,7 @@ use super::{
 /// The longest record that may be sent in parts.
 const RECORD_LEN_MAX: usize = 1 << 30;
 
-/// The circumstances of a replica. At the time 0 no key has expired.
+/// The command context for applying effects. Its time is 0, at which no key has expired.
 const AS_REPLICA: Circumstances = Circumstances { touch: true, role: ExpiryRole::Replica, ..Circumstances::at(0) };
 
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
@@ -69,7 +69,7 @@ pub struct Applier {
     session: Session,
     tools: Tools,
     scratch: Scratch,
-    /// For the parts of a long record.
+    /// Counts the buffered parts of a long record as in-flight memory.
     charge: Charge,
 }
 
@@ -78,7 +78,7 @@ struct Scratch {
     out: Vec<u8>,
     /// Slots of the current frame that were refused already.
     refused: Vec<u16>,
-    /// The effects of the current frame that are evictions.
+    /// The number of evictions among the current frame's effects.
     deleted: usize,
     /// All effects of the current frame.
     applied: u64,
@@ -87,8 +87,8 @@ struct Scratch {
     has_copies: bool,
 }
 
-/// The keys of a copy that have just gone into one table. They come in hash order, so in a table that only grows when it
-/// is full they would pile up at the front, and each insertion would search the whole pile.
+/// Estimates how many keys a slot copy will add to a table, so that the table can grow in advance. The keys arrive in
+/// hash order. In a small table they would cluster at the front, and each insertion would probe the whole cluster.
 #[derive(Default)]
 struct Arriving {
     /// The shard and the database.
@@ -99,7 +99,8 @@ struct Arriving {
 }
 
 impl Arriving {
-    /// Counts a new key. Now and then returns how many more are to be expected, by the density of the hashes so far.
+    /// Counts a new key. For every 128th key, returns how many more are to be expected, by the density of the hashes so
+    /// far.
     fn add(&mut self, table: (usize, usize), hash: u64) -> Option<usize> {
         const EVERY: u64 = 128;
         let position = hash >> 32;
@@ -108,7 +109,7 @@ impl Arriving {
         }
         self.count += 1;
         self.count.is_multiple_of(EVERY).then(|| {
-            // One standard deviation less, and no more than a multiple of what has come: too large a table would stay.
+            // Underestimate by one standard deviation, and cap the estimate, because an oversized table would stay.
             let expected = (self.count - self.count.isqrt()) * ((1 << 32) - position) / (position - self.first).max(1);
             expected.min(self.count * EVERY) as usize
         })
@@ -172,7 +173,7 @@ impl Applier {
     }
 
     /// Appends the earlier refusals, because the connection that carried them may have broken. They are sent first on a
-    /// connection, before the position. The owner ignores refusals of replicas that it has made again since.
+    /// connection, before the position. The owner ignores refusals of replicas that it has rebuilt since.
     pub(crate) fn put_refusals(&self, acks: &mut Vec<u8>) {
         for (slot, Refused { position, at, reason }) in &self.inbound.lock().refusals {
             put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });
@@ -310,7 +311,7 @@ impl Frame<'_, '_, '_> {
                     }
                 });
             }
-            // These need only the frame's acknowledgement. A part within a part is ignored.
+            // These records need only the frame's acknowledgement. A part within a part is ignored.
             Record::Heartbeat { .. } | Record::CaughtUp { .. } | Record::Part { .. } => {}
         }
     }
@@ -353,8 +354,8 @@ impl Frame<'_, '_, '_> {
         }
     }
 
-    /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. The record of a node that
-    /// does not feed the replica does not harm it.
+    /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. A record from a node that
+    /// is not the replica's source leaves the replica intact.
     #[cold]
     fn refuse(&mut self, slot: u16, epoch: u64, reason: Refusal) {
         if self.scratch.refused.contains(&slot) {
@@ -435,7 +436,7 @@ impl Frame<'_, '_, '_> {
             return Ok(());
         }
         let is_eviction = args.get(0) == EVICTION_EFFECT;
-        // The client is for the change list, which tells what clients have done.
+        // A non-zero client id marks the effect as a client's write in the change list. Evictions get 0.
         ks.begin(Circumstances { now_ms: head.now_ms, client_id: u64::from(!is_eviction), ..AS_REPLICA });
         self.scratch.deleted += usize::from(is_eviction);
         self.session.db = usize::from(head.db);
@@ -449,8 +450,7 @@ impl Frame<'_, '_, '_> {
         })
     }
 
-    /// Stores a key of a replica that is being made, even if its deadline has passed: the owner decides when a key
-    /// expires.
+    /// Stores a key of a slot copy, even if its deadline has passed: the owner decides when a key expires.
     fn put_entry(&mut self, entry: &KeyRecord<'_>) -> Result<(), Refusal> {
         let key = self.replication.node.store.key(usize::from(entry.db), entry.key);
         if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {

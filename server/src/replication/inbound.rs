@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use rondache_protocol::bus::replicate::{Refusal, SlotPosition};
 
-/// A replica that is not listed in the slot table is dropped after this many checks, about as many seconds, in which
-/// its stream did not feed it. The stream then had no connection, was replaced by a new one, or overflowed. Normally
-/// the replica is listed, or its owner is back, much sooner.
+/// A replica that the slot table does not list is dropped after this many checks (about one per second) without a
+/// working stream. The stream was disconnected, was replaced, or overflowed. Normally the replica is listed, or its
+/// owner reconnects, much sooner.
 pub(super) const ABANDONED_CHECKS: u8 = 10;
 
 /// The state of an incoming stream.
@@ -45,7 +45,7 @@ struct Begun {
     epoch: u64,
     /// The session of the stream that feeds the replica. `None`: no stream does.
     session: Option<u64>,
-    /// For how many checks in a row no stream has fed it.
+    /// For how many checks in a row no stream has fed the replica.
     looks: u8,
 }
 
@@ -55,8 +55,8 @@ impl Inbound {
         Self { session, begun: std::mem::take(&mut self.begun), ..Self::default() }
     }
 
-    /// The owner discarded frames, and gave up the replicas that this stream fed. A replica that missed an effect
-    /// notices that. The others are dropped later, unless the owner starts them again.
+    /// Records that the owner has discarded frames, and given up the replicas that this stream fed. A replica that
+    /// missed an effect notices that. The others are dropped later, unless the owner starts them again.
     pub(super) fn skips(&mut self) {
         self.parts.clear();
         self.begun.values_mut().for_each(|begun| begun.session = None);
@@ -71,7 +71,8 @@ impl Inbound {
         self.end_if_closed();
     }
 
-    /// The peer counts as dead. If that is wrong, it may still start replicas over a connection that it has.
+    /// Records that the peer was declared dead. If it is in fact alive, it may still start replicas over an open
+    /// connection.
     pub(super) fn close(&mut self) {
         self.begun.values_mut().for_each(|begun| begun.session = None);
         self.is_closed = true;

@@ -47,9 +47,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
 const TURN_MIN: Duration = Duration::from_millis(1);
 
-/// The least time between two frames for which no client waits. A message costs as much as some twenty effects, and
-/// the more nodes share a load, the fewer effects does each stream get. A small cluster gathers nothing, because an
-/// owner that dies loses what it has gathered.
+/// How long effects are batched if no client waits for them. A frame costs as much as about twenty effects, and each
+/// stream gets fewer effects as the cluster grows. A small cluster does not batch, because batched effects are lost if
+/// their owner dies.
 fn gathering_time(owners: u32) -> Duration {
     const OWNERS_PER_STEP: u32 = 5;
     const STEP_MS: u32 = 2;
@@ -181,8 +181,8 @@ pub(crate) async fn receive(
             out.clear();
         }
         if turn_left.is_zero() {
-            // While a large slot is copied, there is always more to read. The next turn is as long as the others have
-            // taken, so that busy clients do not make the replica fall behind.
+            // Yield, because a large slot copy always has more to read. The next time slice is as long as the other
+            // tasks took, so that busy clients do not make the replica fall behind.
             let yielded = Instant::now();
             tokio::task::yield_now().await;
             turn_left = yielded.elapsed().max(TURN_MIN);
@@ -214,7 +214,7 @@ async fn send_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::R
     writer.flush().await
 }
 
-/// Reads frames. The pieces grow and shrink with the traffic.
+/// Reads frames. The read size grows and shrinks with the traffic.
 struct FrameReader {
     buf: Vec<u8>,
     read_len: usize,
@@ -259,8 +259,8 @@ impl FrameReader {
 /// The delay before the next attempt to connect.
 const REDIAL_DELAY: Duration = Duration::from_millis(200);
 
-/// Carries a stream over one connection after another, each made by `dial`, until its peer is gone for good or the node
-/// stops. [`super::Outlets::opened`] provides the streams that need this.
+/// Sends a stream, and reconnects with `dial` after each failure, until its peer is gone for good or the node stops.
+/// [`super::Outlets::opened`] provides the streams that need this.
 pub(crate) async fn keep_sending<
     C: AsyncRead + AsyncWrite + Unpin,
     E: std::fmt::Display,

@@ -61,21 +61,21 @@ pub struct Replication {
     outgoing: RwLock<BTreeMap<Identity, Arc<[Arc<Outgoing>]>>>,
     /// New streams, for the task that connects them. One message per stream and peer.
     opened: mpsc::UnboundedSender<Arc<Outgoing>>,
-    /// A few messages per slot and replica.
+    /// Events for the coordinator. Bound: a few per slot and replica.
     events: mpsc::UnboundedSender<(u16, Event)>,
     /// The state of the streams from other nodes. Bound: the peers and their streams.
     inbound: Mutex<InboundStreams>,
-    /// Replicas that are to be made, in order. At most one per slot and peer.
+    /// The queue of slots to copy to new replicas. At most one per slot and peer.
     fills: Mutex<VecDeque<(u16, Identity)>>,
     fills_changed: Condvar,
     reach: Mutex<Reach>,
-    /// Losses that the store has not handled yet: it still counts the replicas concerned.
+    /// Stream failures whose replicas the store has not removed yet.
     losses: Mutex<Losses>,
     /// The node's counters.
     pub stats: Arc<ReplicationStats>,
 }
 
-/// See [`Replication::forget_lost_replicas`].
+/// Stream failures that [`Replication::forget_lost_replicas`] has to handle.
 #[derive(Debug, Default)]
 struct Losses {
     has_overflowed: bool,
@@ -195,9 +195,9 @@ impl Replication {
         let _ = self.events.send((slot, event));
     }
 
-    /// Forwards the events of streams that have no connection. Call it some times a second.
+    /// Forwards the events of streams that have no connection. Call it several times a second.
     pub fn tick(&self) {
-        // An order may name a replica on a peer that has died meanwhile, and so make new streams to it.
+        // Close streams to dead peers. A late order of the coordinator can create streams after the peer's death.
         let routing = &self.node.cluster.routing;
         let peer_of = |to: &Identity| routing.index_of(to).and_then(|index| routing.peer(index));
         let peers: Vec<_> = self.outgoing.read().keys().filter_map(peer_of).collect();
@@ -235,7 +235,8 @@ impl Replication {
         if losses.has_overflowed || !losses.closed.is_empty() {
             self.forget_lost(slots);
         }
-        // A write that met a closed stream has removed its replica already, and no connection forwards that event.
+        // A write that found the stream closed has already removed the replica. Forward that event here, because the
+        // stream has no connection to do it.
         for stream in losses.closed {
             for event in stream.take_events() {
                 if let StreamEvent::Lost { slot, epoch } = event {
@@ -354,7 +355,7 @@ struct Reach(BTreeMap<Identity, Heard>);
 struct Heard {
     /// The sum of the acknowledged positions of all streams to the peer, at the last beat.
     acked: u64,
-    /// For how many beats this sum has not changed although records were waiting.
+    /// For how many beats `acked` has not changed although records were waiting.
     silent_beats: u8,
 }
 

@@ -1,6 +1,6 @@
-//! Makes replicas on other nodes: slot by slot, in chunks between commands, as fast as `rebalance-bandwidth` and the
-//! streams allow. The mover's thread also checks existing replicas. All work that waits for shards is done here, so
-//! that the coordinator never waits for one.
+//! Copies slots to new replicas on other nodes: slot by slot, in chunks between commands, as fast as
+//! `rebalance-bandwidth` and the streams allow. The mover's thread also checks existing replicas. All work that waits
+//! for shards is done here, so that the coordinator never waits for one.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -28,23 +28,24 @@ const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// requests come first. If threads compete for the processors or for a shard, the work takes longer, and so does the
 /// rest.
 const WORK_MAX: Duration = Duration::from_micros(500);
-/// The multiple is 1 at this many commands per second, and in proportion to them.
+/// At this many commands per second the mover rests as long as it has worked. The rest is proportional to the command
+/// rate.
 const COMMANDS_PER_FACTOR: u32 = 20_000;
-/// The largest multiple.
+/// The maximum ratio of resting time to working time.
 const REST_FACTOR_MAX: u32 = 10;
 /// The longest rest. Without this limit, a frozen process or one huge value would cause a very long one.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 /// How long to rest if all streams have a backlog, in ms.
 const BACKLOG_REST_MS: u64 = 5;
-/// The pause while replicas wait for room on their nodes.
+/// The pause while slot copies wait for free memory on their target nodes.
 const FULL_REST_MS: u64 = 20;
 
 /// How often existing replicas are checked, in ms.
 const CARE_MS: u64 = 100;
 /// Abandoned replicas are dropped once in this many checks: about once a second.
 const ABANDONED_EVERY: u64 = 10;
-/// How many shards lose their discarded keys in each check. A round takes about three seconds.
+/// How many shards are swept for keys of discarded slots in each check. A full pass takes about three seconds.
 const SWEPT_SHARDS: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour, and longer on an idle or a large node.
@@ -65,17 +66,17 @@ pub(crate) enum Step {
     Wait(u64),
 }
 
-/// Makes replicas. See the [module](self).
+/// Copies slots to new replicas. See the [module](self).
 pub(crate) struct Mover {
     replication: Arc<Replication>,
     pace: Pace,
-    /// The replica that is being made.
+    /// The slot that is being copied, and its target node.
     current: Option<(u16, Identity)>,
-    /// The bytes that it was sent since it was taken from the queue.
+    /// The bytes sent for `current` since it was taken from the queue.
     turn_bytes: usize,
-    /// One for each stream that has carried chunks since the mover was last idle.
+    /// A flow-control window for each stream that has carried chunks since the mover was last idle.
     windows: Vec<(Arc<Outgoing>, Window)>,
-    /// How many checks of existing replicas there were. The next field is the time of the next one.
+    /// The number of checks of existing replicas so far, and the time of the next check.
     cares: u64,
     care_due_ms: u64,
     /// The next slot to be compared with its replicas.
@@ -85,7 +86,7 @@ pub(crate) struct Mover {
 }
 
 impl Mover {
-    /// A mover with nothing under way.
+    /// An idle mover.
     #[must_use]
     pub(crate) const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
         Self {
@@ -200,15 +201,15 @@ impl Mover {
                     self.begin_rest_of_shard(slot, to, now_ms);
                     return Some((slot, to));
                 }
-                // It was started earlier, and was put back into the queue.
+                // The copy was started earlier, and was put back into the queue.
                 Some(false) => return Some((slot, to)),
                 None => self.replication.lost_before_it_began(slot, to),
             }
         }
     }
 
-    /// Starts the queued replicas of the same shard on the same node, which then share the slot's chunks. A slot that
-    /// writes wait for goes alone.
+    /// Also starts the queued copies of this shard's other slots to the same node, so that they share chunks. A slot
+    /// that writes are waiting for is copied alone, to finish sooner.
     fn begin_rest_of_shard(&self, slot: u16, to: Identity, now_ms: u64) {
         let Replication { node, fills, stats, .. } = &*self.replication;
         if node.cluster.awaited.contains(slot) {
@@ -218,7 +219,7 @@ impl Mover {
         let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
         for (other, _) in siblings {
             let outgoing = self.replication.outgoing(to, other);
-            // The coordinator cancels a fill under the shard's lock, too.
+            // Check the queue again under the shard's lock, which the coordinator also holds when it cancels a copy.
             let is_new = node.store.control(other, |control| {
                 fills.lock().contains(&(other, to)) && control.begin_fill(&outgoing, now_ms) == Some(true)
             });
@@ -234,7 +235,8 @@ impl Mover {
         self.replication.streams().iter().filter(|stream| stream.is_replica_full()).map(|stream| stream.to).collect()
     }
 
-    /// Prefers the first replica in the queue for which writes wait (`write-acks`). Those on full peers stay queued.
+    /// Takes the next slot copy from the queue. Prefers a slot that writes are waiting for (`write-acks`). Copies to
+    /// full peers stay queued.
     fn pop_fill(&self) -> Option<(u16, Identity)> {
         let (awaited, full) = (&self.replication.node.cluster.awaited, self.full_peers());
         let mut fills = self.replication.fills.lock();
@@ -320,7 +322,7 @@ pub(crate) struct Pace {
     filled_ms: u64,
 }
 
-/// The bucket holds the bytes of this many ms.
+/// The bucket's capacity, in ms of traffic at the configured rate.
 const BURST_MS: u64 = 100;
 
 impl Pace {

@@ -1,4 +1,4 @@
-//! Carries a replica's need for memory to the owners. `memory/pressure.rs` decides how much is evicted.
+//! Sends the eviction requests of a full replica to the owners. `memory/pressure.rs` decides how much is evicted.
 
 use rondache_commands::executor::blocking;
 use rondache_node::{
@@ -24,7 +24,7 @@ pub(super) struct ShedRequests {
 impl ShedRequests {
     pub(super) fn new(node: &Node) -> Self {
         let mut demand = node.memory.demand();
-        // The last connection may have lost the latest request.
+        // Send the latest request again, because the previous connection may have lost it.
         demand.mark_changed();
         let sent_shares = demand.borrow().shares;
         Self { demand, sent_shares, was_behind: false }
@@ -32,7 +32,7 @@ impl ShedRequests {
 
     /// Waits until there is a request to send.
     pub(super) async fn due(&mut self) {
-        // The sender lives as long as the node.
+        // Cannot fail: the channel's sender lives as long as the node.
         let _ = self.demand.changed().await;
         self.demand.mark_changed();
     }
@@ -52,7 +52,8 @@ impl ShedRequests {
 }
 
 impl Replication {
-    /// The owner's side. Every stream to the replica carries the same request, so each evicts its part of the share.
+    /// Evicts keys at a replica's request. Every stream to the replica carries the same request, so each evicts its
+    /// part of the share.
     pub(super) fn shed(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_keyspace(&self.node, |ks, settings, rng| {
@@ -65,7 +66,7 @@ impl Replication {
             }
             is_full && !pressure::can_shed(ks, settings, outgoing.to)
         });
-        // After a pause of the clients, a replica that is still full repeats its request.
+        // `None` means that CLIENT PAUSE forbids eviction. A replica that is still full afterwards repeats its request.
         let stays_full = stays_full.unwrap_or(false);
         outgoing.set_replica_full(stays_full);
         if stays_full {

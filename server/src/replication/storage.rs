@@ -24,33 +24,36 @@ use super::Replication;
 /// How long an order waits for its slot's shard. Nearly all commands hold a shard for microseconds.
 const LOCK_PATIENCE: Duration = Duration::from_micros(500);
 
-/// In a calm cluster a change stays listed for this long after the replicas have it. By then a member that has not got
-/// it is suspected.
+/// In a healthy cluster, a change stays in the change list for this long after the replicas have it. By then gossip
+/// suspects any member that has missed it.
 const CHANGES_KEPT_MS: u64 = 1_000;
-/// Older changes are dropped when the cluster has been calm for this long. A member that is back has asked by then.
+/// Older changes are dropped once the cluster has been healthy for this long. A returning member has requested them by
+/// then.
 const CALM_MS: u64 = 5_000;
-/// The change lists may use this part of `maxmemory` …
+/// The change lists may use `maxmemory` divided by this.
 const CHANGES_SHARE: u64 = 32;
-/// … or this many bytes if there is no limit.
+/// The memory that the change lists may use if `maxmemory` is not set.
 const CHANGES_BYTES_WITHOUT_LIMIT: u64 = 64 * 1024 * 1024;
 
-/// The storage on the node's store.
+/// Carries out the coordinator's orders on the node's store.
 pub struct NodeStorage {
     replication: Arc<Replication>,
     /// The clock (unix ms).
     now_ms: fn() -> u64,
     /// Whether routes have changed since the waiting requests were last woken.
     has_new_routes: bool,
-    /// Whether a slot's content has changed since then other than by a command.
+    /// Whether a slot's data has changed without a command since the last `publish_routes`. Client-side caches must
+    /// then be invalidated.
     has_other_content: bool,
-    /// For [`NodeStorage::tend_changes`]: its last call, the end of the last trouble, and the oldest change that is needed.
+    /// For [`NodeStorage::tend_changes`]: its last call, since when the cluster has been healthy, and the time of the
+    /// oldest change to keep.
     tended_ms: u64,
     calm_since_ms: u64,
     kept_from_ms: u64,
     /// Orders that found their slot's shard locked, by slot and in their order. Bound: a few per slot, because a node
     /// whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
     late: BTreeMap<u16, VecDeque<Order>>,
-    /// The keys that were deleted because of lists that had overflowed.
+    /// The number of keys that were deleted as a precaution, because a change list had overflowed.
     pub(crate) doubtful_keys: u64,
 }
 
@@ -61,7 +64,7 @@ impl NodeStorage {
         Self::with_clock(replication, clock::unix_ms)
     }
 
-    /// The same with another clock.
+    /// Like `new`, with another clock.
     #[must_use]
     pub(crate) fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
         Self {
@@ -94,7 +97,7 @@ impl NodeStorage {
         self.late.is_empty()
     }
 
-    /// Carries out late orders whose shards are free now. Call it at least with every tick.
+    /// Carries out deferred orders whose shards are free now. Call it at least with every tick.
     pub(crate) fn carry_out_late(&mut self) {
         for (slot, mut orders) in std::mem::take(&mut self.late) {
             while let Some(order) = orders.front() {
@@ -189,12 +192,12 @@ impl NodeStorage {
 
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
     fn try_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
-        // If orders are late already, do not wait: other shards may be locked, too, and the waits would add up.
+        // If orders are already deferred, do not wait: other shards may be locked, too, and the waits would add up.
         let patience = if self.late.is_empty() { LOCK_PATIENCE } else { Duration::ZERO };
         self.replication.node.store.try_control(slot, Instant::now() + patience, change)
     }
 
-    /// Reads the slot's state in the store, unless orders wait for it.
+    /// Reads the slot's state in the store, unless deferred orders for the slot are pending.
     fn look<R>(&self, slot: u16, read: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
         if self.late.contains_key(&slot) { None } else { self.try_control(slot, read) }
     }

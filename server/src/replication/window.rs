@@ -1,12 +1,13 @@
-//! Limits the copies that are on their way in a stream, so that effects and handoffs do not wait long behind them.
+//! Limits the bytes of slot copies that are in flight in a stream, so that effects and handoffs do not wait long behind
+//! them.
 //!
-//! A fixed limit cannot do that: a distant replica needs megabytes on the way, and a near one takes half a second to
+//! A fixed limit cannot do that: a distant replica needs megabytes in flight, and a near one takes half a second to
 //! apply them. So the window grows while acknowledgements take little more than the shortest round trip, and shrinks
 //! otherwise, as in LEDBAT (RFC 6817).
 
 use std::collections::VecDeque;
 
-/// The delay that copies may add, beside a quarter of the round trip.
+/// The queueing delay that slot copies may add, on top of a quarter of the round-trip time.
 const DELAY_MS: u64 = 10;
 const BYTES_MIN: usize = 256 * 1024;
 /// A stream that acknowledges nothing for this long does not hold up the copies to other nodes.
@@ -15,7 +16,7 @@ const STALL_MS: u64 = 500;
 /// The chunks of one stream that are not acknowledged yet.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// For each: its position in the stream, its bytes, and when it was sent (ms). Bound: the mover's backlog.
+    /// For each chunk: its position in the stream, its bytes, and when it was sent (ms). Bound: the mover's backlog.
     chunks: VecDeque<(u64, usize, u64)>,
     bytes: usize,
     bytes_max: usize,

@@ -14,9 +14,9 @@ use rondache_node::peers::thread::seeds::Seed;
 const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
 const NETWORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Finds the node's address: that of the host name in `advertise`, or, for a node that listens on all interfaces, its
-/// own address on the route to a seed or to the internet, or the only one that it has. `None`: the node listens on a
-/// specific address, which is sufficient, or no address was found.
+/// Finds the address to advertise. Uses the host name in `advertise`, if set. A node that listens on all interfaces
+/// uses its address on the route to a seed or to the internet, or else its only address. `None`: the node listens on a
+/// specific address, or no address was found.
 ///
 /// # Errors
 /// The host name has no address.
@@ -30,7 +30,7 @@ pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpA
     if listen.is_none_or(|addr| !addr.ip().is_unspecified()) {
         return Ok(None);
     }
-    // A node with a secret and seeds is meant for a network, which may come up after it.
+    // A node with a secret and seeds expects a network. Wait for it, because it may come up after the node.
     let deadline = Instant::now() + NETWORK_PATIENCE;
     let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
     for attempt in 0.. {

@@ -13,7 +13,7 @@ use rondache_system::{clock, os};
 
 /// The thread works for this long at a time, and then decides on its task again.
 const SLICE: Duration = Duration::from_micros(500);
-/// The longest time between two decisions. Evictions end the pause earlier.
+/// The longest sleep before the compactor checks for work. Evictions wake it earlier.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
 /// While blocks are moved or sampled, the pages that became free are returned at this interval.
 const PURGE_INTERVAL: Duration = Duration::from_millis(5);
@@ -30,7 +30,8 @@ fn run(node: &Node) {
     let (memory, state) = (&*node.memory, &node.memory.compaction);
     state.thread.get_or_init(thread::current);
     let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), Policy::default());
-    // The passes since anything has changed. After two rounds, one for a sample, the walk would find nothing new.
+    // `calm_passes` counts passes since the data last changed. After two full scans, one to sample and one to compress,
+    // there is nothing left to gain.
     let (mut seen, mut calm_passes) = (None, 0);
     let (mut rested_at, mut purged_at, mut has_freed) = (Instant::now(), Instant::now(), false);
     let mut sample = node.memory.charge(0);
@@ -57,7 +58,7 @@ fn run(node: &Node) {
         let began = Instant::now();
         let rest = match rested_at.saturating_duration_since(began) {
             _ if !is_compressing && !task.defragments => Duration::MAX,
-            // A rest for lack of gains does not delay defragmenting.
+            // Skip the long backoff of fruitless compression if there is defragmentation to do.
             rest if task.defragments && rest > IDLE_INTERVAL / 4 => Duration::ZERO,
             rest => rest,
         };

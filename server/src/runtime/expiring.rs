@@ -21,11 +21,11 @@ use rondache_system::clock;
 
 /// The interval between the starts of two rounds. A round visits all shards.
 const TICK: Duration = Duration::from_millis(100);
-/// The length of a slice at the beginning of a round.
+/// The length of a time slice at the beginning of a round.
 const SLICE: Duration = Duration::from_micros(100);
 /// The maximum length of a slice.
 const SLICE_MAX: Duration = Duration::from_millis(2);
-/// Each time that a round has lasted this much longer, its slices become twice as long.
+/// The time slices double each time a round has run for this much longer.
 const ROUND_PATIENCE: Duration = Duration::from_secs(2);
 /// The pause after a slice in which enough keys had expired.
 const REST: Duration = Duration::from_millis(1);

@@ -11,7 +11,7 @@ use rondache_node::{
 };
 use rondache_system::{disk, limits, os};
 
-/// A write that takes longer is reported.
+/// A disk write that takes longer than this is reported as a problem.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Sets `maxmemory` and `maxmemory-clients` to shares of the container's memory limit, unless they are configured.
@@ -49,11 +49,11 @@ pub(super) fn fit_files(settings: &mut Settings) {
     }
 }
 
-/// Raises the problems of a node that may run into its limits, in a cluster of so many `members`.
+/// Reports problems if the node may run into its resource limits. `members` is the size of the cluster.
 pub(super) fn raise_problems(node: &Node, members: usize) {
     let settings = node.settings.load();
     let raise = |what, remedy| node.cluster.problems.raise(problems::PRESENT, what, remedy);
-    // For each worker a forward link and a replication stream, and a control link, all in both directions.
+    // Per peer and direction: one control link, plus a forward link and a replication stream for each worker.
     let links = members.saturating_sub(1) * (4 * settings.threads + 2);
     let files = limits::files();
     if links > files.saturating_sub(limits::files_for_clients().min(settings.clients_max)) {

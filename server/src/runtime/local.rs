@@ -28,11 +28,11 @@ use crate::remote::worker::Worker;
 #[derive(Clone)]
 pub struct LocalNode {
     node: Arc<Node>,
-    /// Locked only to take a seat or to return it, never while a command runs.
+    /// The pool of idle execution contexts. Locked only to take or return one, never while a command runs.
     seats: Arc<Mutex<Vec<Seat>>>,
 }
 
-/// Everything that a command needs in addition to the node. There are as many seats as simultaneous callers.
+/// The execution context of one caller: worker state, session and buffers. There is one per concurrent caller.
 struct Seat {
     worker: Worker,
     session: Session,
@@ -41,10 +41,10 @@ struct Seat {
     reply: Vec<u8>,
 }
 
-/// The largest number of unused seats that are kept.
+/// The largest number of idle `Seat`s that are kept.
 const SEATS_KEPT_MAX: usize = 64;
 
-/// If a seat's buffer is larger than this, it is freed.
+/// If a reply buffer is larger than this, it is freed.
 const REPLY_KEPT_MAX: usize = 64 * 1024;
 
 impl LocalNode {
@@ -64,7 +64,7 @@ impl LocalNode {
         }
         let visit = self.node.memory.visit();
         let mut seat = self.seats.lock().pop().unwrap_or_else(|| Seat::new(&self.node));
-        // If a command has panicked, its seat is discarded, because its state may be inconsistent.
+        // If a command has panicked, its `Seat` is discarded, because its state may be inconsistent.
         let outcome = seat.run(&self.node, request);
         let has_panicked = outcome.is_none();
         let is_answered = outcome.unwrap_or(true) && !seat.reply.starts_with(b"-MOVED ");

@@ -1,4 +1,4 @@
-//! Puts the rooms together: starts a node, runs its background work, and ends it.
+//! Assembles the other modules: starts a node, runs its background work, and ends it.
 //!
 //! | module | holds |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The admin thread: serves the admin port, tends the samples, and answers other members' consoles.
+//! The admin thread: serves the admin port, updates the key samples, and replies to other members' console queries.
 //!
 //! Nothing that a client or a member waits for runs here. So no request to the admin port delays eviction, expiry or a failover.
 
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// The time between two looks at the cluster's status.
 const LOOK: Duration = Duration::from_secs(1);
-/// The time between two points of the console's charts, and between two censuses.
+/// The time between two points of the console's charts, and between two comparisons of the sample with the real keys.
 const STEP: Duration = Duration::from_secs(5);
 
 /// Starts the thread. It ends when the node shuts down.
@@ -53,7 +53,8 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
 }
 
 struct Observer {
-    /// What the counts behind the advice apply to: `maxmemory`, its policy, and the cluster's shape.
+    /// The configuration that the advice statistics apply to: `maxmemory`, its policy, and the numbers of nodes and
+    /// replicas.
     size: Option<(u64, EvictionPolicy, rondache_node::advice::Shape)>,
     counters: Counters,
     looked: Instant,

@@ -8,7 +8,7 @@ use std::{
 use rondache_node::Node;
 use tokio::time::Instant;
 
-/// The time between two checks of the files.
+/// The time between two checks of the certificate files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the certificates' files until the node shuts down.

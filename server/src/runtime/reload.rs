@@ -11,7 +11,8 @@ use rondache_node::{
 
 use super::start::prepare;
 
-/// Applies the differences between two readings of the configuration. Logs each, and those that need a restart.
+/// Applies the differences between two readings of the configuration. Logs each change, and which changes need a
+/// restart.
 ///
 /// # Errors
 /// The reason why the node cannot run with the new configuration. Nothing has changed then.

@@ -54,7 +54,7 @@ impl Sockets {
             source,
         })?;
         let (bus, bus_addr) = bind_bus(settings)?;
-        // Only now, because the addresses above are derived from these.
+        // Store the bound addresses only now, because the addresses above are derived from these settings.
         if settings.has_plain_port {
             settings.listen = plain.main;
         }
@@ -65,8 +65,9 @@ impl Sockets {
         Ok((Self { clients, admin }, bus))
     }
 
-    /// The sockets that stay open until the last snapshot is saved. So a new process cannot start without it, and a tool
-    /// sees when this one has ended. Clients of a cluster must be refused at once, so it is the admin port if that is fixed.
+    /// The sockets that stay open until the final snapshot is saved. They keep a new process from starting too early,
+    /// and let tools see when this process has ended. A cluster's client ports must close at once, so a member keeps
+    /// its admin port instead, if that is fixed.
     pub(super) fn last_ports(&self, settings: &Settings) -> Vec<OwnedFd> {
         let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_closed_redis();
         let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());

@@ -62,7 +62,7 @@ pub enum StartError {
     BindBeside {
         /// The address.
         addr: SocketAddr,
-        /// Its purpose.
+        /// What the address is used for.
         purpose: &'static str,
         /// The parameter that changes the address.
         flag: &'static str,
@@ -72,7 +72,7 @@ pub enum StartError {
     /// The Unix socket cannot be made.
     #[error("cannot listen on {path}: {source}")]
     BindUnix {
-        /// Its path.
+        /// The socket's path.
         path: String,
         /// The cause.
         source: io::Error,
@@ -118,7 +118,7 @@ pub enum StartError {
          run as the directory's owner (docker run --user), or set --dir (RONDACHE_DIR) to another directory"
     )]
     Dir {
-        /// Its path.
+        /// The directory's path.
         dir: String,
         /// The id of the node's user.
         user: u32,
@@ -128,9 +128,9 @@ pub enum StartError {
     /// The log or the audit log cannot be written.
     #[error("cannot write {}: {source}; --{setting} names another file", path.display())]
     Log {
-        /// The setting that names it.
+        /// The setting that names the file.
         setting: &'static str,
-        /// Its path.
+        /// The log file's path.
         path: PathBuf,
         /// The cause.
         source: io::Error,
@@ -152,16 +152,16 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The time between two checks of `cluster-secret-file`.
 const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node that serves clients. It continues when this value is dropped: see [`RunningNode::shutdown`].
+/// A node that serves clients. It keeps running when this value is dropped: see [`RunningNode::shutdown`].
 pub struct RunningNode {
     node: Arc<Node>,
     plain: ClientPorts,
     tls: ClientPorts,
     workers: Workers,
     threads: Vec<thread::JoinHandle<()>>,
-    /// See [`Sockets::last_ports`].
+    /// Sockets that stay open until the final snapshot is saved: see [`Sockets::last_ports`].
     last_ports: Vec<OwnedFd>,
-    /// See [`files::move_in`].
+    /// The shared lock on `dir`: see [`files::move_in`].
     _dir_lock: Option<std::fs::File>,
 }
 
@@ -184,15 +184,15 @@ impl RunningNode {
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
-        // Only now, because an earlier run keeps a port until its snapshot is saved.
+        // Look for snapshots only after binding, because an earlier process keeps a port until its snapshot is saved.
         let remains = Remains::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
         let is_loading = remains.is_alone && remains.snapshot.is_some();
         let last_ports = sockets.last_ports(&settings);
         if settings.is_closed_redis() {
-            // Otherwise any user of the machine could join, and would get the keys.
+            // Set a random secret. Otherwise any user of the machine could join, and would get the keys.
             settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
         }
-        // Again, because it remembers the settings, which have their real ports now.
+        // Load the TLS configuration again: it stores the settings, which now contain the bound ports.
         let tls = Loaded::load(&settings)?;
         limits::fit_files(&mut settings);
         log_differences_from_redis(&settings);
@@ -208,7 +208,7 @@ impl RunningNode {
         }
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
         let give_up = |error| {
-            // The workers are already running.
+            // Stop the workers, which are already running.
             node.shutdown.cancel();
             StartError::Thread(error)
         };
@@ -297,11 +297,11 @@ impl RunningNode {
     }
 }
 
-/// Makes `dir` the working directory of the process. A `dir` that was chosen must be writable. In any other the node
-/// runs without its files.
+/// Makes `dir` the working directory of the process. A configured `dir` must be writable. If the default directory is
+/// not, the node runs without its files.
 ///
 /// # Errors
-/// The process may not.
+/// The directory cannot be entered, or is configured and not writable.
 pub fn enter_dir(settings: &Settings) -> Result<(), StartError> {
     let is_chosen = settings.cluster.configured.contains(&"dir");
     let check = |()| if is_chosen { Ok(rustix::fs::access(".", Access::WRITE_OK)?) } else { Ok(()) };
@@ -338,7 +338,7 @@ pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
     Ok(seeds)
 }
 
-/// Refuses what Redis would do and this node cannot.
+/// Refuses a Redis configuration that relies on features that this node lacks.
 fn check_as_redis(settings: &Settings) -> Result<(), String> {
     let names = ["appenddirname", "appendfilename"].into_iter().filter_map(parameters::lookup);
     let mut logs = names.map(|parameter| Path::new(&settings.dir).join(parameter.get(settings)));
@@ -371,7 +371,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
         let users = acl_file::load(&settings.acl_file, settings.allows_channels, &settings.users);
         settings.users = Arc::new(users.map_err(StartError::Users)?);
     }
-    // ACL SAVE and CONFIG REWRITE store the passwords of their moment, which must not outlast a change of the file.
+    // The password file overrides the passwords that ACL SAVE or CONFIG REWRITE have stored, which may be outdated.
     if !settings.password_file.path().is_empty() && !is_configured("requirepass") {
         let set = Arc::make_mut(&mut settings.users).set_passwords(settings.password_file.lines());
         set.map_err(|error| StartError::Users(error.to_string()))?;
@@ -396,7 +396,8 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
             None
         }
     };
-    // No other node depends on the slots of a single node's keys, and loading a snapshot computes them anew.
+    // A standalone node may change `whole-databases`: no other node depends on its keys' slots, and loading a snapshot
+    // recomputes them.
     if let Some(single) = before.as_mut().filter(|before| before.members.is_empty())
         && settings.cluster.configured.contains(&"whole-databases")
     {
@@ -456,7 +457,7 @@ async fn control(node: Arc<Node>, catalog: Option<CatalogFile>) {
     tasks.shutdown().await;
     let unix_socket = &node.settings.load().unix_socket;
     if !unix_socket.is_empty() {
-        // If it stays, the next start replaces it.
+        // Best effort: the next start replaces a leftover socket file.
         let _ = std::fs::remove_file(unix_socket);
     }
     let _ = tokio::time::timeout(DISK_WAIT_MAX, writers.join_all()).await;
@@ -493,7 +494,7 @@ async fn watch_secret_file(node: Arc<Node>) {
     }
 }
 
-/// The last line says that the node is ready, unless it loads a snapshot first.
+/// Logs the listening addresses. The last line says that the node is ready, unless it loads a snapshot first.
 fn log_addresses(settings: &Settings, is_loading: bool) {
     let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
     for (ports, with) in [(&plain, ""), (&tls, " with TLS")] {

@@ -8,7 +8,7 @@ use rondache_node::{Node, peers::status::ClusterStatus};
 use sd_notify::NotifyState;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The time that a start or a stop gets from each report of progress on.
+/// How far each progress report extends systemd's start or stop timeout.
 const EXTENSION_US: u32 = 60_000_000;
 
 /// Reports until the process ends. Returns at once if systemd has not started it.

@@ -1,4 +1,4 @@
-//! The scenarios. A run has some rounds: faults happen, they end, and all that clients were told is checked.
+//! The scenarios. A run has several rounds. Each injects faults, ends them, and checks all replies that clients got.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -37,17 +37,19 @@ pub(super) enum Scenario {
     Pressure,
     /// All nodes are killed, and are started again in any order, some of them behind a cut. They become one cluster.
     Blackout,
-    /// A node is restarted while it is cut off, and starts its cluster again. That costs the others no write.
+    /// A node is restarted while it is cut off, and starts its cluster again. The other nodes lose no write.
     FalseStart,
-    /// A replica gets the first record of a claimant's stream, and no node gets the claim's row. No write is lost.
+    /// A node claims a slot and sends one record to a replica, but its slot table update reaches no node. No write is
+    /// lost.
     LostClaim,
     /// The cluster is cut in two with clients on both sides, sometimes for longer than `forget-after`.
     Split,
-    /// One or two nodes are away while clients write. They return, and a moment later any node dies, or all others. Or no member answers it.
+    /// One or two nodes are away while clients write. They return, and a moment later one node or all other nodes die.
+    /// Or a returning node gets no replies from the coordinators.
     Returning,
     /// One node is cut off again and again while its clients write.
     Flapping,
-    /// As `Calm`, during an upgrade, the way back, another upgrade, and the rise of the cluster version.
+    /// As `Calm`, during an upgrade, a rollback, another upgrade, and the rise of the cluster version.
     Upgrade,
     /// All nodes are stopped, together or in turn, and started in any order and at any address. They may be stopped again
     /// at any moment, or lose their power.
@@ -182,7 +184,8 @@ fn calm(world: &mut World) {
             }
         }
         _ => {
-            // With a greater step a retry may come after its first attempt was forgotten. Clients then get an error.
+            // Keep the clock step small, or a retry may arrive after its write id was forgotten. Clients then get an
+            // error.
             let skew_ms = world.random.i64(-5_000..5_000);
             world.set_clock(host, skew_ms);
         }
@@ -288,7 +291,7 @@ fn isolation(world: &mut World) {
     world.run(500);
     let side = BTreeSet::from([host]);
     world.cut_off(&side, false);
-    // Shorter and longer than the failover takes.
+    // The cut may be shorter or longer than a failover takes.
     let ms = world.random.u64(500..12_000);
     world.run(ms);
     world.heal();
@@ -374,7 +377,7 @@ fn blackout(world: &mut World) {
     world.settle(SETTLE_MS);
 }
 
-/// Does something to all hosts in a random order: at once, or with pauses.
+/// Applies `act` to all hosts in a random order: at once, or with pauses.
 fn in_turn(world: &mut World, act: fn(&mut World, usize)) {
     let (mut hosts, pause_ms_max) = (Vec::from_iter(0..world.hosts.len()), [0, 200, 5_000][world.random.usize(..3)]);
     world.random.shuffle(&mut hosts);
@@ -422,8 +425,8 @@ fn false_start(world: &mut World) {
     world.avoided.clear();
 }
 
-/// Does to a replica what the stream of a claimant does. The claimant would have to die within a millisecond after that,
-/// which random faults do not achieve.
+/// Injects into a replica the first record from a node that claims the slot. That node would have to die within a
+/// millisecond of sending it, which random faults do not achieve.
 fn lost_claim(world: &mut World) {
     let slot = world.random.u16(..world.options.slots);
     let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());

@@ -11,7 +11,7 @@ use super::{
     world::{Options, World},
 };
 
-/// The number of these runs among the scenarios.
+/// The scenario id of these runs.
 const SCENARIO: u64 = 20;
 /// The time for which a change of owner may delay any request. A read may also wait once at each owner.
 const HANDOFF_MS: u64 = 250;

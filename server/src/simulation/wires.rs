@@ -11,7 +11,7 @@ use rondache_protocol::bus::identity::Identity;
 pub(super) enum Use {
     /// A replication stream: its number and its session.
     Stream(u16, u64),
-    /// Requests.
+    /// A link for remote requests.
     Forward,
 }
 

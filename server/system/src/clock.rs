@@ -69,9 +69,9 @@ pub mod simulated {
     /// The times that the simulated clocks show.
     #[derive(Clone, Copy, Debug)]
     pub struct Times {
-        /// Since 1970.
+        /// The Unix time.
         pub unix_ms: u64,
-        /// Since the machine started.
+        /// The time since the machine started.
         pub boot_ms: u64,
     }
 

@@ -1,5 +1,5 @@
-//! What the operating system provides to a node: clocks, limits, durable files, secret random numbers and listening sockets.
-//! Only [`os`] may use what a single system has.
+//! What the operating system provides to a node: clocks, limits, durable files, secret random numbers and listening
+//! sockets. Only [`os`] may use platform-specific features.
 
 pub mod clock;
 pub mod disk;

@@ -2,9 +2,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Clients get none of the last quarter of the open files, up to this many.
+/// A quarter of the file descriptors, but at most this many, is reserved for other uses than clients.
 const FILES_RESERVED_MAX: usize = 4096;
-/// macOS calls its hard limit infinite, and accepts no more than this.
+/// macOS reports an unlimited hard limit for open files, but accepts at most this value.
 const FILES_OF_MACOS: u64 = 10_240;
 
 /// The largest number of open files.

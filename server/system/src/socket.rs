@@ -12,7 +12,7 @@ pub fn bind(addr: SocketAddr, backlog: i32) -> io::Result<std::net::TcpListener>
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     if addr.is_ipv6() {
-        // IPv4 needs its own address in the settings.
+        // No dual-stack socket: IPv4 needs its own address in the settings.
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;

@@ -49,7 +49,7 @@ fn writes_from_the_services_threads_count_as_the_nodes_memory() {
     std::thread::spawn(move || set_many(&writer, 0..2048)).join().expect("no panic");
     let grown = node.memory.used_bytes() - before;
     assert!((8 * MIB..12 * MIB).contains(&grown), "{grown} bytes for 8 MiB of values");
-    // Another thread frees it.
+    // Free the values on another thread than the one that allocated them.
     for number in 0..2048 {
         run(&local, &[b"GETDEL", format!("k{number}").as_bytes()]);
     }
@@ -72,7 +72,7 @@ fn maxmemory_applies_to_writes_of_the_service() {
     let (node, local) = node(|settings| settings.maxmemory_bytes = 24 * MIB);
     set_many(&local, 0..16_384);
     let used = node.memory.used_bytes();
-    // Room is made before a write, whose size is not known yet.
+    // Allow some slack: the node evicts before a write, when the write's size is not known yet.
     assert!(used <= 24 * MIB + 64 * 1024, "{used} bytes used");
     let kept = (0..16_384).filter(|number| is_there(&local, *number)).count();
     // 24 MiB are 6,144 times 4 KiB. Keys and tables take a part of it.

@@ -16,7 +16,7 @@ const NO_KEY: &str = "-NOPERM No permissions to access a key|";
 const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel|";
 const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.|";
 
-/// A connection of a user that may do this.
+/// A connection that is logged in as a new user with these ACL rules.
 fn connect_as(node: &NodeProcess, rules: &str) -> Connection {
     let mut connection = node.connect();
     call::<()>(&mut connection, &format!("ACL SETUSER app on >secret {rules}"));

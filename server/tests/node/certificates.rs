@@ -12,7 +12,7 @@ use tokio_rustls::rustls::{
     version::{TLS12, TLS13},
 };
 
-/// A directory with `ca.crt`, the certificate of an authority, and with what it has signed.
+/// A directory with `ca.crt`, the certificate of an authority, and the certificates that this authority has signed.
 pub(crate) struct Certificates {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,

@@ -32,7 +32,7 @@ fn web_page_cannot_execute_commands() {
     // The redirect port must behave in the same way.
     let (_, redirect): (String, String) = call(&mut connection, "CONFIG GET redirect-listen");
     let redirect = redirect.rsplit_once(':').unwrap().1.parse().unwrap();
-    // A TLS session ticket is chosen by the page's own server, and can contain line ends.
+    // A malicious web server chooses the TLS session ticket that a browser sends, and can hide commands in it.
     let client_hello: &[u8] = b"\x16\x03\x01\x00\x20\x01 ticket\r\nFLUSHALL\r\nQUIT\r\n";
     let requests: [&[u8]; 7] = [
         b"POST / HTTP/1.1\r\nHost: 127.0.0.1:6379\r\nContent-Length: 16\r\n\r\nFLUSHALL\r\nQUIT\r\n",

@@ -52,7 +52,8 @@ fn key_count(connection: &mut Connection) -> usize {
     redis::cmd("DBSIZE").query(connection).expect("DBSIZE")
 }
 
-/// A node whose allocator has no per-thread caches. It would count the freed blocks in them as allocated.
+/// A node whose allocator has no per-thread caches. The allocator would count freed blocks in those caches as
+/// allocated.
 fn node_without_caches(arguments: &[&str]) -> NodeProcess {
     let mut command = Command::new(binary());
     command.env("_RJEM_MALLOC_CONF", "tcache:false");

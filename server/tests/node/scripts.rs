@@ -42,7 +42,7 @@ fn a_script_is_one_step_for_other_clients() {
     });
 }
 
-/// Asks again until a reply is as wanted.
+/// Polls until `ask` returns a value.
 fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {

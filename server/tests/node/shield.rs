@@ -162,7 +162,8 @@ fn lease_that_brings_nothing_passes_on() {
 /// A node that allows one load at a time, and on which one is under way. Also returns the FILL that ends it.
 fn with_one_load() -> (NodeProcess, Connection, String) {
     let (node, mut client) = shielded("LOADS 1 LEASE 60s");
-    // The token says when its load began. A lease counts for as long as such loads have taken.
+    // Backdate the load's start in the token by 30 s. A lease counts against `LOADS` for as long as such loads have
+    // taken.
     let (_, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
     let earlier = u64::from_str_radix(&token, 16).unwrap().wrapping_sub(30_000 << 32);
     (node, client, format!("FILL page:1 {earlier:016x} v"))
@@ -283,7 +284,7 @@ fn value_that_is_added_after_two_changes_is_in_doubt() {
     assert!(call::<i64>(&mut client, "TTL page:1") <= 9);
 }
 
-/// Else two loads with different bytes, such as a time, would keep a hot key in doubt for ever.
+/// Otherwise two loads whose values differ, for example in a timestamp, would keep a hot key in doubt for ever.
 #[test]
 fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
     let (_node, mut client) = shielded("LEASE 1s");
@@ -339,8 +340,8 @@ fn changed_rule_applies_to_keys_that_exist() {
     assert_eq!(found, [None, Some("v".to_owned())]);
 }
 
-/// What frameworks send after a nil. The programs in `cluster-tests/tests/clients/remember/` run the real ones, but for
-/// Spring.
+/// The commands that frameworks send after a nil. The programs in `cluster-tests/tests/clients/remember/` run the real
+/// frameworks, except Spring.
 const AFTER_NIL: [(&str, &[&str]); 5] = [
     ("Laravel", &["SETEX page:1 1000 new"]),
     ("Django", &["SET page:1 new NX EX 1000", "GET page:1"]),

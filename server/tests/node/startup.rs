@@ -136,9 +136,9 @@ struct Demo {
 }
 
 impl Demo {
-    /// Starts one on the first ports that are free. Returns it with its first port and its first words.
+    /// Starts a demo on the first free ports. Returns it with its first port and its initial output.
     fn start() -> (Self, u16, String) {
-        // Below the system's ephemeral ports, and different in each run of the tests.
+        // Choose ports below the system's ephemeral ports, and different in each run of the tests.
         let first = 20_000 + (std::process::id() % 490) as u16;
         let start = |port: u16| {
             let mut command = rondache(&["demo", "--port", &port.to_string()]);

@@ -260,7 +260,7 @@ fn client_can_kill_the_script_that_blocks_its_thread() {
     let (mut busy, mut other) = (secured.connect(), secured.connect());
     assert_eq!((busy.ask("PING"), other.ask("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
     busy.send_bytes(b"*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n");
-    // The commands before the script begins have their normal replies.
+    // Repeat until the script is running. Earlier commands get their normal replies.
     while !other.ask("GET k").starts_with("-BUSY") {}
     assert_eq!(other.ask("SCRIPT KILL"), "+OK");
     assert_eq!(other.ask("PING"), "+PONG");

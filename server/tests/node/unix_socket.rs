@@ -25,7 +25,7 @@ fn socket_has_its_mode_and_replaces_that_of_a_dead_node() {
         Command::new(env!("CARGO_BIN_EXE_rondache")).args(["--listen", "127.0.0.1:0"]).args(args).output().unwrap();
     let told = String::from_utf8_lossy(&second.stderr);
     assert!(!second.status.success() && told.contains(&format!("cannot listen on {path}: Address already in use")));
-    // This kills the process, so its socket stays.
+    // This kills the process, which leaves its socket file behind.
     drop(node);
     let _node = NodeProcess::alone(&args);
     assert_eq!(ask(path, "PING"), "+PONG");

@@ -12,7 +12,7 @@ use rondache_test_kit::wire::Wire;
 
 use super::support::settings;
 
-/// Long enough for a busy machine.
+/// A timeout that is long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes that have formed a cluster.
@@ -60,7 +60,7 @@ impl Formed {
         self.nodes.push(Node::start(settings).expect("loopback has ports"));
     }
 
-    /// Waits for a condition without an event, such as an agreement of all nodes, by polling.
+    /// Polls for a condition that has no event to wait on, such as an agreement of all nodes.
     pub(crate) fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !is_so(self) {

@@ -174,7 +174,7 @@ fn flush_waits_for_all_replicas_and_is_refused_if_there_are_too_few() {
     let mut client = formed.connect(0);
     client.call("SET k 1", "+OK\r\n");
     client.call("CONFIG SET write-acks 2", "+OK\r\n");
-    // Each owner uses its own setting.
+    // Wait until the setting has reached all nodes, because each owner reads its own copy.
     formed.wait_until("the setting is everywhere", |formed| {
         formed.nodes.iter().all(|node| node.node().settings.load().cluster.write_acks == 2)
     });

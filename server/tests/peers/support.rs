@@ -40,7 +40,7 @@ impl Cluster {
             let mut settings = settings();
             change(&mut settings);
             let node = Node::start(settings).expect("loopback has ports");
-            // Connects to the buses below, which do not support handshakes.
+            // Dial without a handshake, which the test's bus listeners do not support.
             node.node().cluster.forwarding.set_dialler(Arc::new(PlainDial));
             let bus = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has ports");
             buses.push(bus.local_addr().expect("a bound socket"));

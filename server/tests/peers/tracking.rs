@@ -84,7 +84,7 @@ fn noloop_excludes_own_changes_at_any_node() {
         assert_eq!([(); 4].map(|()| tracker.reply()), ["+OK", "+QUEUED", "*1", ":2"]);
         tracker.get(&key);
         tracker.call(&format!("DEL {key}"), ":1");
-        // This invalidation follows all earlier ones.
+        // Use another key as a barrier: its invalidation arrives after all earlier ones.
         tracker.get(&last);
         other.call(&format!("SET {last} 1"), "+OK\r\n");
         tracker.wait_for(&last);

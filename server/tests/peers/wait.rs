@@ -57,7 +57,7 @@ fn wait_continues_with_the_next_owner_and_ends_on_a_single_node() {
     client.call(&format!("SET {} 1", formed.key_with(1, 0)), "+OK\r\n");
     client.call("WAIT 1 20000", ":1\r\n");
     formed.nodes[1].node().shutdown.cancel();
-    // Without a timeout it would wait for ever.
+    // With the timeout 0, WAIT would block for ever if it did not notice that no replica is left.
     client.call("WAIT 1 0", ":0\r\n");
     formed.connect(0).call("WAIT 3 0", ":0\r\n");
 }

@@ -16,7 +16,7 @@ fn client_that_never_reads_uses_bounded_memory() {
     working.query(&["SET".as_bytes(), b"big", &vec![b'v'; 1 << 20]]).expect("a reply");
     let before = victim.rss_bytes();
     let mut silent: Vec<_> = (0..4).map(|_| victim.connect()).collect();
-    // Half a gigabyte of replies for each of them.
+    // Half a gigabyte of replies for each silent client.
     let pipeline = request(&["GET", "big"]).repeat(500);
     for wire in &mut silent {
         wire.send_bytes(&pipeline);
@@ -27,7 +27,7 @@ fn client_that_never_reads_uses_bounded_memory() {
         grown_max = grown_max.max(victim.rss_bytes().saturating_sub(before));
     }
     assert!(grown_max < UNREAD_BYTES_MAX, "grew by {grown_max} bytes");
-    // Each of them gets all replies when it reads again.
+    // A silent client gets all replies when it reads again.
     let first = &mut silent[0];
     for _ in 0..500 {
         assert_eq!(first.reply().map(|reply| text_of(&reply).len()), Some(1 << 20));
@@ -46,7 +46,7 @@ fn incomplete_requests_use_little_memory() {
     victim.assert_alive();
     let grown = victim.rss_bytes().saturating_sub(before);
     assert!(grown < 300 * 100_000, "grew by {grown} bytes");
-    // Each of them can continue where it stopped.
+    // Each client can continue where it stopped.
     for (number, wire) in wires.iter_mut().enumerate() {
         wire.send_bytes(&whole[number % whole.len()..]);
         assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some("OK"));

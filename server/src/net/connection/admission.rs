@@ -15,17 +15,18 @@ use tokio::time::{sleep, timeout};
 
 use super::{BatchEnd, Connection, READ_BUF_LEN};
 
-/// How often a waiting request checks the budget, and the holder of the overdraft its own pace.
+/// How often a waiting request checks the memory budget, and how often the overdraft's holder checks its receive rate.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// While others wait for the overdraft, its holder may fall behind this pace by [`STALL_MAX`].
+/// The minimum receive rate of the overdraft's holder while other clients wait. A holder that falls behind by more than
+/// [`STALL_MAX`] is disconnected.
 const BYTES_PER_MS_MIN: usize = 256;
 const STALL_MAX: Duration = Duration::from_secs(2);
 
-/// The pace to which congestion slows large requests.
+/// The rate to which large requests are throttled while earlier requests use up the memory budget.
 const CONGESTED_BYTES_PER_MS: usize = 8 * 1024;
 
-/// The overdraft, and the progress of its holder.
+/// A connection's right to read one request beyond the memory budget, and its progress in reading that request.
 pub(super) struct Loan {
     overdraft: Overdraft,
     is_medium: bool,
@@ -50,14 +51,14 @@ impl Connection {
         if received + missing <= SMALL_BYTES_MAX || self.has_more || self.refusal.is_some() {
             return true;
         }
-        // A long argument was checked before its first byte.
+        // Skip the check while a long argument is being received: its length was checked before its first byte.
         if let Some(len_max) = self.incoming.is_none().then(|| memory.request_len_max())
             && received + missing > len_max
         {
             (self.refusal, self.long_arg, self.loan) = (Some(CommandError::NoRoom(len_max)), None, None);
             return true;
         }
-        // A client that pauses lets the next one go ahead, unless it holds much memory.
+        // A client that has stopped sending gives up the overdraft, unless it already holds much memory.
         let is_medium = received + missing <= MEDIUM_BYTES_MAX;
         let holds_little = is_medium || received <= SMALL_BYTES_MAX;
         self.loan.take_if(|loan| loan.is_medium != is_medium || holds_little && loan.received == received);

@@ -1,4 +1,4 @@
-//! The begin of a connection with TLS.
+//! The TLS handshake of a client's connection.
 
 use std::{
     io,
@@ -12,11 +12,11 @@ use tokio::{sync::Semaphore, time::timeout};
 use super::Connection;
 use crate::net::{listener, transport::Transport};
 
-/// The longest duration of a handshake.
+/// The timeout of a TLS handshake.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// Has one permit, which the thread's handshakes take in turns.
+    /// A single permit, so that only one handshake per thread computes at a time.
     static TURNS: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
@@ -27,7 +27,7 @@ impl Connection {
         let turns = TURNS.with(Arc::clone);
         let outcome = tokio::select! {
             biased;
-            // There are no messages yet, so it is the order to close.
+            // A new client has no messages, so anything in its mailbox is an order to close.
             () = Self::input_or_mail(&self.transport, &self.session, false) => return false,
             outcome = timeout(PATIENCE, stream.handshake(&turns)) => outcome,
         };
@@ -44,7 +44,7 @@ impl Connection {
         // The users may have changed during the handshake, for example because the node has joined its cluster.
         let refusal = listener::refusal(&self.node, client.addr.ip());
         self.session.log_out(&self.node.settings.load().users);
-        // Only now can the client read the reason.
+        // A refusal is sent only after the handshake, because the client could not read it earlier.
         let Some(refusal) = refusal else {
             if let Some(certificate) = stream.peer_certificate() {
                 let names = names_in(&certificate, self.node.settings.load().tls.user_field);

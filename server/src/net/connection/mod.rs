@@ -79,19 +79,19 @@ pub(crate) struct Connection {
     unsent: Unsent,
     /// Whether `pending` may hold complete requests.
     has_more: bool,
-    /// The part of its buffers that is counted as clients' memory.
+    /// The size of this connection's buffers, as last counted in the clients' memory.
     counted_bytes: usize,
     /// Whether the node is shutting down. Then only replies are still sent.
     is_draining: bool,
     /// The remote requests of the last batch. Their replies are awaited before anything else.
     remote: Option<RemoteBatchKey>,
-    /// For the buffers of those requests.
+    /// Counts the buffers of the remote requests as in-flight memory.
     remote_charge: Charge,
-    /// Set while the incomplete request is read beyond the budget.
+    /// Set while the incomplete request is read beyond the memory budget.
     loan: Option<Box<admission::Loan>>,
-    /// Set while the incomplete request is discarded.
+    /// The error for a refused request. Set while the rest of that request is read and discarded.
     refusal: Option<CommandError>,
-    /// The messages for other nodes that its commands have caused since it last waited for them.
+    /// The bytes that this client has published to other nodes since it last waited for them to catch up.
     published_bytes: usize,
 }
 
@@ -106,7 +106,7 @@ impl Connection {
         if let Transport::Unix(_) = &*transport {
             client.facts.lock().unix_socket = Some(settings.unix_socket.as_str().into());
         }
-        // A client of the Unix socket learns the ports that exist.
+        // If the node has only TLS ports, advertise those to a client of the Unix socket, too.
         client.uses_tls.store(uses_tls || !settings.has_plain_port, Ordering::Relaxed);
         let session = Session::connected(client, purpose, &settings.users);
         session.client.is_redirecting.store(session.caller.is_redirected(), Ordering::Relaxed);
@@ -172,7 +172,7 @@ impl Connection {
         }
     }
 
-    /// A turn that continues an incomplete request.
+    /// Continues reading an incomplete request, once the memory budget admits it.
     async fn admitted_turn(&mut self) -> BatchEnd {
         if !self.admit().await {
             return BatchEnd::Close;
@@ -183,7 +183,7 @@ impl Connection {
             return turn.await;
         }
         let end = tokio::time::timeout(admission::CHECK_INTERVAL, turn).await.unwrap_or(BatchEnd::Drained);
-        // The connection is going to wait for something else.
+        // Release the overdraft, because the connection is about to wait for something other than input.
         self.loan.take_if(|_| self.has_more || !self.unsent.is_empty());
         end
     }
@@ -196,7 +196,7 @@ impl Connection {
             self.node.shutdown.run_until_cancelled(self.node.hub.broadcasts.wait_for_peers()).await;
         }
         if !self.pending.is_empty() {
-            // Its socket probably has more, and would keep the worker for many further turns.
+            // Yield, because this client probably has more input and would monopolise the worker.
             tokio::task::yield_now().await;
         }
     }
@@ -230,7 +230,7 @@ impl Connection {
         let turn = self.read_and_execute(cx, worker, read_buf, out);
         self.node.hub.tracking.flush();
         if let Some(remote) = self.remote {
-            // The replies of this node wait for those of other nodes.
+            // Hold back the local replies until the remote replies have arrived, to keep the order.
             worker.links.remote(remote).into_iter().for_each(|remote| {
                 std::mem::swap(&mut remote.local, out);
                 self.remote_charge.set_if_large(remote.memory_usage());
@@ -248,9 +248,9 @@ impl Connection {
         }
         match turn {
             Poll::Pending if !self.unsent.is_empty() => Poll::Ready(BatchEnd::Drained),
-            // There are more messages than are taken at once.
+            // The mailbox had more messages than one turn takes, so run another turn.
             Poll::Pending if self.session.client.mailbox.is_filled() => Poll::Ready(BatchEnd::Drained),
-            // The registered waker is always that of this task, and stays until it is used.
+            // No need to register again: the mailbox keeps this task's waker until it wakes the task.
             Poll::Pending if self.session.client.mailbox.is_armed() => Poll::Pending,
             Poll::Pending if self.session.client.mailbox.register(cx.waker()) => Poll::Ready(BatchEnd::Drained),
             ready => ready,
@@ -272,7 +272,7 @@ impl Connection {
             return self.receive_arg(cx, worker, read_buf, out);
         }
         let is_fresh = self.pending.is_empty();
-        // What comes with TLS is copied in any case.
+        // TLS input is copied anyway, so a short first read would save nothing.
         let has_direct_reads = !matches!(*self.transport, Transport::Tls(_));
         let read_buf = if self.had_long_arg && has_direct_reads { &mut read_buf[..FIRST_READ_LEN] } else { read_buf };
         let read = if is_fresh { self.poll_read_into(cx, read_buf) } else { self.poll_read_more(cx) };
@@ -287,7 +287,7 @@ impl Connection {
         let mut from = 0;
         let turn = self.execute(worker, &read_buf[..len], &mut from, out);
         self.keep(worker, &read_buf[from..len]);
-        // The argument has arrived at once, and was copied. The next one will be received without a copy.
+        // A long argument has arrived in a single read, and was copied. The next one will be received without a copy.
         self.had_long_arg |= from == len && len > COPIED_LEN_MAX && worker.runner.batch.is_one_long(COPIED_LEN_MAX);
         Poll::Ready(turn)
     }
@@ -339,7 +339,7 @@ impl Connection {
 
     /// Reads more bytes of an incomplete request. The size of the read follows from what the request is known to need.
     fn poll_read_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        // An announced length alone gets little memory. The steps grow with the received bytes.
+        // Grow the buffer with the bytes received, so that a client cannot allocate memory by only announcing a length.
         let step_max = self.pending.len().clamp(READ_BUF_LEN, 16 * READ_BUF_LEN);
         let step = self.parser.bytes_wanted().clamp(READ_BUF_LEN / 4, step_max);
         self.pending.reserve(step);
@@ -354,7 +354,7 @@ impl Connection {
     }
 
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> BatchEnd {
-        // If a command is held up by a script, the stand-in must not answer the requests behind it.
+        // If a command is held up by a script, `standin` must not answer the requests behind it.
         self.session.client.awaits_replies.store(true, Ordering::Relaxed);
         worker.runner.settings.refresh(&self.node.settings);
         self.session.follow(&worker.runner.settings.users);
@@ -402,7 +402,7 @@ impl Connection {
             return BatchEnd::Close;
         }
         if reason != CloseReason::OutputLimit {
-            // The socket accepts most of a last message at once. The connection is closed anyway.
+            // Best effort: try once to send the remaining output before closing.
             let _ = self.unsent.send(&self.transport);
         }
         self.unsent.clear();
@@ -454,7 +454,7 @@ impl Connection {
     #[inline]
     fn note_buffers(&mut self) {
         self.session.client.mailbox.set_unsent(self.unsent.len());
-        // A long argument leaves the head of its request in `pending`.
+        // Checking `pending` also covers long arguments, because the start of their request stays there.
         if self.counted_bytes > 0
             || self.pending.capacity() > 0
             || !self.unsent.is_empty()

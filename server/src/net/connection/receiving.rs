@@ -28,7 +28,7 @@ pub(super) const FIRST_READ_LEN: usize = 1024;
 /// Up to this length, copying an argument from the read buffer takes less time than another read.
 pub(super) const COPIED_LEN_MAX: usize = 32 * 1024;
 
-/// Earlier arguments are names and keys.
+/// The lowest index of an argument that may get its own blocks. Earlier arguments are command names and keys.
 const INDEX_MIN: usize = 2;
 
 /// A long argument that is being received.

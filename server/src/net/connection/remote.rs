@@ -75,7 +75,8 @@ impl Connection {
         }
     }
 
-    /// Whether the connection goes on after a transaction that may have closed it.
+    /// Flushes the remaining replies. Returns `false` if the connection must close, for example because the transaction
+    /// closed it.
     async fn has_sent_last(&mut self) -> bool {
         (self.unsent.is_empty() || self.write_unsent().await) && !self.session.modes.closes
     }
@@ -95,7 +96,7 @@ impl Connection {
         // Register first, then check. Otherwise an event in between would be missed.
         let has_mail = interruptions.is_blocking && self.session.client.mailbox.register(cx.waker());
         if has_mail && self.session.client.mailbox.is_killed() {
-            // The connection stays until the owner has ended the wait, so that an element which it has taken meanwhile
+            // The connection stays until the owner has ended the wait, so that an element which it has popped meanwhile
             // still reaches the client.
             if worker.links.remote(key).is_none_or(|remote| remote.has_waiting()) {
                 return Poll::Ready(None);
@@ -181,7 +182,8 @@ impl Connection {
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
         if remote.may_take_long() && remote.items.first().is_some_and(|pop| pop.is_write) {
-            // No client caches what it has popped, so an invalidation cannot come too early.
+            // Send queued messages before the reply. This is safe for invalidations, because no client caches a popped
+            // element.
             self.queue_messages(u64::MAX);
         }
         let is_straight = remote.is_straight();
@@ -202,8 +204,8 @@ impl Connection {
             }
         }
         self.session.note_written(&remote.written);
-        // Before the reply is sent. After it the client may block again, and a CLIENT UNBLOCK must then end that new
-        // wait.
+        // Clear the blocked state before sending the reply. Afterwards the client may block again, and a CLIENT UNBLOCK
+        // must then end that new wait.
         self.session.client.end_remote_wait();
         let is_sent = replies.is_empty() || !self.is_over_limit(worker, replies.len()) && self.send(worker, replies);
         if !is_sent {

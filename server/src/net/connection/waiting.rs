@@ -99,7 +99,7 @@ impl Connection {
             Delay::Thaw => self.node.cluster.guard.wait_open().await,
             Delay::Pending(pause) => tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                // Anything that the client sends ends the wait of its reads.
+                // Any input from the client ends its reads' wait for other clients' loads.
                 () = poll_fn(|cx| self.transport.poll_more(cx)), if !reads.is_over => reads.is_over = true,
             },
         }

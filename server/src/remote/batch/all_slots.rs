@@ -18,17 +18,17 @@ use super::{Kind, RemoteBatch, RemoteRequest, State, Target};
 /// The state of [`Kind::AllSlots`].
 #[derive(Debug)]
 pub(crate) struct AllSlots {
-    /// The request, of which each part is a copy.
+    /// The original request. Each node gets a copy of it.
     request: RemoteRequest,
     missing: SlotMask,
     /// The number of parts from earlier rounds.
     settled: usize,
-    /// The slots of each part of this round.
+    /// The slots assigned to each node in this round.
     pub(super) shares: Vec<(Target, SlotMask)>,
 }
 
 impl RemoteBatch {
-    /// Replaces the batch's only request with the parts of the first round.
+    /// Replaces the batch's only request with one request per node, for the first round.
     pub(crate) fn begin_covering(&mut self, routing: &Routing) {
         let Some(request) = self.items.pop() else { return };
         self.kind =
@@ -44,7 +44,8 @@ impl RemoteBatch {
         for mut item in self.items.split_off(walk.settled) {
             let reply = if let State::Done { from, len } = item.state { from..from + len } else { 0..0 };
             match split_part(&self.replies[reply.clone()], is_flush) {
-                // INVALIDATE may have deleted keys of a slot that left before its end.
+                // Drop a reply that covers no slot, unless it counts deleted keys. INVALIDATE may have deleted keys in
+                // a slot that moved away before the command finished.
                 Some((covered, rest))
                     if covered == SlotMask::none() && (!is_flush || rest.iter().all(|byte| *byte == 0)) =>
                 {
@@ -60,7 +61,8 @@ impl RemoteBatch {
                         self.replies.extend(reply.bytes());
                     }
                 }
-                // An error ends the command. So does a read of release 0.1, which would list the same keys again.
+                // An error ends the command. So does a read's reply from a node of release 0.1: it does not name the
+                // covered slots, so another round would list the same keys again.
                 None => is_last = true,
             }
             self.items.push(item);
@@ -82,7 +84,7 @@ impl RemoteBatch {
         for slot in walk.missing.iter() {
             let route = routing.route(slot);
             is_down |= route == Route::Down;
-            // A slot between owners may be this node's by the time that the part runs.
+            // Assign a slot without an owner to this node, which may own it by the time the request runs.
             let target = if let Route::Peer(peer) = route { Target::Node(peer) } else { Target::Here };
             if shares.get(at).is_none_or(|(last, _)| *last != target) {
                 at = shares.iter().position(|(known, _)| *known == target).unwrap_or(shares.len());
@@ -90,7 +92,7 @@ impl RemoteBatch {
             }
             shares[at].1.insert(slot);
         }
-        // RANDOMKEY takes the first part's key.
+        // Shuffle the nodes, because RANDOMKEY returns the first node's key.
         fastrand::shuffle(shares);
         self.items.extend(shares.iter().map(|(target, _)| RemoteRequest { target: *target, ..walk.request.clone() }));
         (self.unresolved, self.gathers[0].parts) = (shares.len(), self.items.len());

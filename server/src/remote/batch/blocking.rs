@@ -1,7 +1,7 @@
 //! A command that may block at its owner, such as BLPOP.
 //!
-//! While it is blocked there, the owner decides when that ends. Reaching an owner has a deadline, which starts again each
-//! time.
+//! While the command is blocked, the owner handles its timeout. The request deadline applies to reaching an owner, and
+//! restarts whenever an owner is lost.
 
 use std::time::{Duration, Instant};
 
@@ -17,19 +17,19 @@ pub(crate) struct Blocking {
     /// The end of the command's timeout. `None`: it has none.
     times_out_at: Option<Instant>,
     is_at_owner: bool,
-    /// The turn that its first owner has given it. 0: none yet.
+    /// The command's position among blocked clients, as assigned by its first owner. 0: none yet.
     pub(crate) turn: u64,
 }
 
 impl Blocking {
-    /// `timeout` is the command's own.
+    /// `timeout` is the command's timeout argument, not the request deadline.
     pub(crate) fn new(timeout: Option<Duration>, turn: u64, now: Instant) -> Self {
         Self { times_out_at: timeout.and_then(|timeout| now.checked_add(timeout)), is_at_owner: false, turn }
     }
 }
 
 impl RemoteBatch {
-    /// Moves the deadline of a blocking command that has reached an owner, or has lost it.
+    /// Updates the deadline when a blocking command reaches an owner, or loses its owner.
     pub(crate) fn follow_blocked(&mut self, now: Instant, patience: Duration) {
         let is_at_owner = !self.has_waiting();
         let Kind::Blocking(blocking) = &mut self.kind else { return };
@@ -39,10 +39,11 @@ impl RemoteBatch {
             self.schedule.deadline = times_out_at.map(|at| at + patience);
         } else if was_at_owner {
             self.schedule.deadline = Some(times_out_at.map_or(now, |at| at.min(now)) + patience);
-            // If the lost owner has executed it without the reply arriving here, that was shortly before now.
+            // Reset the request's age. If the lost owner executed the command and the reply was lost, that happened
+            // only moments ago.
             let lost_at = now.checked_sub(Duration::from_millis(LOSS_NOTICED_MS)).unwrap_or(now);
             self.schedule.began = self.schedule.began.max(lost_at);
-            // The next owner lets it wait for the rest of the time only.
+            // Send only the remaining timeout to the next owner.
             let rest_ms = times_out_at.map(|at| at.saturating_duration_since(now).as_millis() as u64);
             if let Some(request) = rest_ms.and_then(|rest_ms| with_timeout(&self.requests, rest_ms)) {
                 self.rewrite(&request);
@@ -50,12 +51,12 @@ impl RemoteBatch {
         }
     }
 
-    /// Whether it is a blocking command that was sent to a peer in this frame.
+    /// Whether the batch is a blocking command that was sent to a peer in this frame.
     pub(crate) fn waits_at(&self, peer: PeerIndex, frame: u16) -> bool {
         matches!(self.items.as_slice(), [item] if item.is_blocking && item.state == State::Sent { peer, frame })
     }
 
-    /// Replaces the bytes of its only request, in case that it must be sent again.
+    /// Replaces the bytes of the batch's only request, for a possible retry.
     pub(crate) fn rewrite(&mut self, request: &[u8]) {
         self.requests.clear();
         self.requests.extend_from_slice(request);

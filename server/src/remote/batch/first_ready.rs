@@ -1,4 +1,4 @@
-//! BLPOP and its kin with keys of several slots.
+//! Blocking pops, such as BLPOP, whose keys are in several slots.
 //!
 //! The command cannot wait at all owners at once, because two of them could each take an element. So the entry node
 //! probes one key after the other, in the order of their priority, and pauses between two rounds. A probe is the
@@ -24,11 +24,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 pub(crate) struct FirstReady {
     db: Database,
     args: OwnedArgs,
-    /// The argument that is being probed.
+    /// The argument index of the key that is being probed.
     key: usize,
     /// When the first probe returned.
     since: Option<Instant>,
-    /// `None`: no limit.
+    /// The command's timeout. `None`: no limit.
     timeout: Option<Duration>,
     /// The reply after CLIENT UNBLOCK, unless the running probe takes an element.
     stopped_with: Option<&'static [u8]>,
@@ -65,7 +65,7 @@ impl FirstReady {
 }
 
 impl RemoteBatch {
-    /// Adds the probe of the present key.
+    /// Adds the probe of the current key.
     pub(crate) fn push_probe(&mut self) {
         let Kind::FirstReady(waiting) = std::mem::take(&mut self.kind) else { return };
         let args = waiting.args();

@@ -8,7 +8,7 @@
 //! knows at which position of that buffer its own reply belongs. When every item has a reply, [`RemoteBatch::assemble`]
 //! merges them in the order of the requests.
 //!
-//! That is all for a plain batch. Each other [`Kind`] has a module with its state and its steps.
+//! A plain batch needs nothing more. Every other [`Kind`] has a module with its state and logic.
 
 pub(crate) mod all_slots;
 pub(crate) mod blocking;
@@ -50,15 +50,15 @@ pub(crate) struct RemoteBatch {
     pub(crate) items: Vec<RemoteRequest>,
     /// Replies of requests that ran on this node.
     pub(crate) local: Vec<u8>,
-    /// The replies to the items.
+    /// The replies to the remote requests in `items`.
     pub(crate) replies: Vec<u8>,
     pub(crate) gathers: Vec<Gather>,
-    /// Items that have neither a reply nor a failure.
+    /// The number of requests that have neither a reply nor a failure.
     pub(crate) unresolved: usize,
-    /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is the index of an
-    /// item.
+    /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is an index into
+    /// `items`.
     pub(crate) unacked: Vec<UnackedWrite>,
-    /// The slots' positions after the items' writes.
+    /// The slots' positions after the requests' writes.
     pub(crate) written: Vec<Written>,
     /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
     pub(crate) replies_len_max: Option<usize>,
@@ -66,30 +66,31 @@ pub(crate) struct RemoteBatch {
     pub(crate) kind: Kind,
     /// Whether a request may enter its owner's slow log.
     pub(crate) is_timed: bool,
-    /// The client's address and name, if the owners are to know them.
+    /// The client's address and name, if they are sent to the owners for their command logs.
     pub(crate) client: Option<(SocketAddr, String)>,
 }
 
-/// When a batch is sent, sent again, and given up.
+/// The timing of a batch's attempts, retries and deadline.
 #[derive(Debug)]
 pub(crate) struct Schedule {
-    /// When the requests arrived. For a blocked command that lost its owner: shortly before that.
+    /// When the requests arrived. For a blocked command that lost its owner: shortly before the loss.
     pub(crate) began: Instant,
     /// The end of all attempts. `None`: no limit (blocking commands).
     pub(crate) deadline: Option<Instant>,
-    /// Whether the deadline was extended once for items that waited behind abandoned writes.
+    /// Whether the deadline was extended once for reads that were queued behind writes that failed for lack of
+    /// replicas.
     pub(crate) is_extended: bool,
-    /// When rejected items are sent again, unless routes change earlier.
+    /// When rejected requests are sent again, unless routes change earlier.
     pub(crate) retry_at: Option<Instant>,
-    /// Set if an item is pending: the pause before it is sent again.
+    /// The pause before the next attempt, if an owner has replied that a request is pending.
     pub(crate) pause: Option<Duration>,
-    /// How often items were rejected or lost. Determines the pause before the next attempt.
+    /// How often requests were rejected or lost. Determines the pause before the next attempt.
     pub(crate) tries: u32,
     /// Frames sent so far.
     pub(crate) frames: u16,
     /// The counter of route changes at the last dispatch.
     pub(crate) seen_changes: u64,
-    /// Its share of the worker's count of waiting bytes.
+    /// This batch's contribution to `Links::parked_bytes`.
     pub(crate) parked_bytes: usize,
     pub(crate) waker: Option<std::task::Waker>,
 }
@@ -124,10 +125,10 @@ impl Default for Schedule {
     }
 }
 
-/// What a batch consists of. All kinds but the first are a single command, with steps of their own.
+/// The type of a batch. Every kind except `Plain` is a single command with its own logic.
 #[derive(Debug)]
 pub(crate) enum Kind {
-    /// Requests that each have their reply after one round.
+    /// Ordinary requests, which need one round trip each.
     Plain(Plain),
     /// A command that may block at its owner.
     Blocking(Blocking),
@@ -158,18 +159,19 @@ pub(crate) struct Plain {
     pub(crate) begins_watch: bool,
 }
 
-/// The wait of a batch's reads.
+/// The state of a batch's reads that may wait for other clients to load their keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reads {
     /// How long the client had waited before the batch began (ms).
     pub(crate) waited_before_ms: u32,
-    /// Whether an owner has let one of them wait.
+    /// Whether an owner has let one of the reads wait.
     pub(crate) has_waited: bool,
-    /// Whether they wait no longer.
+    /// Whether the reads must not wait any longer.
     pub(crate) is_over: bool,
 }
 
-/// If more replies than this have arrived, those that are next in order are sent before further requests.
+/// Once more reply bytes than this are buffered, the replies that are ready go to the client before further requests
+/// are sent.
 pub(crate) const REPLIES_HELD_MAX: usize = 4 * 1024 * 1024;
 
 /// Buffers that grew beyond this are freed when the batch has ended.
@@ -208,7 +210,7 @@ impl RemoteBatch {
         });
     }
 
-    /// Sets an item's state. An item that is done or failed stays as it is.
+    /// Sets a request's state. A request that is done or failed stays as it is.
     pub(crate) fn resolve(&mut self, index: usize, state: State) {
         let Some(item) = self.items.get_mut(index) else { return };
         if matches!(item.state, State::Waiting | State::Sent { .. }) {
@@ -219,7 +221,8 @@ impl RemoteBatch {
         }
     }
 
-    /// The preface of the requests for a node, if they need one.
+    /// The context that is sent to `node` ahead of its requests, if any: queue position, client address, slots to
+    /// cover.
     pub(crate) fn preface(&self, node: Target) -> Option<Preface> {
         let (turn, slots) = match &self.kind {
             Kind::AllSlots(walk) => (0, walk.shares.iter().find(|(of, _)| *of == node)?.1.as_bytes().to_vec()),
@@ -230,7 +233,7 @@ impl RemoteBatch {
         Some(Preface { turn, client: self.client.clone(), slots })
     }
 
-    /// Drops the parts for dead nodes. For a WAIT they fail instead, which counts as no replica.
+    /// Drops the requests that are addressed to dead nodes. For a WAIT they fail instead, which counts as no replica.
     pub(crate) fn leave_out(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
         for index in (0..self.items.len()).rev() {
             let item = &self.items[index];
@@ -257,7 +260,7 @@ impl RemoteBatch {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
-    /// Records that an item has no reply yet, and must be sent again.
+    /// Records that a request has no reply yet, and must be sent again.
     pub(crate) fn put_off(&mut self, index: usize, now: Instant) {
         self.resolve(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
@@ -276,7 +279,7 @@ impl RemoteBatch {
         u32::try_from(now.saturating_duration_since(self.schedule.began).as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// Ends the wait of the reads: the client has got a lease, or has sent more.
+    /// Stops the reads from waiting for other clients' loads: the client has got a lease, or has sent more.
     pub(crate) fn end_read_wait(&mut self) {
         let Some(reads) = self.reads_mut().filter(|reads| !reads.is_over) else { return };
         reads.is_over = true;
@@ -284,7 +287,7 @@ impl RemoteBatch {
         self.items.iter_mut().for_each(|item| item.manner.patience = Patience::None);
     }
 
-    /// Marks the items of a lost frame as waiting again. `was_sent`: the peer may have executed them.
+    /// Marks the requests of a lost frame as waiting again. `was_sent`: the peer may have executed them.
     pub(crate) fn lose(&mut self, frame: u16, was_sent: bool) {
         for item in &mut self.items {
             if let State::Sent { frame: of, peer } = item.state
@@ -299,12 +302,12 @@ impl RemoteBatch {
         }
     }
 
-    /// Whether an item waits to be sent, or to run here.
+    /// Whether a request waits to be sent, or to run here.
     pub(crate) fn has_waiting(&self) -> bool {
         self.unresolved > 0 && self.items.iter().any(|item| item.state == State::Waiting)
     }
 
-    /// Whether an item may be sent before its pause is over, because its slot's route has changed since the last
+    /// Whether a request may be sent before its pause is over, because its slot's route has changed since the last
     /// attempt.
     pub(crate) fn has_new_route(&self, routing: &Routing) -> bool {
         let is_new = |item: &RemoteRequest| {
@@ -332,7 +335,7 @@ impl RemoteBatch {
         }
     }
 
-    /// Records whether the item waits at its owner for missing replicas.
+    /// Records whether the request waits at its owner for missing replicas.
     pub(crate) fn note_lacking(&mut self, index: usize, lacks_replicas: bool) {
         if let Some(item) = self.items.get_mut(index) {
             item.lacks_replicas = lacks_replicas;
@@ -369,10 +372,10 @@ impl RemoteBatch {
     }
 }
 
-/// The slot of an item that goes to a node rather than to a slot's owner.
+/// The slot of a request that goes to a node rather than to a slot's owner.
 pub(crate) const NO_SLOT: u16 = u16::MAX;
 
-/// Where an item goes.
+/// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     /// To the owner of its slot at the time of sending.
@@ -385,7 +388,7 @@ pub(crate) enum Target {
     Node(PeerIndex),
 }
 
-/// The state of an item.
+/// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// To be sent, or run here, as soon as its slot has an owner.
@@ -397,14 +400,14 @@ pub(crate) enum State {
         /// The number of the frame within its batch.
         frame: u16,
     },
-    /// Its reply is in [`RemoteBatch::replies`].
+    /// The request's reply is in [`RemoteBatch::replies`].
     Done {
         /// Start of the reply.
         from: usize,
         /// Length of the reply.
         len: usize,
     },
-    /// It gets an error.
+    /// The request has failed, and the client gets this error.
     Failed(ForwardFailure),
 }
 
@@ -416,34 +419,35 @@ pub(crate) struct RemoteRequest {
     pub(crate) slot: u16,
     pub(crate) target: Target,
     pub(crate) manner: Manner,
-    /// The number in its write id. Assigned when it is sent or run for the first time.
+    /// The sequence number in the request's write id. Assigned when the request is first sent or run.
     pub(crate) number: u64,
     pub(crate) state: State,
     /// The slot's route at the last attempt. While it is the same, an early retry is useless.
     pub(crate) seen: Option<Route>,
-    /// Whether a node that did not reply may have executed it.
+    /// Whether a node that did not reply may have executed the request.
     pub(crate) may_have_run: bool,
-    /// Its command, if it may share a reply with equal reads. Only its first attempt may.
+    /// The command's index, if the request may share a reply with identical reads. Only a first attempt may.
     pub(crate) mergeable_as: Option<u16>,
-    /// The last two peers that have received it and have not replied. A blocking request has none: it may see any
-    /// number of owners.
+    /// The last two peers that received the request and did not reply. Not recorded for a blocking request, which may
+    /// outlast any number of owners.
     pub(crate) lost_at: [Option<PeerIndex>; 2],
-    /// Whether it can change data.
+    /// Whether the request can change data.
     pub(crate) is_write: bool,
-    /// Whether it may block at its owner for longer than any deadline.
+    /// Whether the request may block at its owner for longer than any deadline.
     pub(crate) is_blocking: bool,
     /// Whether the client wants no reply.
     pub(crate) is_silent: bool,
-    /// Whether the slot's owner has too few replicas for it, so that it waits.
+    /// Whether the request waits because its slot has too few replicas.
     pub(crate) lacks_replicas: bool,
-    /// The index in [`RemoteBatch::gathers`] of the split command that it belongs to.
+    /// The index in [`RemoteBatch::gathers`] of the split command that the request belongs to.
     pub(crate) gather: Option<u16>,
     /// The position in [`RemoteBatch::local`] where its reply belongs.
     pub(crate) at: usize,
 }
 
 impl RemoteRequest {
-    /// Whether two nodes have died while they had it. It may be the cause, so no third one gets it.
+    /// Whether two nodes have died while handling this request. The request may have crashed them, so it is not sent to
+    /// a third.
     pub(crate) fn has_seen_two_deaths(&self, routing: &Routing) -> bool {
         let is_dead = |peer| routing.peer(peer).is_some_and(|peer| peer.is_dead);
         matches!(self.lost_at, [Some(last), Some(before)] if is_dead(last) && is_dead(before))
@@ -466,7 +470,7 @@ pub(crate) struct NewRequest {
 
 impl RemoteBatch {
     /// Fails the writes that wait for replicas, and the writes behind them on the same slots. Returns whether reads
-    /// waited behind them, which can run now.
+    /// waited behind these writes and can run now.
     pub(crate) fn give_up_replicas(&mut self) -> bool {
         let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_replicas;
         let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
@@ -484,7 +488,7 @@ impl RemoteBatch {
         is_freed
     }
 
-    /// Fails all items that are neither done nor failed.
+    /// Fails all requests that are neither done nor failed.
     pub(crate) fn give_up(&mut self, why_waiting: impl Fn(&RemoteRequest) -> ForwardFailure) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
@@ -509,19 +513,19 @@ impl RemoteBatch {
         }
     }
 
-    /// Fails the items that wait to be sent. Items that were sent still get their replies.
+    /// Fails the requests that wait to be sent. Requests that were sent still get their replies.
     pub(crate) fn give_up_waiting(&mut self, why: ForwardFailure) {
         (0..self.items.len()).for_each(|index| self.fail_waiting(index, why));
     }
 
-    /// Fails an item that waits to be sent, or to be sent again.
+    /// Fails a request that waits to be sent, or to be sent again.
     pub(crate) fn fail_waiting(&mut self, index: usize, why: ForwardFailure) {
         let Some(item) = self.items.get(index).filter(|item| item.state == State::Waiting) else { return };
         let failure = if item.may_have_run { ForwardFailure::OutcomeUnknown } else { why };
         self.resolve(index, State::Failed(failure));
     }
 
-    /// Fails the items of a frame that cannot be sent.
+    /// Fails the requests of a frame that cannot be sent.
     pub(crate) fn fail_frame(&mut self, frame: u16, why: ForwardFailure) {
         let is_in = |item: &RemoteRequest| matches!(item.state, State::Sent { frame: of, .. } if of == frame);
         let items: Vec<usize> = (0..self.items.len()).filter(|index| is_in(&self.items[*index])).collect();
@@ -543,7 +547,7 @@ impl RemoteBatch {
         item.may_have_run |= item.is_write;
     }
 
-    /// The replicas have not confirmed these writes of this node. Writes to slots that moved are sent to the new
+    /// Handles local writes that the replicas have not confirmed. Writes to slots that moved are sent to the new
     /// owners; the other replies become errors.
     pub(crate) fn reject_unconfirmed(&mut self, unconfirmed: &[UnackedWrite]) {
         let mut lost = Vec::new();
@@ -558,8 +562,8 @@ impl RemoteBatch {
         self.reject_unconfirmed_local(unconfirmed);
     }
 
-    /// Sends items that ran here again, to the new owners of their slots, together with the items that followed them on
-    /// these slots.
+    /// Retries locally executed requests at the new owners of their slots, together with the later requests for the
+    /// same slots.
     fn retry_lost(&mut self, mut lost: Vec<usize>) {
         lost.sort_unstable();
         for index in &lost {
@@ -584,7 +588,7 @@ impl RemoteBatch {
         ranges.sort_unstable_by_key(|(range, _)| range.start);
         // A command that wrote to several slots is listed once for each.
         ranges.dedup_by(|(one, _), (other, _)| one == other);
-        // From the last to the first, so that the earlier ranges stay valid.
+        // Replace from back to front, so that the earlier ranges stay valid.
         for (range, failure) in ranges.into_iter().rev() {
             let mut error = Vec::new();
             write_failure(failure, false, &mut error);
@@ -617,7 +621,7 @@ impl RemoteBatch {
         out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
     }
 
-    /// The number of items at the beginning whose replies may be sent before the others have theirs.
+    /// The number of leading requests whose replies can be sent while later requests are still open.
     pub(crate) fn ready_len(&self) -> usize {
         let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });
         let open = self.items.iter().find(is_open).filter(|_| self.units().is_none() && self.unacked.is_empty());
@@ -627,7 +631,7 @@ impl RemoteBatch {
         self.items.iter().take_while(is_before).count()
     }
 
-    /// Moves the replies of these items to `out`, and forgets the items.
+    /// Moves the replies of the first `ready_len` requests to `out`, and removes these requests.
     pub(crate) fn take_ready(&mut self, out: &mut Vec<u8>) {
         let len = self.ready_len();
         let copied = self.write_items(len, out);
@@ -644,8 +648,8 @@ impl RemoteBatch {
         }
     }
 
-    /// Appends the replies of the first `len` items, and the local ones between them. Returns how much of
-    /// [`RemoteBatch::local`] that was.
+    /// Appends the replies of the first `len` requests, and the local ones between them. Returns how many bytes of
+    /// [`RemoteBatch::local`] were written.
     fn write_items(&self, len: usize, out: &mut Vec<u8>) -> usize {
         let mut copied = 0;
         let mut index = 0;
@@ -691,12 +695,12 @@ impl RemoteBatch {
         match item.state {
             State::Done { from, len } => out.extend_from_slice(self.replies.get(from..from + len).unwrap_or_default()),
             State::Failed(failure) => write_failure(failure, item.manner.is_resp3, out),
-            // Not reached: replies are written only once every item is done or failed.
+            // Not reached: replies are written only once every request is done or failed.
             State::Waiting | State::Sent { .. } => write_failure(ForwardFailure::OutcomeUnknown, false, out),
         }
     }
 
-    /// The reply to an item, or its failure.
+    /// The reply to a request, or its failure.
     pub(crate) fn reply(&self, index: usize) -> Result<&[u8], ForwardFailure> {
         match self.items.get(index).map(|item| item.state) {
             Some(State::Done { from, len }) => Ok(self.replies.get(from..from + len).unwrap_or_default()),

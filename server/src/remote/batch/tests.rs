@@ -29,7 +29,7 @@ fn done(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
     remote.resolve(index, State::Done { from, len: reply.len() });
 }
 
-/// DBSIZE, with all slots here but for slot 5 at the first peer. This node has counted 7 keys.
+/// A running DBSIZE. The first peer owns slot 5. This node owns all other slots, and has counted 7 keys.
 fn counting() -> (RemoteBatch, Routing) {
     let (mut remote, routing) = (RemoteBatch::default(), Routing::default());
     routing.set(5, Route::Peer(PeerIndex(0)), false);
@@ -41,7 +41,7 @@ fn counting() -> (RemoteBatch, Routing) {
     (remote, routing)
 }
 
-/// Lets a part cover all its slots. Returns their number.
+/// Replies to request `index` that all its slots are covered. Returns the number of these slots.
 fn cover(remote: &mut RemoteBatch, index: usize, keys: u32) -> u32 {
     let slots = remote.preface(remote.items[index].target).unwrap().slots;
     done(remote, index, &[b"$2048\r\n", &slots[..], format!("\r\n:{keys}\r\n").as_bytes()].concat());
@@ -213,7 +213,7 @@ fn split_read_returns_the_error_of_a_failed_part() {
     assert_eq!(gathered(Merge::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
 }
 
-/// An unconfirmed write of an item, or of the local reply at that range.
+/// An unconfirmed write of a request, or of the local reply at that range.
 fn unconfirmed(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> UnackedWrite {
     let written = Written { slot: 1, at: SlotPosition { epoch: 1, seq: 1 } };
     UnackedWrite { written, others: vec![], replicas: vec![], wanted: 1, reply, nth, is_lost, is_optional: false }

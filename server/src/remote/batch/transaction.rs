@@ -36,11 +36,11 @@ const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of
 /// The state of [`Kind::Transaction`].
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    /// Set if it spans several slots.
+    /// The transaction's units, one per slot. Set only if it spans several slots.
     pub(crate) units: Option<Box<Units>>,
     /// The database that the connection uses from now on, if the transaction is executed.
     pub(crate) selects: Option<usize>,
-    /// Whether the session observes its watched keys until it has run.
+    /// Whether the session keeps watching its keys until the transaction has run.
     pub(crate) keeps_watch: bool,
 }
 
@@ -77,7 +77,7 @@ enum Stage {
     Publishing,
 }
 
-/// The commands of one slot.
+/// The commands of a transaction that belong to one slot, and run atomically.
 #[derive(Debug)]
 struct Unit {
     /// [`NO_SLOT`]: commands without keys, which run on the entry node.
@@ -92,7 +92,7 @@ struct Unit {
     is_write: bool,
 }
 
-/// Where a reply is: an element in the reply of a unit.
+/// The location of a command's reply: an element of a unit's EXEC reply.
 #[derive(Clone, Copy, Debug)]
 struct Part {
     unit: u32,
@@ -108,17 +108,17 @@ struct Command {
     is_write: bool,
 }
 
-/// A transaction over several slots, and how far it has come. It is the only command of its [`RemoteBatch`], whose
-/// requests are its units.
+/// A transaction over several slots, and its progress. It is the only command of its [`RemoteBatch`], whose requests
+/// are its units.
 ///
-/// Bound: the client's query buffer limit, which the queue of commands had.
+/// Bound: the client's query buffer limit, which has limited the queued commands.
 #[derive(Debug)]
 pub(crate) struct Units {
-    /// In the order of their stages. Those that were started are remote requests, and empty here.
+    /// The units, sorted by stage. A started unit is empty, because its commands have moved into a remote request.
     units: Vec<Unit>,
     commands: Vec<Command>,
     new_request: NewRequest,
-    /// The client whose watch at the owner of the first unit decides. `Some(0)`: the entry node watches.
+    /// The client id under which the first unit's owner holds the WATCH. `Some(0)`: the entry node holds it.
     watch: Option<u64>,
 }
 
@@ -136,7 +136,7 @@ impl Units {
         }
     }
 
-    /// Divides the queued commands. `write` appends a command as the nodes get it.
+    /// Groups the queued commands into units by slot. `write` encodes a command for its owner.
     pub(crate) fn fill<'q>(
         &mut self,
         database: Database,
@@ -191,7 +191,7 @@ impl Units {
                     gather = Some(Gather { merge: split.merge, parts: parts.len(), places, is_resp3 });
                 }
                 (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(spec, &args, requests))),
-                // Commands that cannot be split are not queued with keys in several slots.
+                // `Slots::Many` cannot occur: a cross-slot command that cannot be split is refused when it is queued.
                 (Slots::None | Slots::Many, _) => {
                     parts.push(add(NO_SLOT, &|requests| write(spec, &args, requests)));
                 }
@@ -307,12 +307,13 @@ fn elements(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     Ok(elements)
 }
 
-/// DEL and UNLINK: the writes that only count their keys.
+/// Whether the command is DEL or UNLINK. They are the only split writes whose replies are summed.
 fn deletes_keys(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) && matches!(spec.spread, Spread::Split(Merge::Sum))
 }
 
-/// Commands that wake a consumer run after the writes that the consumer may look for.
+/// The earliest stage in which a command may run. Commands that wake a consumer run after the writes that the consumer
+/// may look for.
 fn earliest_stage(spec: &CommandSpec) -> Stage {
     match spec.group {
         Group::PubSub => Stage::Publishing,
@@ -356,7 +357,7 @@ mod tests {
         remote
     }
 
-    /// The keys that the requests from `from` on name, and replies to these requests.
+    /// Gives `replies` to the requests from index `from` on. Returns the keys of these requests.
     fn answer(remote: &mut RemoteBatch, from: usize, replies: &[&str]) -> Vec<String> {
         let requests: Vec<String> = remote.items[from..]
             .iter()

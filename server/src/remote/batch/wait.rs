@@ -21,7 +21,7 @@ pub(crate) struct WaitFor {
     until: Option<Instant>,
     /// The properties of the requests to the owners.
     pub(crate) new_request: NewRequest,
-    /// The last count.
+    /// The number of replicas that had the writes at the last poll.
     counted: i64,
     /// How many times the owners were asked.
     counts: u32,
@@ -40,7 +40,7 @@ impl WaitFor {
         self.until.is_some_and(|until| until <= now)
     }
 
-    /// The deadline for the owners' replies to the current question.
+    /// The deadline for the owners' replies to the current poll.
     pub(crate) fn deadline(&self, now: Instant, patience: Duration) -> Instant {
         self.until.map_or(now + patience, |until| until.min(now + patience))
     }

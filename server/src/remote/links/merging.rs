@@ -4,13 +4,14 @@
 //! client 1  GET k ─► queue ─► owner ─► reply ─┬► client 1
 //! client 2  GET k ─► follows ─────────────────┴► client 2
 //! ```
-//! A read only follows one that is *not sent yet*. The owner then executes it after both clients have asked, and before
-//! either has its reply. So the result is linearizable without clocks or leases. It only follows the latest request for
-//! its slot, so it sees the earlier writes of its own pipeline.
+//! A read (the *follower*) shares the reply of an identical read (the *leader*) only if the leader is *not sent yet*.
+//! The owner then executes the read after both clients have asked, and before either has its reply. So the result is
+//! linearizable without clocks or leases. The leader must be the latest request for its slot, so the follower sees the
+//! earlier writes of its own pipeline.
 //!
 //! A follower that cannot use the reply is sent by itself. Later requests for its slot wait until that is known.
 //!
-//! Keys under a rule of the shield are not merged: its reply depends on the reader, also if the key exists. The holder
+//! Keys under a rule of the shield are not merged: the reply depends on the reader, even if the key exists. The holder
 //! of a due key's lease gets nil again, while all others get the old value.
 
 use std::ops::Range;
@@ -28,23 +29,24 @@ use smallvec::SmallVec;
 use super::{Link, Links, RemoteBatchKey};
 use crate::remote::batch::{RemoteBatch, State};
 
-/// A link remembers its latest read for each of this many classes of slots.
+/// The size of a link's table of latest reads, which is indexed by slot modulo this.
 const CLASSES: usize = 16;
-/// A longer reply is not shared. The owner limits the bytes of the replies to a frame, which followers would evade.
+/// The longest reply that is shared. Sharing longer ones would bypass the owner's limit on reply bytes per frame.
 const REPLY_LEN_MAX: usize = 64 * 1024;
 
-/// A read in a link's queue.
+/// A queued read whose reply identical reads may share.
 #[derive(Clone, Debug, Default)]
 struct Leader {
-    /// Its bytes in the queue. Empty: there is none.
+    /// The read's bytes in the queue. Empty: this entry is unused.
     request: Range<usize>,
-    /// Its database, its protocol, and whether it counts as an access.
+    /// The read's database, protocol version and NO-TOUCH mode. Merged reads must agree in all three.
     kind: (u8, bool, bool),
-    /// The id of its frame, and its index in it.
+    /// The id of the read's frame, and the read's index in that frame.
     place: (u64, usize),
 }
 
-/// The items of one batch that follow one read. They have a frame number of their own, without a frame.
+/// The requests of one batch that share the reply of one queued read. They get a frame number, although no frame is
+/// sent for them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Followers {
     key: RemoteBatchKey,
@@ -52,7 +54,7 @@ pub(super) struct Followers {
     nth: usize,
 }
 
-/// Those that follow the reads of one frame. Bound: one for each waiting batch and read.
+/// All requests that share the replies of one frame's reads. Bound: one for each waiting batch and read.
 pub(super) type FrameFollowers = SmallVec<[Followers; 4]>;
 
 /// The latest reads in a link's queue.
@@ -62,9 +64,9 @@ pub(super) struct Leaders([Leader; CLASSES]);
 /// The merged reads that were not counted yet. Their owners have not seen them, so the entry node counts them.
 #[derive(Debug, Default)]
 pub(super) struct Merged {
-    /// By their command, and by whether they missed.
+    /// The number of merged reads, by command and by hit or miss.
     calls: HashMap<(u16, bool), u64>,
-    /// For the hot keys. Each read falls to a random one.
+    /// Samples for hot-key detection. Each read is assigned to a random sample.
     samples: [Sample; 16],
 }
 
@@ -77,7 +79,7 @@ struct Sample {
 }
 
 impl Sample {
-    /// `None`: the key is too long to be counted.
+    /// Parses the key from a request. `None`: the key is too long for hot-key detection.
     fn of(db: u8, request: &[u8], reads: u64) -> Option<Self> {
         let (_name, rest) = split_value(header(request)?.1)?;
         let (len, rest) = header(rest)?;
@@ -98,26 +100,26 @@ fn kind_of(manner: &Manner) -> (u8, bool, bool) {
 }
 
 impl Leaders {
-    /// Called when bytes leave the queue.
+    /// Forgets all queued reads. Called when bytes leave the queue, because a read that was sent must not be shared.
     pub(super) fn clear(&mut self) {
         self.0.iter_mut().for_each(|leader| leader.request = 0..0);
     }
 
-    /// Records the latest request for a slot. `request` is empty unless others may follow it.
+    /// Records the latest request for a slot. `request` is empty unless identical reads may share its reply.
     pub(super) fn note(&mut self, slot: u16, request: Range<usize>, manner: &Manner, place: (u64, usize)) {
         self.0[usize::from(slot) % CLASSES] = Leader { request, kind: kind_of(manner), place };
     }
 }
 
 impl Link {
-    /// The place of an equal read that is the latest request for its slot.
+    /// Returns the frame id and index of an identical queued read, if that is the latest request for the slot.
     pub(super) fn find_leader(&self, slot: u16, request: &[u8], manner: &Manner) -> Option<(u64, usize)> {
         let leader = &self.leaders.0[usize::from(slot) % CLASSES];
         (self.out.get(leader.request.clone()) == Some(request) && leader.kind == kind_of(manner))
             .then_some(leader.place)
     }
 
-    /// Lets an item follow the read at `place`.
+    /// Registers a request to share the reply of read `nth` in frame `id`. Returns the frame number for the request.
     pub(super) fn follow(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, (id, nth): (u64, usize)) -> u16 {
         let all = self.followers.entry(id).or_default();
         if let Some(last) = all.last().filter(|last| last.key == key && last.nth == nth) {
@@ -128,7 +130,8 @@ impl Link {
         frame
     }
 
-    /// Lets the followers of a frame that was never queued wait again. They all belong to its own batch.
+    /// Resets the requests that share replies of a discarded frame, so that they are sent again. They all belong to
+    /// `remote`.
     pub(super) fn drop_followers(&mut self, id: u64, remote: &mut RemoteBatch) {
         self.leaders.clear();
         self.followers.remove(&id).into_iter().flatten().for_each(|followers| remote.lose(followers.frame, false));
@@ -141,7 +144,7 @@ fn is_miss(reply: &[u8]) -> bool {
 }
 
 impl Links {
-    /// Gives the followers of a frame their replies. `None`: the frame is lost.
+    /// Copies a frame's replies to the requests that share them. `reply` is `None` if the frame was lost.
     pub(super) fn serve_followers(&mut self, peer: PeerIndex, id: u64, reply: Option<&Reply<'_>>) {
         let Some(all) = self.link(peer).followers.remove(&id) else { return };
         let mut rest = reply.map_or(&[][..], Reply::bytes);
@@ -159,7 +162,8 @@ impl Links {
                     continue;
                 }
                 command = item.mergeable_as.take().unwrap_or(command);
-                // The shield must see each reader of a missing key, which FETCH may be loading.
+                // Do not share a miss. The shield must see each reader of a missing key, because a FETCH may be loading
+                // it.
                 let state = match bytes.filter(|bytes| item.manner.reader == 0 || !is_miss(bytes)) {
                     Some(bytes) => State::Done { from, len: bytes.len() },
                     None => State::Waiting,

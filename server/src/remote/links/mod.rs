@@ -43,7 +43,8 @@ use super::{
 pub(crate) struct Links {
     origin: u64,
     next_count: u64,
-    /// No request with a lower count is sent again, except those of batches that may wait without an end.
+    /// The low-water mark of write ids: no request with a lower number is retried, except in batches that may block
+    /// indefinitely.
     settled: u64,
     links: Vec<Link>,
     places: Vec<BatchCell>,
@@ -55,7 +56,7 @@ pub(crate) struct Links {
     parked_bytes: usize,
     /// Peers whose links need a task.
     to_start: Vec<PeerIndex>,
-    /// For each client with state at other nodes: these nodes.
+    /// Maps a client's id to the nodes that hold state for that client.
     holders: HashMap<u64, Vec<PeerIndex>>,
     /// Whether the worker's timer task ([`timer`](super::socket)) runs.
     pub(crate) has_timer: bool,
@@ -93,7 +94,7 @@ impl Links {
         }
     }
 
-    /// The number that names this worker in the ids of its writes.
+    /// The origin id, which identifies this worker in its write ids.
     pub(crate) fn origin(&self) -> u64 {
         self.origin
     }
@@ -119,7 +120,7 @@ impl Links {
         }
     }
 
-    /// Ends a client's wait at the nodes where it waits.
+    /// Unblocks a client at the nodes where it is blocked.
     pub(crate) fn unblock(&mut self, client: u64, with_error: bool) {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(u8::from(with_error));
@@ -197,7 +198,7 @@ impl Links {
         }
     }
 
-    /// Whether [`Links::count_memory`] has counted any.
+    /// Whether [`Links::count_memory`] currently counts any bytes.
     pub(crate) fn has_counted_memory(&self) -> bool {
         self.counted_bytes > 0
     }
@@ -207,7 +208,7 @@ impl Links {
         &self.link(peer).out
     }
 
-    /// The socket has taken `len` bytes.
+    /// Removes from the queue the `len` bytes that the socket has accepted.
     pub(crate) fn sent(&mut self, peer: PeerIndex, len: usize) {
         let link = self.link(peer);
         link.written += len as u64;
@@ -252,7 +253,7 @@ enum LinkState {
     /// Not used yet, or recovered from a failure.
     #[default]
     Idle,
-    /// Its task runs: it connects, or is connected.
+    /// The link's task runs: it connects, or is connected.
     Running,
     /// The peer could not be reached, or the connection ended. No new attempt before that time.
     Down(Instant),
@@ -269,12 +270,12 @@ struct Link {
     out: Vec<u8>,
     /// Bytes that were ever queued.
     queued: u64,
-    /// Bytes of those that the socket has taken.
+    /// The part of `queued` that the socket has accepted.
     written: u64,
     /// Frames without a reply, and where in the byte stream each ends.
     in_flight: HashMap<u64, u64>,
     leaders: Leaders,
-    /// By the ids of frames in `in_flight`.
+    /// Requests that share replies, by the id of the frame in `in_flight` that they wait for.
     followers: HashMap<u64, FrameFollowers>,
     waker: Option<std::task::Waker>,
     /// Batches that wait for room in `out`.
@@ -299,7 +300,7 @@ impl Link {
     }
 }
 
-/// Names one of a worker's waiting batches.
+/// Identifies one of a worker's waiting batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteBatchKey {
     index: u32,
@@ -313,7 +314,7 @@ const INDEX_BITS: u32 = 24;
 const FRAME_BITS: u32 = 16;
 
 impl RemoteBatchKey {
-    /// The id of one of its frames.
+    /// The id of this batch's frame with the number `frame`.
     fn frame_id(self, frame: u16) -> u64 {
         u64::from(self.generation) << (INDEX_BITS + FRAME_BITS) | u64::from(frame) << INDEX_BITS | u64::from(self.index)
     }
@@ -334,8 +335,8 @@ impl RemoteBatchKey {
 struct BatchCell {
     generation: u32,
     remote: Option<Box<RemoteBatch>>,
-    /// No request of the batch has a lower count. `None` if the batch may wait without an end: it must not keep the
-    /// owners from forgetting later writes.
+    /// A lower bound for the write id numbers of this batch. `None` if the batch may block indefinitely, so that it
+    /// does not keep owners from forgetting later write ids.
     count_min: Option<u64>,
 }
 
@@ -414,9 +415,9 @@ impl Links {
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// It waits.
+    /// The request waits.
     Hold,
-    /// It fails: the owner is dead, and no replica takes over.
+    /// The request fails: the owner is dead, and no replica takes over.
     Down,
     /// The chosen replica cannot be reached.
     Unreachable,
@@ -426,8 +427,8 @@ pub(crate) enum Decision {
     Peer(PeerIndex),
 }
 
-/// The decisions of one dispatch. Few requests of a batch share a slot, so the set answers most lookups and the list is
-/// rarely searched.
+/// The routing decision for each slot during one dispatch. Few requests of a batch share a slot, so the set answers
+/// most lookups and the list is rarely searched.
 #[derive(Debug, Default)]
 pub(crate) struct Decided {
     slots: SlotSet,
@@ -456,7 +457,7 @@ impl Decided {
     }
 }
 
-/// A peer with an overdue script gets no further requests over a link on which it has not replied for this long.
+/// While a script blocks a peer, no further requests are sent over a link on which it has not replied for this long.
 const SILENCE_MAX: Duration = Duration::from_millis(100);
 
 /// A frame that is being written.
@@ -473,19 +474,20 @@ struct OpenFrame {
 }
 
 impl Links {
-    /// Sends the waiting items to where the routes lead. The indexes of items for this node's store are
-    /// added to `here`. Items whose slot has no reachable owner keep waiting, or fail if there will be no failover.
+    /// Sends the waiting requests to the nodes that their routes name. The indexes of requests for this node's store
+    /// are added to `here`. Requests whose slot has no reachable owner keep waiting, or fail if there will be no
+    /// failover.
     ///
     /// Requests for one slot never overtake each other: the first that has to wait delays the others.
     pub(crate) fn dispatch(&mut self, key: RemoteBatchKey, routing: &Routing, now: Instant, here: &mut Vec<usize>) {
         let Some(mut remote) = self.borrow(key) else { return };
         remote.schedule.retry_at = None;
-        // Read before the routes, so that a change in between counts as not seen.
+        // Read the change counter before the routes, so that a concurrent route change is not missed.
         remote.schedule.seen_changes = routing.changes();
         self.decided.clear();
         let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
-        // The slots of the items that follow other reads.
+        // The slots of the requests that share the replies of other reads.
         let mut following = SmallVec::<[u16; 4]>::new();
         for index in 0..remote.items.len() {
             let item = &mut remote.items[index];
@@ -507,7 +509,8 @@ impl Links {
                 _ if remote.items[index].has_seen_two_deaths(routing) => {
                     remote.fail_waiting(index, ForwardFailure::TwoDeaths);
                 }
-                // SCRIPT KILL goes through the cluster layer, too. Its request gets a reply once the script has ended.
+                // Fail with BUSY, except for SCRIPT KILL. The kill also travels through the cluster thread, and its
+                // request gets a reply once the script has ended.
                 Decision::Peer(peer)
                     if self.is_held_up(peer, routing, now)
                         && !remote.gathers.iter().any(|gather| gather.merge == Merge::AnyOk) =>
@@ -517,7 +520,7 @@ impl Links {
                 Decision::Hold | Decision::Unreachable => is_held_up = true,
                 Decision::Down => remote.fail_waiting(index, ForwardFailure::Down),
                 Decision::Here => {
-                    // The next owner recognises a retry by its number, also if the first attempt ran here.
+                    // Assign a write id for a local attempt too, so that the next owner can recognise a retry.
                     let item = &mut remote.items[index];
                     if item.number == 0 {
                         item.number = self.reserve_numbers(key, 1);
@@ -554,7 +557,7 @@ impl Links {
         self.link(peer).silent_since.is_some_and(|since| now > since + SILENCE_MAX) && routing.is_busy(peer)
     }
 
-    /// Decides where an item goes now. Within one dispatch all items of a slot get the same decision.
+    /// Decides where a request goes now. Within one dispatch all requests of a slot get the same decision.
     fn decide(&mut self, key: RemoteBatchKey, item: &RemoteRequest, routing: &Routing, now: Instant) -> Decision {
         let is_for = |decision: Decision, peer: PeerIndex| decision == Decision::Peer(peer);
         match (item.target, self.decided.get(item.slot)) {
@@ -568,7 +571,7 @@ impl Links {
                 self.decided.set(item.slot, decision);
                 return decision;
             }
-            // An earlier item of the slot went to another node. Its reply must arrive first.
+            // An earlier request of the slot went to another node. Its reply must arrive first.
             (Target::Replica(peer), Some(decision)) => {
                 return if is_for(decision, peer) { decision } else { Decision::Hold };
             }
@@ -643,7 +646,7 @@ impl Links {
         frame.len += 1;
     }
 
-    /// Returns the first of `len` consecutive numbers for requests of a batch.
+    /// Reserves `len` consecutive write id numbers for a batch, and returns the first.
     fn reserve_numbers(&mut self, key: RemoteBatchKey, len: usize) -> u64 {
         let counts = self.next_count..self.next_count + len as u64;
         self.next_count = counts.end;
@@ -662,7 +665,7 @@ impl Links {
         if let Some(preface) = remote.preface(Target::Node(peer)) {
             let begun = frame::begin(&mut link.out, kind::PREFACE, 0);
             preface.encode(&mut link.out);
-            // It has less than 3 KB.
+            // Cannot fail: a preface is smaller than 3 KB.
             let _ = frame::finish(&mut link.out, begun, FRAME_LEN_MAX);
         }
         let begun = frame::begin(&mut link.out, kind::FORWARD, 0);
@@ -676,7 +679,7 @@ impl Links {
             encoder.finish(&mut link.out);
             if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
                 link.drop_followers(id, remote);
-                // An empty preface cancels that of the dropped frame.
+                // Send an empty preface, so that the dropped frame's preface does not apply to the next frame.
                 put_small_frame(&mut link.out, kind::PREFACE, &[]);
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
@@ -689,7 +692,7 @@ impl Links {
     }
 }
 
-/// How long no connection is attempted to a peer that could not be reached.
+/// The backoff before reconnecting to a peer that could not be reached.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A peer's reply is invalid.
@@ -707,12 +710,12 @@ pub(crate) enum BadReply {
 #[derive(Clone, Copy, Debug, Default)]
 struct Answered {
     has_progress: bool,
-    /// An item must be sent to another owner.
+    /// A request must be sent to another owner.
     is_refused: bool,
     lacks_replicas: bool,
 }
 
-/// Assigns a frame's replies to the items that were sent in it. `None`: the batch has no such items any more.
+/// Assigns a frame's replies to the requests that were sent in it. `None`: the batch has no such requests any more.
 fn take_items(
     remote: &mut RemoteBatch,
     reply: &Reply<'_>,
@@ -732,7 +735,7 @@ fn take_items(
         let (status, len) = items.next().ok_or(BadReply::WrongCount)?;
         has_any = true;
         match status {
-            // It ran after a lost write of the same slot and saw its effect, so it is lost as well.
+            // This request ran after a lost write of the same slot and saw its effect, so it is lost as well.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
             Status::Done | Status::Leased => {
                 answered.has_progress = true;
@@ -767,7 +770,7 @@ fn take_items(
     match items.next() {
         None => Ok(Some(answered)),
         Some(_) if has_any => Err(BadReply::WrongCount),
-        // The reply to an earlier count of a WAIT, which has asked again since.
+        // An outdated reply to an earlier poll of a WAIT.
         Some(_) => Ok(None),
     }
 }
@@ -776,7 +779,7 @@ impl Links {
     /// Handles a reply frame from a peer.
     ///
     /// # Errors
-    /// It does not match the request. The link cannot be trusted any more.
+    /// The reply does not match the request. The link cannot be trusted any more.
     pub(crate) fn take_reply(&mut self, peer: PeerIndex, payload: &[u8], now: Instant) -> Result<(), BadReply> {
         let reply = Reply::decode(payload)?;
         let link = self.link(peer);
@@ -793,7 +796,8 @@ impl Links {
         let Some(answered) = take_items(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let Answered { has_progress, is_refused, lacks_replicas } = answered;
         if lacks_replicas {
-            // This may take as long as a full copy of the slot. So the batch's bytes are counted as waiting.
+            // Waiting for replicas may take as long as a full copy of the slot. So the batch's bytes are counted as
+            // waiting.
             self.pause(key, now);
             self.remote(key).into_iter().for_each(RemoteBatch::wake);
         } else if remote.schedule.pause.is_some() {
@@ -825,7 +829,7 @@ impl Links {
         Ok(())
     }
 
-    /// Handles the new form of a request that is blocked at a peer.
+    /// Stores the rewritten form of a request that is blocked at a peer, for a retry at the next owner.
     ///
     /// # Errors
     /// The payload is invalid.
@@ -838,7 +842,7 @@ impl Links {
         Ok(())
     }
 
-    /// Handles the turn of a request that is blocked at a peer.
+    /// Stores the queue position of a request that is blocked at a peer, for a retry at the next owner.
     ///
     /// # Errors
     /// The payload is invalid.
@@ -850,8 +854,8 @@ impl Links {
         Ok(())
     }
 
-    /// The connection to a peer is gone, or could not be opened. Its requests without a reply go back to their batches.
-    /// Returns whether the peer had been asked to report changes of its keys.
+    /// Handles a connection to a peer that broke or could not be opened. Its requests without a reply go back to their
+    /// batches. Returns whether the peer had been asked to report changes of its keys.
     pub(crate) fn lose(&mut self, peer: PeerIndex, now: Instant) -> bool {
         let link = self.link(peer);
         let followed = std::mem::take(&mut link.follows);
@@ -884,12 +888,12 @@ impl Links {
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
 
-/// How often the timer task checks the deadlines while requests wait …
+/// How often the timer task checks the deadlines while requests wait.
 const TICK_BUSY: Duration = Duration::from_millis(10);
 /// … and how often otherwise.
 pub(super) const TICK_IDLE: Duration = Duration::from_millis(50);
 
-/// Sets the pause before the next attempt. Returns its end.
+/// Schedules the next attempt with exponential backoff, and returns its time.
 fn schedule_retry(remote: &mut RemoteBatch, now: Instant) -> Instant {
     let pause = RETRY_PAUSE_MIN * 2_u32.saturating_pow(remote.schedule.tries.min(8));
     let at = now + pause.min(RETRY_PAUSE_MAX);
@@ -907,8 +911,8 @@ impl Links {
         }
     }
 
-    /// Lets the pending items of a batch pause, if there are new ones. An owner that says so is working, so the deadline
-    /// starts again. The wait of a read is limited by its owner.
+    /// Schedules a retry of requests that an owner has reported as pending. That reply shows that the owner is alive,
+    /// so the deadline restarts. The owner limits how long a read may wait.
     pub(crate) fn pause_pending(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
         let Some(remote) = self.remote(key) else { return };
         let Some(pause) = remote.schedule.pause.take() else { return };
@@ -919,7 +923,7 @@ impl Links {
         }
     }
 
-    /// Lets a command ask its owners again at `at`, and drops its previous questions. Returns its batch.
+    /// Drops a polling command's previous requests, and schedules its next poll for `at`. Returns its batch.
     pub(crate) fn ask_anew(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
         self.tick_by(at);
         let mut remote = self.borrow(key)?;
@@ -933,7 +937,7 @@ impl Links {
         self.remote(key)
     }
 
-    /// Lets items that could not be sent wait for another route, or for a pause.
+    /// Parks requests that could not be sent, until a route changes or the backoff ends.
     fn hold_up(&mut self, remote: &mut RemoteBatch, now: Instant) {
         // A transaction over several slots grows with each stage.
         let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
@@ -966,7 +970,8 @@ impl Links {
         self.next_tick
     }
 
-    /// Wakes the batches whose time has come, or whose slots have other routes, and ends links to dead peers.
+    /// Wakes the batches whose retry or deadline is due, or whose slots have other routes, and ends links to dead
+    /// peers.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
         let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);

@@ -43,7 +43,7 @@ const FAMILIES: [&str; 6] = [
 const ON_ANY_TYPE: &str = "pexpire K T, pexpire K T, pexpire K T gt, pexpireat K A, expire K N, expireat K N, \
                            persist K, copy K K replace, copy K K, rename K K, renamenx K K, unlink K K, del K";
 
-/// Writes that need a token, a payload or another database.
+/// Writes that this test skips, because they need a token, a payload or another database.
 const LEFT_OUT: [&str; 8] = ["fill", "invalidate", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
 
 fn fill_in(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
@@ -52,7 +52,7 @@ fn fill_in(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
         'M' => format!("member{}", rng.u8(..3)),
         'G' => format!("group{}", rng.u8(..3) / 2),
         'N' => rng.u8(..5).to_string(),
-        // A time to live, and an absolute one.
+        // `T` is a relative TTL, and `A` an absolute deadline.
         'T' => rng.u8(1..6).to_string(),
         'A' => (now_ms + rng.u64(..6)).to_string(),
         other => other.to_string(),

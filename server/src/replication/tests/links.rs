@@ -105,7 +105,7 @@ async fn lose_sight(world: &World) {
     sleep(Duration::from_secs(1)).await;
 }
 
-/// How many keys the second node holds of each slot as a replica. 0 if it holds only a spare.
+/// How many keys the second node holds of each slot as a replica. 0 if its data is no longer in sync.
 fn held(world: &World) -> [usize; 2] {
     slots().map(|slot| if world.0[1].is_behind(slot) { 0 } else { world.0[1].content(slot).len() })
 }

@@ -57,7 +57,7 @@ struct TestNode {
     outlets: Outlets,
     session: Session,
     tools: Tools,
-    /// The streams that it receives.
+    /// The streams that the node receives.
     appliers: BTreeMap<(Identity, u16), Applier>,
     written: Vec<Written>,
 }
@@ -111,7 +111,7 @@ impl TestNode {
         self.storage.held(slot).is_some_and(|held| held.data == Data::Behind)
     }
 
-    /// Follows an owner without any data.
+    /// Makes this node route the slot to `owner`, and discard its own data of the slot.
     fn forward(&mut self, slot: u16, epoch: u64, owner: Option<Identity>) {
         self.storage.order(slot, Order::Follow { epoch, owner, is_replica: false });
         self.storage.order(slot, Order::Discard);
@@ -123,7 +123,7 @@ impl TestNode {
         std::iter::from_fn(|| self.outlets.events.try_recv().ok()).collect()
     }
 
-    /// Makes all replicas in the queue.
+    /// Runs all queued slot copies to completion.
     fn move_all(&mut self) {
         while self.mover.step(0, NOW_MS) != Step::Idle {}
     }
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// Makes a complete replica of a slot on node `to`, and lists it.
+    /// Makes a complete replica of a slot on node `to`, and lists it as in sync.
     fn replicate(&mut self, slot: u16, from: usize, to: usize) {
         let replica = self.id(to);
         self.0[from].storage.order(slot, Order::Fill(replica));
@@ -270,7 +270,7 @@ impl World {
         assert_eq!(a.len(), b.len(), "{context}: the replica holds keys that the owner does not");
     }
 
-    /// Makes a table of each collection that gets a third member.
+    /// Lowers the encoding limits, so that a collection becomes a hash table at its third member.
     fn use_small_tables(&mut self) {
         for node in &mut self.0 {
             for limit in ["set-max-intset", "set-max-listpack", "zset-max-listpack", "hash-max-listpack"] {

@@ -25,7 +25,7 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
         11 | 12 => format!("RENAME {a} {b}"),
         13 => format!("RENAMENX {a} {b}"),
         14 => format!("COPY {a} {b} REPLACE"),
-        // Other databases are in other slots.
+        // Avoid commands that use another database, whose keys would be in another slot.
         15 | 16 | 46 if db == WHOLE_DB => format!("UNLINK {a}"),
         15 => format!("COPY {a} {b} DB 1"),
         16 => format!("MOVE {a} 1"),
@@ -100,7 +100,7 @@ fn copy_under_load(seed: u64) {
         run_some(&mut world.0[0], &mut rng, &mut now_ms);
     }
     let replica = world.id(1);
-    // The slot shares the chunks of another one in its shard, or has its own.
+    // For some seeds, copy the slot together with another slot of its shard, so that they share chunks.
     let mut filled = vec![slot];
     if seed.is_multiple_of(3) {
         filled.insert(0, slot ^ rondache_store::SHARDS as u16);

@@ -1,4 +1,4 @@
-//! Records that do not fit are refused, and the replica is made again.
+//! Records that cannot be applied are refused, and the replica is rebuilt.
 
 use rondache_store::replicate::outgoing::{Outgoing, UNACKED_BYTES_MAX};
 

@@ -1,4 +1,4 @@
-//! Two nodes that have both served a slot become one again, by their change lists.
+//! Two nodes that have both served a slot reconcile their data, using their change lists.
 
 use rondache_cluster::table::{Claim, Row};
 use rondache_protocol::command::{self, Flags};
@@ -22,7 +22,7 @@ fn parted(common: &[&str]) -> World {
     world
 }
 
-/// Node 1 takes node 0 in. Returns the number of bytes that this has needed.
+/// Rejoins node 0 as a replica of node 1. Returns the number of bytes transferred.
 fn heal(world: &mut World) -> usize {
     let (loser, winner) = (world.id(0), world.id(1));
     world.0[0].storage.order(slot(), Order::Yield);
@@ -85,7 +85,7 @@ const RESULTS: [(&str, &str, &str); 8] = [
 const OUTDATE_ANY_TYPE: &str = "!del K, !unlink K, !release K all, !set K 2, !expire K 9, !pexpire K 0, !expireat K 1, \
                                 !pexpireat K 1, rename K O, !rename O K, renamenx K O2, !copy O K replace, !flushdb, !flushall";
 const SPARE_ANY_TYPE: &str = "!persist K, !expire K 999 gt, copy O K";
-/// Writes that need a payload, another database or several steps.
+/// Writes that this test skips, because they need a payload, another database or several steps.
 const LEFT_OUT: [&str; 4] = ["restore", "move", "swapdb", "invalidate"];
 
 #[test]
@@ -127,7 +127,7 @@ fn loser_gets_only_the_keys_that_differ() {
     let mut world = parted(&Vec::from_iter(common.iter().map(String::as_str)));
     world.0[1].run("SET {t}1 w");
     world.0[1].run("XADD {t}stream 1-1 f v");
-    // Besides the two keys it gets the winner's change list, with 22 bytes for each entry.
+    // Besides the two keys the loser gets the winner's change list, with 22 bytes for each entry.
     assert!(heal(&mut world) < 1_000 + 22 * common.len());
     world.assert_same(slot(), 1, 0, "after the heal");
 }

@@ -1,4 +1,4 @@
-//! Questions about earlier writes: retries, and WAIT.
+//! Features that depend on the outcome of earlier writes: retries and WAIT.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ impl TestNode {
     }
 }
 
-/// A write that waits for one replica, while there is none.
+/// A write that needs one acknowledgement, while its slot has no replica.
 fn unacked_of(written: Written) -> UnackedWrite {
     UnackedWrite {
         written,

@@ -1,4 +1,4 @@
-//! Makes values of any type that serde can read, until each variant of each enum within it has occurred.
+//! Generates example values of any deserializable type, until every variant of every nested enum has occurred.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use serde::de::{
     Visitor, value::Error,
 };
 
-/// More than the variants of the deepest enum need.
+/// The number of generated values. It is enough to reach all variants of the most deeply nested enum.
 const ROUNDS: usize = 2000;
 
 /// Examples of a type, each with the names of the variants that no earlier one has. The first has the name "".
@@ -23,7 +23,7 @@ pub(super) fn of<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
     examples
 }
 
-/// Each number differs from the one before, so that two fields that change places are noticed.
+/// A deserializer that invents values. Consecutive numbers differ, so that swapped fields are detected.
 #[derive(Default)]
 struct Source {
     number: u8,
@@ -39,7 +39,7 @@ impl Source {
     }
 }
 
-/// So many elements, or the variant with this index.
+/// The number is the length of a sequence, or the index of an enum variant.
 struct Part<'s>(&'s mut Source, usize);
 
 macro_rules! simple {

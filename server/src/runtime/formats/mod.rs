@@ -1,7 +1,8 @@
-//! Compares all that nodes send each other, or write to their files, with the bytes in `server/formats/`.
+//! Compares all message and file formats with the golden files in `server/formats/`.
 //!
-//! The file of a cluster version has what that version has added. Its lines never change, and a new message, effect or
-//! shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does not exist.
+//! The file of a cluster version lists the formats that this version has added. Its lines never change, and a new
+//! message, effect or shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does
+//! not exist.
 //!
 //! The handshake, gossip's messages and the membership's digest have tests with `version_1` in their names, in their crates.
 
@@ -61,7 +62,7 @@ use super::{
 };
 use crate::replication::link::{KIND_ACKS, KIND_RECORDS};
 
-/// Commands whose effects are not their own words, and DUMP, whose payloads fill new replicas and snapshots.
+/// Commands that are rewritten for replication, and DUMP, whose payloads fill new replicas and snapshots.
 const COMMANDS: &str = "SET s v EX 100, SET s v KEEPTTL GET, SETEX s 100 v, PSETEX s 100 v, GETEX s EX 50, GETEX s PERSIST, DUMP s, \
     EXPIRE s 100, EXPIRE s -1, SETNX s 1, GETSET s 2, INCRBYFLOAT s 0.5, GETDEL s, MSET {t}a 1 b 2, MSETNX {t}c 1, \
     MSETEX 1 {t}d 1 EX 100, DELIFEQ b 2, DELEX {t}d, INCREX n EX 100, UNLINK n, RENAME {t}a {t}e, COPY {t}e {t}f, MOVE {t}f 1, \
@@ -73,7 +74,8 @@ const COMMANDS: &str = "SET s v EX 100, SET s v KEEPTTL GET, SETEX s 100 v, PSET
     XREADGROUP GROUP g c STREAMS x >, XCLAIM x g d 0 1700000000000-0, XAUTOCLAIM x g e 0 0, DUMP x, XTRIM x MAXLEN 1, \
     SHIELD SET r:, SET r:1 v EX 100, DEL r:1, SADD {t}s b, ZADD {t}z 1 a, SET s v";
 
-/// Nodes compare hashes of the texts that these become, and take a difference for a change of their configuration.
+/// Settings whose canonical text must stay stable. Nodes compare hashes of that text, and would mistake a difference
+/// for a configuration change.
 const CONFIGURATION: [(&str, &str); 4] = [
     ("requirepass", "p"),
     ("user", "u on >q ~a:* %R~b:* &c +@read -keys +config|get (~d +set)"),
@@ -92,7 +94,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|half| char::from_digit(half.into(), 16)).collect()
 }
 
-/// Adds an example for each variant within a type. One that is stored is decoded, and encoded again.
+/// Adds an example for each variant within a type. An example from the golden file is decoded, and encoded again.
 fn add_type<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, root: &str) {
     let show = |value: &T| format!("{} {}", hex(&codec::encode(value).unwrap()), serde_json::to_string(value).unwrap());
     let read = |text: &String| {
@@ -120,7 +122,7 @@ fn add_file<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, 
     }
 }
 
-/// Adds what nodes compute each by itself, and then compare.
+/// Adds the digests that nodes compute independently and then compare.
 fn add_digests(lines: &mut Lines, node: &mut Harness) {
     lines.insert("digest of values".to_owned(), node.run("DEBUG DIGEST"));
     let key = Key::new(node.node().store.database(0), b"{t}", 1);
@@ -240,7 +242,7 @@ fn add_remote_requests(lines: &mut Lines) {
     });
 }
 
-/// The frame of a snapshot. Its values are those of DUMP.
+/// Adds the framing of a snapshot file. Its values have the format of DUMP.
 fn add_snapshots(lines: &mut Lines) {
     for format in [None, Some(Format::Redis), Some(Format::Valkey)] {
         let mut records = Records::default();

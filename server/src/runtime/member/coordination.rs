@@ -57,18 +57,20 @@ const READS_TICKS: u64 = 10;
 const CATALOG_TICKS: u64 = 50;
 /// How many handoffs may begin in the whole cluster in one tick, if this node is idle.
 const HANDOFFS_IDLE_MAX: usize = 768;
-/// At this many commands per second on this node the limit is a half, at twice as many a third, and so on.
+/// The handoff limit falls with this node's load: to 1/2 at this many commands per second, to 1/3 at twice as many, and
+/// so on.
 const COMMANDS_PER_STEP: usize = 16;
-/// The lowest limit. It is low because all requests of a pipeline wait for the one whose slot is in handoff.
+/// The handoff limit per tick on a busy node. It is low because all requests of a pipeline wait for the one whose slot
+/// is in handoff.
 const HANDOFFS_BUSY_MAX: usize = 12;
 
 /// Something that the caller has to do, in the order given.
 pub(crate) enum Output {
-    /// Send a message to these members. One that is lost is sent again later.
+    /// Send a message to these members. A lost message is sent again later.
     Send(Vec<Identity>, Control),
     /// Change what this node gossips about itself.
     Change(Box<dyn FnOnce(&mut MemberInfo) + Send>),
-    /// Stop counting a dead member.
+    /// Remove a dead member from the quorum count.
     Forget(NodeId),
     /// Run this on a thread that may wait for the disk.
     Job(Box<dyn FnOnce() + Send>),
@@ -84,7 +86,7 @@ pub(crate) struct Coordination {
     pub(super) departure: Option<Departure>,
     pub(super) restart: Restart,
     pub(super) stop: Stop,
-    /// This node's run, until the view has it.
+    /// This node's directory id and generation. Needed until the view contains this node.
     run: Option<Run>,
     pub(super) counted: Counted,
     whole_sizes: WholeSizes,
@@ -92,22 +94,22 @@ pub(crate) struct Coordination {
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
     reads_chosen_by: ChosenBy,
     pub(super) storage: NodeStorage,
-    /// Bound: the outputs of one batch of inputs.
+    /// The actions that the caller has yet to carry out. Bound: the outputs of one batch of inputs.
     pub(super) outputs: Vec<Output>,
-    /// The zero of the coordinator's clock.
+    /// The instant from which the coordinator's clock counts.
     started: Instant,
     pub(super) view: Arc<View>,
     pub(super) ticks: u64,
     /// The end of the latest freeze that the coordinator knows of, by the boot clock.
     gap_end_ms: u64,
-    /// Whether it has applied the facts of its cluster. The cluster thread can join at any moment before that.
+    /// Whether `enter` has applied the cluster's parameters. The cluster thread may have joined earlier.
     pub(crate) has_entered: bool,
-    /// The weight, zone and memory that the other members were last told.
+    /// The weight, zone and memory that this node has last announced.
     announced: Option<(u32, String, Capacity)>,
 }
 
 impl Coordination {
-    /// `joined`: the cluster of a node without seeds, which starts it at once.
+    /// `joined` is set for a node without seeds, which starts its cluster immediately.
     pub(crate) fn new(
         replication: Arc<Replication>,
         (slots, placer): (u16, Box<dyn Placer>),
@@ -156,7 +158,7 @@ impl Coordination {
         this
     }
 
-    /// The node has joined or started a cluster.
+    /// Applies the cluster's parameters, once the node has joined or started a cluster.
     pub(crate) fn enter(&mut self, joined: Joined, view: Arc<View>) {
         self.has_entered = true;
         let whole = joined.facts.whole_databases;
@@ -184,7 +186,7 @@ impl Coordination {
         self.storage.publish_routes();
     }
 
-    /// Ends a batch of inputs, and returns what they have left to do.
+    /// Ends a batch of inputs, and returns the actions that the caller must carry out.
     pub(crate) fn finish_batch(&mut self) -> Vec<Output> {
         self.storage.carry_out_late();
         self.storage.publish_routes();
@@ -233,7 +235,8 @@ impl Coordination {
         self.outputs.push(Output::Send(receivers, message));
     }
 
-    /// The routes are updated first, because the coordinator's orders refer to their peers.
+    /// Applies a new membership view. The routes are updated first, because the coordinator's orders refer to their
+    /// peers.
     pub(crate) fn view_changed(&mut self, view: Arc<View>) {
         let before = std::mem::replace(&mut self.view, view.clone());
         if Arc::ptr_eq(&before, &view) {
@@ -319,7 +322,7 @@ impl Coordination {
         }
     }
 
-    /// Whether other members may be serving without this node, and be more.
+    /// Whether this node has no quorum, and unreachable members may still be serving without it.
     pub(super) fn is_cut_off(&self) -> bool {
         !self.view.has_quorum() && self.view.standings().any(|(_, standing)| standing == Standing::Missing)
     }
@@ -332,11 +335,11 @@ impl Coordination {
         messages.into_iter().for_each(|(to, message)| self.send(to, Control::Catalog(message)));
     }
 
-    /// Lets the node follow what the catalog has changed in the settings.
+    /// Applies the settings that the catalog has changed.
     fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
         self.node.cluster.catalog.raise_version(&self.view, &self.node.settings);
         let cluster = &self.node.settings.load().cluster;
-        // The version may have risen just while this node joined.
+        // The cluster version may have been raised while this node was joining.
         if let (1.., Err(reason)) = (cluster.version, version::check(cluster.version, cluster.versions)) {
             tracing::error!("{reason}");
             self.node.cluster.control.loss.get_or_init(|| reason);
@@ -374,7 +377,7 @@ impl Coordination {
         self.announce();
     }
 
-    /// Gossips what the placement needs to know of this node, if it has changed.
+    /// Gossips this node's weight, zone and capacity for the placement, if they have changed.
     fn announce(&mut self) {
         let settings = self.node.settings.load();
         let capacity = Capacity {
@@ -397,7 +400,8 @@ impl Coordination {
         let awaited = self.node.cluster.awaited.slots();
         self.drive(|coordinator, io| coordinator.replicate_first(io, &awaited));
         self.drive(|coordinator, io| coordinator.tick(io));
-        // A node that has found nobody at its seeds may be wrong, and another cluster then needs all its changes.
+        // A node that found no cluster at its seeds may have missed one. Keep all its changes, which a later merge
+        // would need.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
         self.storage.tend_changes(self.coordinator.is_calm() && !may_merge);
         if self.ticks.is_multiple_of(STREAMS_TICKS) {

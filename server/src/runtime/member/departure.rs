@@ -1,8 +1,8 @@
 //! A node that leaves its cluster.
 //!
-//! 1. It says that it is not ready, and hands its slots over.
-//! 2. It stays while slots need it as their owner or replica, as long as data moves.
-//! 3. It forwards requests until no new clients arrive: its balancer has noticed then.
+//! 1. The node reports that it is not ready, and hands off its slots.
+//! 2. It keeps running while it is still an owner or a needed replica, as long as the transfers make progress.
+//! 3. It forwards requests until no new clients arrive: its load balancer has then noticed the leave.
 //!
 //! If no member stays, the nodes [stop together](super::stop) instead.
 
@@ -23,11 +23,12 @@ use super::coordination::{Coordination, Output};
 
 /// A leave gives up if no slot and no byte has moved for this long.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A balancer that has sent no client for this long has noticed the leave …
+/// The load balancer is assumed to have noticed the leave once no client has connected for this long.
 const QUIET: Duration = Duration::from_secs(2);
-/// … if it does not check `/readyz`, or has been refused so often, as HAProxy and Kubernetes need by default …
+/// A load balancer that polls `/readyz` must also have seen this many failed checks. That is the default of HAProxy and
+/// Kubernetes.
 const CHECKS_TO_NOTICE: u64 = 3;
-/// … and in any case after this time.
+/// The longest wait for the load balancer, counted from the start of the leave.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// A count, and when it last changed.
@@ -47,9 +48,9 @@ impl<T: PartialEq> Watched<T> {
 #[derive(Debug)]
 pub(super) struct Departure {
     began: Instant,
-    /// The slots that need this node, and the bytes that members have sent to new replicas.
+    /// The number of slots that need this node, and the bytes that members have sent to new replicas.
     progress: Watched<(usize, u64)>,
-    /// The clients that have connected, and the first checks that were told "leaving".
+    /// The number of accepted connections, and of failed `/readyz` checks up to `CHECKS_TO_NOTICE`.
     visits: Watched<(u64, u64)>,
 }
 
@@ -67,7 +68,7 @@ impl Coordination {
         } else {
             tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
         }
-        // With fewer nodes than that, the others hold every key already.
+        // With at most `replicas + 1` nodes, the other nodes already hold every key.
         let needs_room = self.view.live().count() > self.node.settings.load().cluster.replicas + 1;
         if let Some(bytes) = self.reports.lacking_bytes(self.node.cluster.identity).filter(|_| needs_room && !stops_all)
         {
@@ -85,7 +86,7 @@ impl Coordination {
 
     /// Ends the node once it has left, or if no other node can take its slots.
     pub(super) fn tick_departure(&mut self) {
-        // Counted only while leaving, because it looks at every slot.
+        // Return early unless the node is leaving, because `slots_held` scans every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };
         let (me, held) = (self.node.cluster.identity, self.coordinator.slots_held());
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;

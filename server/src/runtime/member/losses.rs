@@ -1,4 +1,4 @@
-//! Reports what failovers and partitions have cost. A fault hits thousands of slots, and gets one report.
+//! Reports data lost in failovers and partitions. One fault affects thousands of slots, but gets a single report.
 
 use std::{mem::replace, sync::atomic::Ordering::Relaxed};
 
@@ -7,7 +7,7 @@ use rondache_node::peers::problems::Loss;
 
 use super::coordination::Coordination;
 
-/// The counts at the last look, and at the last report.
+/// The loss counters at the last check, and at the last report.
 #[derive(Debug, Default)]
 pub(super) struct Counted {
     seen: [u64; 6],
@@ -36,7 +36,7 @@ impl Coordination {
                 "other nodes have served the same slots as this one; the conflicts are settled"
             );
         }
-        // A slot can begin empty twice, when its next owner dies as well.
+        // Cap the count: a slot is counted twice if its next owner dies as well.
         let begun_empty = begun_empty.min(self.coordinator.table().slots().into());
         let problems = &self.node.cluster.problems;
         problems.raise_loss(

@@ -1,6 +1,6 @@
 //! Merges two clusters that should have been one: a first start on a slow network can make several.
 //!
-//! The cluster with the lower [rank](Introduction::rank) yields. Each of its nodes
+//! The cluster with the lower [rank](Introduction::rank) merges into the other. Each of its nodes
 //!
 //! 1. stops serving,
 //! 2. sends its change lists to the other cluster, which deletes the strings and hashes that they outdate,
@@ -37,11 +37,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Time for a message to the other members, and between two rounds of sending changes.
+/// The pause that lets a message reach the other members. Also the pause between two rounds of sending changes.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A node gives up if the other cluster takes none of its changes for this long.
+/// A node gives up if the other cluster accepts none of its changes for this long.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The most slots of one message, and about the most changes.
+/// The maximum number of slots per message, and the approximate maximum number of changes.
 const SLOTS_AT_ONCE: usize = 256;
 const CHANGES_AT_ONCE: usize = 50_000;
 
@@ -51,7 +51,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
         match merge {
             Merge::Outdate(outdated, answer) => {
                 let node = node.clone();
-                // It waits for shards, and gossip runs on this thread.
+                // Use another thread: `delete` waits for shard locks, and gossip runs on this thread.
                 if let Ok(slots) = spawn_blocking(move || delete(&node, &outdated)).await {
                     let _ = answer.send(Answer::Outdated(slots));
                 }
@@ -95,7 +95,8 @@ fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
     slots
 }
 
-/// Steps 2 and 3, for a node that has stopped. The caller starts it again.
+/// Sends a stopped node's change lists to the winning cluster, and saves that cluster as the node's own. The caller
+/// restarts the node.
 ///
 /// # Errors
 /// The file in which the node saves its cluster cannot be replaced.
@@ -121,7 +122,7 @@ pub(super) fn finish(node: &Node, winner: &Introduction, admits: Admits) -> io::
         dir_id: None,
         members: members.collect(),
     };
-    // Without a file of its own the node has no catalog file either, and finds the other cluster by its seeds.
+    // Without a `.cluster` file the node has no catalog file either, and finds the other cluster by its seeds.
     if !path.exists() {
         return Ok(());
     }
@@ -130,8 +131,8 @@ pub(super) fn finish(node: &Node, winner: &Introduction, admits: Admits) -> io::
     saved.write(&path)
 }
 
-/// Offers the changes to one member after the other, and removes those of the slots that it owns. Each round asks for
-/// the members again, because nodes that have yielded earlier join meanwhile, and get slots.
+/// Sends the changes to each member in turn, and removes from `left` the slots that the member owns. Each round
+/// refreshes the member list, because nodes that merged earlier join meanwhile and get slots.
 async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Introduction, credentials: &Credentials) {
     let mut deadline = Instant::now() + PATIENCE;
     let mut members = winner.members.clone();

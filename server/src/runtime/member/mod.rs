@@ -64,7 +64,7 @@ use crate::{
     runtime::snapshots::files::Remains,
 };
 
-/// This node's own info.
+/// The info that this node gossips about itself.
 fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
     let settings = node.settings.load();
     MemberInfo {
@@ -93,9 +93,9 @@ fn admits(node: &Arc<Node>) -> Admits {
     Arc::new(move |addr| node.settings.load().admits_node(addr))
 }
 
-/// Keeps the secrets and the cluster version of the connections the same as those of the settings.
+/// Updates the secrets and the cluster version for node connections whenever the settings change.
 fn follow_settings(node: &Node, net: &ClusterNet) {
-    // The credentials hold the node.
+    // A weak reference avoids a cycle, because the credentials hold the node.
     let (credentials, links) = (Arc::downgrade(&net.credentials), net.links.clone());
     node.settings.on_change(move |settings| {
         let cluster = &settings.cluster;
@@ -115,7 +115,7 @@ fn on_refusal(node: &Node) -> OnRefusal {
 
 fn tuning(settings: &ClusterSettings) -> Tuning {
     let forget_after = match settings.forget_after_ms {
-        // A year, which is longer than a node runs.
+        // 0 means never. A year is longer than a node runs.
         0 => Duration::from_secs(365 * 24 * 3600),
         ms => Duration::from_millis(ms),
     };

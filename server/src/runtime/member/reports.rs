@@ -17,7 +17,7 @@ use rondache_system::clock;
 use crate::replication::Replication;
 
 /// How often members report in clusters of up to [`EAGER_MEMBERS_MAX`]. Each report goes to all members, so in larger
-/// clusters the interval grows with the root of the size: to 2 s with 32 members, and 11 s with 1,000.
+/// clusters the interval grows with the square root of the size: to 2 s with 32 members, and 11 s with 1,000.
 const INTERVAL: Duration = Duration::from_secs(1);
 const EAGER_MEMBERS_MAX: usize = 8;
 
@@ -90,7 +90,8 @@ impl Reports {
         }
     }
 
-    /// The bytes that the other members lack to take all that `me` holds. `None`: they lack none, or have no limit.
+    /// How much memory the other members lack to take over all data of `me`. `None`: they have enough, or have no
+    /// limit.
     pub(super) fn lacking_bytes(&self, me: Identity) -> Option<u64> {
         let others = self.latest.iter().filter(|(identity, _)| **identity != me).map(|(_, (report, _))| report);
         let free = |report: &Report| {

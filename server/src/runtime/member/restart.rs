@@ -40,12 +40,13 @@ use crate::runtime::snapshots::{
     loading::LoadError,
 };
 
-/// The time between two offers.
+/// The interval at which a node broadcasts its offer, which lists the slots in its snapshot.
 const OFFER_EVERY: Duration = Duration::from_millis(200);
 /// How long a node waits for former members if it knows of no snapshot. They may have started at the same time.
 const GLANCE: Duration = Duration::from_secs(1);
 
-/// How long a slot may be on its way to this node, after it has left another before that could delete its outdated keys.
+/// How long to keep waiting for slots with outdated keys. A slot may move here before its previous owner has deleted
+/// those keys.
 const MOVING_MAX: Duration = Duration::from_secs(10);
 
 const IMPORT: &str = "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
@@ -56,7 +57,7 @@ pub(super) struct Restart {
     remains: Remains,
     /// Whether this node has made a new cluster.
     is_first: bool,
-    /// Those of the live members, this one included.
+    /// The snapshot offers of the live members, including this node.
     offers: BTreeMap<Identity, Offer>,
     offered: Option<Instant>,
     /// When the last new offer came.
@@ -64,19 +65,20 @@ pub(super) struct Restart {
     /// The slots that are being loaded, and whether that has succeeded.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
-    /// The snapshot of a stop that this node has loaded.
+    /// The shutdown snapshot that this node has loaded.
     loaded: Option<File>,
-    /// If that has proved outdated: the slots that this node has not flushed, and when it flushed the last one.
+    /// Set if the loaded snapshots have proved outdated: the slots that this node has not flushed, and when it flushed
+    /// the last one.
     outdated: Option<(BTreeSet<u16>, Instant)>,
-    /// The generations of all members since the start. Bound: as the peers of the routes.
+    /// The generations of all members since the start. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
-    /// The run in the `.run` file, and whether that says it is cut off.
+    /// The run recorded in the `.run` file, and whether the file marks it as having no quorum.
     recorded: Arc<Mutex<Option<(Run, bool)>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// There are vacant slots.
+    /// Some slots have no owner yet.
     Vacant,
     /// Every slot has had an owner since this instant. The links to the other members may not be there yet.
     Opened(Instant),
@@ -107,7 +109,8 @@ impl Restart {
         self.remains.is_alone
     }
 
-    /// Whether a node that starts its cluster has to leave the slots vacant at first.
+    /// Whether a node that starts its cluster has to leave the slots unclaimed at first, because snapshots may restore
+    /// them.
     pub(super) fn may_restore(&self) -> bool {
         self.remains.snapshot.is_some() || !self.remains.is_alone && self.remains.offer.served.is_some()
     }
@@ -118,7 +121,7 @@ impl Restart {
 }
 
 impl Coordination {
-    /// The node has joined or started a cluster.
+    /// Begins the restart, once the node has joined or started a cluster.
     pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs) {
         let restart = &mut self.restart;
         (restart.is_first, restart.arrived) = (role == JoinedAs::Founder, clock::instant());
@@ -133,12 +136,13 @@ impl Coordination {
         }
     }
 
-    /// Whether a stop has to wait for the end of the restart. A member that serves outdates all files, so the keys
-    /// must be loaded and saved anew.
+    /// Whether a stop has to wait for the end of the restart. All snapshots become outdated once any member serves, so
+    /// this node must load its keys and save them again.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
         let has_keys = restart.remains.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
-        // Another member may have begun before this one learns of it. None begins while a member is awaited.
+        // Another member may have begun to serve without this node knowing. No member begins while the cluster waits
+        // for a missing one.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
         restart.phase == Phase::Vacant && has_keys && may_have_begun
     }
@@ -155,7 +159,8 @@ impl Coordination {
         self.restart.offers.remove(&from);
     }
 
-    /// A node that was not there in time may have served on its own since the stop.
+    /// Checks whether a late member has served clients on its own since the stop, which makes the loaded snapshots
+    /// outdated.
     fn check_late_run(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
@@ -186,7 +191,8 @@ impl Coordination {
         if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
             return;
         }
-        // A node that is alone loads all slots, and no offer can stand for its dump.rdb. So one that joins it has to wait.
+        // A standalone node loads all slots from its dump.rdb, which an offer cannot describe. It sends no offer, so
+        // that a joining node waits.
         let has_all = restart.remains.has_dump() || restart.remains.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;
         if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= OFFER_EVERY) {
@@ -219,7 +225,7 @@ impl Coordination {
         }
     }
 
-    /// Whether all members that may know of snapshots are there, or have had their time.
+    /// Whether all members that may know of snapshots have joined, or the wait for them has timed out.
     fn has_waited(&self) -> bool {
         let (restart, node) = (&self.restart, &self.node);
         let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
@@ -245,7 +251,8 @@ impl Coordination {
         waited >= patience
     }
 
-    /// Claims the vacant slots that no snapshot has, and begins to load those of this node's.
+    /// Begins to load the unowned slots that this node's snapshot provides. If there are none, claims this node's share
+    /// of the slots that are in no snapshot.
     fn claim_share(&mut self) {
         let (me, table, sources) =
             (self.node.cluster.identity, self.coordinator.table(), Sources::of(&self.restart.offers));
@@ -277,7 +284,7 @@ impl Coordination {
         self.node.snapshots.is_loading.store(self.restart.is_alone(), Relaxed);
     }
 
-    /// Becomes the owner of those of the slots that are vacant.
+    /// Makes this node the owner of each slot in `slots` that has no owner.
     fn claim(&mut self, slots: &SlotBits, has_keys: bool) {
         let (count, remains) = (slots.iter().count() as u64, &mut self.restart.remains);
         let problems = self.node.cluster.problems.clone();
@@ -308,13 +315,13 @@ impl Coordination {
         self.drive(|coordinator, io| coordinator.found_vacant(io, slots.iter(), founding));
     }
 
-    /// Every slot has an owner.
+    /// Completes the restart and begins to serve. Called once every slot has an owner.
     fn open(&mut self) {
         self.restart.phase = Phase::Opened(clock::instant());
         self.restart.offers.clear();
         self.node.snapshots.awaits_members.store(false, Relaxed);
         self.judge_snapshot(false);
-        // Other members have the keys, or have reported their loss.
+        // Do not count a refused snapshot as a loss here: other members have its keys, or have reported the loss.
         for refusal in self.restart.remains.refusals.drain(..) {
             self.node.cluster.problems.raise(problems::RECENT, refusal, IMPORT);
         }
@@ -338,7 +345,7 @@ impl Coordination {
         let serves = !node.snapshots.is_restarting.load(Relaxed) && !self.stop.is_final();
         (serves && *recorded != Some((run, is_cut_off))).then_some(move || {
             let _alone = node.snapshots.recording.lock();
-            // A node that has stopped writes the file's last content.
+            // After shutdown, `saving::finish` writes the final content, which this job must not overwrite.
             if node.shutdown.is_cancelled() {
                 return;
             }
@@ -354,12 +361,12 @@ impl Coordination {
     }
 
     /// Makes the snapshot of the last stop unusable for a later start. If that fails, the node ends before it serves,
-    /// so that the snapshot stays true.
+    /// so that the snapshot stays valid.
     fn begin_serving(&mut self) {
         if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
             return;
         }
-        // Only this first write is awaited.
+        // Write the `.run` file synchronously before serving. Later updates run in the background.
         self.recording().into_iter().for_each(|job| job());
         let node = self.node.clone();
         let remove = move || {
@@ -368,7 +375,8 @@ impl Coordination {
                 .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
         };
         if self.restart.recorded.try_lock().is_ok_and(|recorded| recorded.is_some()) {
-            // The `.run` file outdates the snapshot, and deleting a large file takes a moment.
+            // Delete in the background, which takes a moment for a large file. The `.run` file already marks the
+            // snapshot as outdated.
             self.outputs
                 .push(Output::Job(Box::new(move || remove().unwrap_or_else(|failure| tracing::warn!("{failure}")))));
         } else if let Err(failure) = remove() {
@@ -378,7 +386,7 @@ impl Coordination {
         }
     }
 
-    /// Drops the snapshot if it can get no proof any more.
+    /// Discards the snapshot if it can no longer be proved safe to load.
     fn judge_snapshot(&mut self, awaits_members: bool) {
         let Restart { remains, offers, phase, .. } = &mut self.restart;
         let Some(found) = remains.snapshot.take() else { return };
@@ -392,7 +400,8 @@ impl Coordination {
         }
     }
 
-    /// Deletes the strings and hashes of each slot when this node owns it. The late node's join makes slots move.
+    /// After loading outdated snapshots, deletes the strings and hashes of each slot once this node owns it. Runs on
+    /// every tick, because slots move when the late member joins.
     fn delete_outdated(&mut self) {
         let Some((pending, active)) = &mut self.restart.outdated else { return };
         let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };
@@ -409,8 +418,8 @@ impl Coordination {
     }
 }
 
-/// Returns whether the slots have their keys now. A node that is alone ends if its `dump.rdb` cannot be loaded, or
-/// if it would have to drop keys that its policy keeps.
+/// Loads `slots` from the snapshot, and returns whether that succeeded. A node that is alone exits if its `dump.rdb`
+/// cannot be loaded, or if it would have to drop keys that its policy keeps.
 fn load(node: &Arc<Node>, found: &Found, slots: &SlotBits) -> bool {
     let Err(error) = loading::load(node, found, slots) else {
         if found.usage() == Usage::InPart {

@@ -43,7 +43,7 @@ pub(crate) struct CatalogFile {
     remembered: Option<Remembered>,
 }
 
-/// `versions`: those that this program speaks.
+/// Reads the catalog file. `versions` is the range of cluster versions that this program supports.
 fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
     let unreadable = |error: &dyn Display| {
         format!("cannot read {path}: {error}; without this file the node starts with its configured users")
@@ -54,20 +54,20 @@ fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
         Err(error) => return Err(unreadable(&error)),
     };
     let Head { cluster_version } = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
-    // The cluster may have risen since, so a saved version that is too low proves nothing.
+    // Accept a saved version that is too low for this program, because the cluster may have been upgraded since.
     version::check(cluster_version.max(versions.0), versions).map_err(|reason| format!("{path}: {reason}"))?;
     serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))
 }
 
 impl CatalogFile {
-    /// Reads the file beside that of the cluster.
+    /// Reads the catalog file, which is beside the `.cluster` file.
     ///
     /// # Errors
     /// The file cannot be read. The node must not start then, because the file may contain its only password.
     pub(crate) fn open(saved: &SavedAt, settings: &Settings) -> Result<Self, String> {
         let path = catalog_path(&saved.path).to_string_lossy().into_owned();
         let Some(cluster) = &saved.before else {
-            // Usually there is none. If there is, it belongs to another cluster.
+            // Without a saved cluster, any catalog file is left over from another cluster.
             let _ = fs::remove_file(&path);
             return Ok(Self { path, written: None, remembered: None });
         };
@@ -80,8 +80,8 @@ impl CatalogFile {
         Ok(Self { path, written, remembered: Some(Remembered { cluster: cluster.facts.id, changes, edited }) })
     }
 
-    /// Passes what the file has on to a node that does not serve yet. If the configuration does not protect the node,
-    /// the saved users do, until it is in its cluster again.
+    /// Gives the saved catalog to a node that does not serve yet. If the configuration restricts no user, the saved
+    /// users protect the node until it has rejoined its cluster.
     pub(crate) fn restore(&mut self, node: &Node) {
         let Some(remembered) = self.remembered.take() else { return };
         let Ok(()) = node.settings.update(|settings| {

@@ -1,5 +1,5 @@
-//! Tells the other members about scripts that run for too long, and passes on the requests to kill them. It runs on the
-//! cluster thread, which locks no shard.
+//! Notifies the other members about scripts that run for too long, and passes on the requests to kill them. It runs on
+//! the cluster thread, which locks no shard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use rondache_protocol::bus::identity::Identity;
 use tokio::{sync::mpsc, time::Instant};
 use tracing::field;
 
-/// How often a busy node says so.
+/// How often a node with a long-running script sends `Control::Busy`.
 const TICK: Duration = Duration::from_millis(100);
 
 /// A member counts as busy for this long after its last message.

@@ -27,12 +27,12 @@ use rondache_system::clock;
 use super::reports::Reports;
 use crate::replication::Replication;
 
-/// The shortest time between two statuses …
+/// The minimum interval between two status updates.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// … and the longest, so that the lag stays current.
+/// The maximum interval between two status updates, so that the reported lag stays current.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// When statuses are made, and what is remembered between them.
+/// Builds the status periodically, and keeps state between updates.
 #[derive(Debug, Default)]
 pub(super) struct Statuses {
     made: Option<Instant>,
@@ -40,12 +40,12 @@ pub(super) struct Statuses {
     shows: (u64, u64, u64),
     slots: Slots,
     has_been_warm: bool,
-    /// The last master for the clients of the sentinel port.
+    /// The master that was last reported to clients of the sentinel port.
     master: Option<SocketAddr>,
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
-    /// The slots without an owner at the last status, and when they were last logged.
+    /// The number of slots without an owner at the last status, and the last such number that was stable enough to log.
     orphans_seen: usize,
     orphans_logged: usize,
 }
@@ -62,17 +62,17 @@ struct Begun {
 #[derive(Debug, Default)]
 struct Slots {
     ranges: Vec<SlotRange>,
-    /// In the order of the view's members.
+    /// The slot counts of each member, in the order of the view.
     shares: Vec<Share>,
     epoch_max: u64,
     /// Slots whose owner or replicas are not the planned ones.
     left: u32,
     progress: Progress,
-    /// Nothing is missing or under way. Then the next walk would find the same, until the table or the members change.
+    /// Whether no slot is moving or lacks a holder. If so, no new scan is needed until the table or the members change.
     are_settled: bool,
 }
 
-/// Slots of one member.
+/// The slot counts of one member.
 #[derive(Clone, Copy, Debug, Default)]
 struct Share {
     owned: u32,
@@ -105,7 +105,7 @@ impl Statuses {
         }
         self.log_orphans();
         let status = self.make(node, view, (replication, reports), cluster_id);
-        // Limits that apply to the whole cluster are shared by the owners.
+        // The store divides cluster-wide limits by the number of owners.
         node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         let settings = node.settings.load();
         let master = sentinel::servers(&status, &settings).first().map(|(_, addr)| *addr);
@@ -217,7 +217,8 @@ impl Statuses {
         }
         let placement = self.shows.2;
         let begun = self.rebalancing.get_or_insert(Begun { at: Instant::now(), slots: slots_left, placement });
-        // While an outdated placement is replaced, all slots count as left.
+        // Restart the count with each new placement: while the old one was outdated, all slots counted as still to
+        // move.
         let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;
@@ -269,7 +270,7 @@ impl Slots {
     }
 }
 
-/// The members' places in the status.
+/// Maps each member to its index in the status.
 fn places(view: &View) -> HashMap<Identity, u16> {
     view.members.values().map(|member| member.info.identity).zip(0..).collect()
 }
@@ -317,7 +318,8 @@ fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
     coordinator.survey().slots_left() as u32
 }
 
-/// Whether a later run had the address of this dead member. If that has died, too, only it is shown.
+/// Whether this dead member was restarted at the same address. If the later run has died too, the status shows only
+/// that run.
 fn has_successor(view: &View, member: &Member) -> bool {
     let is_later = |other: &Member| {
         other.info.addrs.bus == member.info.addrs.bus
@@ -326,7 +328,7 @@ fn has_successor(view: &View, member: &Member) -> bool {
     !member.may_serve() && view.members.values().any(is_later)
 }
 
-/// `is_replaced`: another member has taken the place of this dead one.
+/// The member's state for the status. `is_replaced`: another member has taken the place of this dead one.
 fn state(member: &Member, is_replaced: bool, share: Share) -> MemberState {
     let is_leaving = member.info.is_leaving;
     match member.health {

@@ -28,9 +28,9 @@ use super::coordination::Coordination;
 
 /// How long a node waits for the others in each step.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The time between two sendings of a message.
+/// The interval at which the current step's message is repeated.
 const REPEAT: Duration = Duration::from_millis(500);
-/// Time for the last message to leave.
+/// How long the node stays after parking, so that its last message is sent.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The state of a stop.
@@ -39,13 +39,15 @@ pub(super) struct Stop {
     /// This node's step, and when it began.
     step: Option<(Step, Instant)>,
     sent: Option<Instant>,
-    /// Whether the node was cut off when it parked. Later the members that have ended count no more.
+    /// Whether the node was cut off when it parked its slots. Recorded then, because members that exit later change the
+    /// quorum.
     is_cut_off: bool,
-    /// If it had no quorum then: the members whose processes had ended. They may have served without it before.
+    /// Set if the node had no quorum when it parked: the members whose processes had ended. They may have served
+    /// without this node before.
     ended: Option<Vec<Run>>,
     /// The members that are ready, and whether each has parked.
     heard: BTreeMap<Identity, (Option<Run>, bool)>,
-    /// The last positions of their slots.
+    /// The final replication positions of the other members' slots.
     positions: BTreeMap<u16, SlotPosition>,
 }
 
@@ -63,14 +65,15 @@ impl Stop {
         self.step.is_some_and(|(step, _)| step >= Step::Draining)
     }
 
-    /// A member that can take slots has appeared.
+    /// Cancels the stop, because a member that can take slots has appeared.
     pub(super) fn call_off(&mut self) {
         self.step = None;
     }
 }
 
 impl Coordination {
-    /// `positions`: `None` if the member is only ready.
+    /// Records another member's progress in the stop. `positions` is `None` if the member is ready but has not parked
+    /// yet.
     pub(super) fn on_stopping(&mut self, from: Identity, positions: Option<Vec<(u16, SlotPosition)>>) {
         let run = self.view.get(&from).and_then(|member| Run::of(&member.info));
         self.stop.heard.entry(from).or_insert((run, false)).1 |= positions.is_some();
@@ -95,7 +98,7 @@ impl Coordination {
         if self.stop.sent.is_none_or(|at| clock::since(at) >= REPEAT) && self.send_step(step) {
             self.stop.sent = Some(now);
         }
-        // The others may need their patience for each step.
+        // In the last step wait three timeouts: another node may spend one on each earlier step.
         if !is_done && clock::since(began) < PATIENCE * if step == Step::Parked { 3 } else { 1 } {
             return false;
         }
@@ -115,7 +118,7 @@ impl Coordination {
         false
     }
 
-    /// Returns `false` if the message cannot be made yet, because a shard is locked.
+    /// Broadcasts the message for `step`. Returns `false` if it cannot be built yet, because a shard is locked.
     fn send_step(&mut self, step: Step) -> bool {
         match step {
             Step::Settling => {}

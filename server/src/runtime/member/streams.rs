@@ -21,7 +21,7 @@ use crate::{
     replication::{Replication, link},
 };
 
-/// How many connections of other nodes this node passes on at once.
+/// How many connections of other nodes this node relays at once.
 const PASSED_ON_MAX: usize = 256;
 
 /// Passes the streams that arrive at the bus port to the workers.
@@ -54,7 +54,7 @@ pub(super) fn on_stream(replication: &Arc<Replication>, workers: &Workers) -> On
     })
 }
 
-/// Passes a connection on to a member that the node at its other end cannot reach.
+/// Relays a connection to the member `to`, which the dialing node cannot reach directly.
 async fn pass_on(replication: Arc<Replication>, stream: DetachedStream, to: Identity, credentials: Arc<Credentials>) {
     let (routing, shutdown) = (&replication.node.cluster.routing, replication.node.shutdown.clone());
     let member = routing.index_of(&to).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead);

@@ -58,7 +58,8 @@ impl Coordination {
                     let mut sent = clock::instant();
                     for (from, message) in batch.take(TAKEN_AT_ONCE) {
                         self.message(from, message);
-                        // One message has up to a thousand slots. Its answers do not wait for the end of a long batch.
+                        // Send the replies so far during a long batch, because one message can cover up to a thousand
+                        // slots.
                         if clock::since(sent) >= TICK {
                             self.carry_out(&net).await;
                             sent = clock::instant();
@@ -112,7 +113,7 @@ async fn ordered_to_leave(node: &Node) {
     }
 }
 
-/// Shows the guard that the cluster's thread is running.
+/// Sends the cluster thread's heartbeats to the frozen-node guard.
 pub(super) async fn beat(node: Arc<Node>) {
     let mut stalls = StallWatch::default();
     let period = Duration::from_millis(BEAT_INTERVAL_MS);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rondache_node::Node;
 use rondache_store::{DATABASES, SHARDS};
 
-/// A size is announced again when it has changed by this part of `maxmemory`. Each announcement may move slots.
+/// A size is announced again when it has changed by `maxmemory` divided by this. Each announcement may move slots.
 const STEP_SHARE: u64 = 12;
 /// How long the measurement waits for shards that commands have locked.
 const LOCK_PATIENCE: Duration = Duration::from_millis(2);
@@ -23,7 +23,7 @@ struct Size {
 pub(super) struct WholeSizes([Size; DATABASES]);
 
 impl WholeSizes {
-    /// Call it about once a second.
+    /// Updates the size estimates. Call it about once a second.
     pub(super) fn measure(&mut self, node: &Node) {
         let step = node.settings.load().maxmemory_bytes / STEP_SHARE;
         let (deadline, mut rng) = (Instant::now() + LOCK_PATIENCE, fastrand::Rng::new());

@@ -30,13 +30,13 @@ use serde::{Deserialize, Serialize};
 
 use super::loading;
 
-/// The extensions of the files that are named after the bus port. The one that names the cluster is last.
+/// The extensions of the files that are named after the bus port. `cluster` comes last, so that it is renamed last.
 const EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
 
 /// The extension of a snapshot that was refused.
 const UNUSED: &str = "unused.rdb";
 
-/// How often a start asks for the shared lock on `dir`, and the pause between.
+/// The number of attempts to take the shared lock on `dir` at startup, and the pause between them.
 const LOCK_ATTEMPTS: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
@@ -47,7 +47,7 @@ pub(crate) struct LastRun {
     pub(crate) run: Run,
     /// See [`Offer::was_cut_off`].
     pub(crate) is_cut_off: bool,
-    /// When it ended in a planned way (Unix time in ms), and the members that stayed.
+    /// When the run ended gracefully (Unix time in ms), and the members that stayed.
     pub(crate) ended: Option<(u64, Vec<Run>)>,
 }
 
@@ -56,7 +56,7 @@ impl LastRun {
         serde_json::from_str(&disk::read_text(path).ok()?).ok()
     }
 
-    /// The run that the file names.
+    /// Reads the run that the `.run` file records.
     pub(crate) fn on_disk(settings: &Settings) -> Option<Run> {
         Some(Self::read(&own_path(settings, "run")?)?.run)
     }
@@ -70,13 +70,13 @@ impl LastRun {
     }
 }
 
-/// The snapshot of SAVE and `save`.
+/// The path of the snapshot that SAVE and the setting `save` write.
 pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
-/// A file that is named after the bus port. `None`: the node has no `dir` of its own. A folder that was its `dir` stays
-/// so, because the files there would become outdated otherwise.
+/// The path of `rondache-PORT.extension`. `None`: the node has no `dir` of its own. A folder with this node's `.run`
+/// file counts as its `dir` even if not configured, or the files there would become outdated.
 fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));
@@ -84,7 +84,7 @@ fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     (settings.cluster.is_saved && has_dir()).then(|| path.with_extension(extension))
 }
 
-/// The snapshot of a planned stop. `None`: the node writes none.
+/// The path for the snapshot of a planned stop. `None`: the node writes none.
 pub(crate) fn stop_path(settings: &Settings) -> Option<PathBuf> {
     let is_refused = settings.snapshots.points.is_empty() && settings.cluster.configured.contains(&"save");
     own_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
@@ -104,12 +104,12 @@ pub(crate) fn move_in(settings: &Settings) -> Option<File> {
     for path in snapshots_of_other_ports(settings) {
         tracing::warn!("{} is not loaded: it is for a node with another port", path.display());
     }
-    // Another node has the lock only for a moment, but another program may keep it.
+    // Retry only briefly: another node holds the exclusive lock for a moment, but another program may never release it.
     let is_locked = |_| dir.try_lock_shared().inspect_err(|_| std::thread::sleep(LOCK_PAUSE)).is_ok();
     (0..LOCK_ATTEMPTS).any(is_locked).then_some(dir)
 }
 
-/// The snapshots in `dir`, if this node has never served there on its present port. One of them may be its own.
+/// The snapshots in `dir`, if this node has never served there on its current port. One of them may be its own.
 fn snapshots_of_other_ports(settings: &Settings) -> Vec<PathBuf> {
     let is_new = own_path(settings, "run").is_some_and(|path| !disk::exists(&path));
     if is_new { files_of_nodes(settings, "rdb") } else { Vec::new() }
@@ -124,12 +124,12 @@ fn files_of_nodes(settings: &Settings, extension: &str) -> Vec<PathBuf> {
     fs::read_dir(&settings.dir).into_iter().flatten().flatten().map(|entry| entry.path()).filter(is_meant).collect()
 }
 
-/// Renames the files of the only node that `dir` has had. A node with seeds leaves those of one that was alone, which
-/// is probably its seed, and about to start.
+/// Renames the previous node's files to this node's port, if only one node has used `dir`. A node with seeds does not
+/// adopt the files of a standalone node, which is probably its seed and about to start.
 fn adopt(settings: &Settings, own: &Path) -> io::Result<()> {
     let [other] = &files_of_nodes(settings, "cluster")[..] else { return Ok(()) };
     let was_alone = SavedCluster::read(other).ok().flatten().is_none_or(|saved| saved.members.is_empty());
-    // A node without a `dir` has no such file, and holds no lock.
+    // A node without a configured `dir` has no `.run` file and holds no lock, so it may still be running.
     if !other.with_extension("run").exists() || was_alone && !settings.cluster.join.is_empty() {
         return Ok(());
     }
@@ -141,11 +141,12 @@ fn adopt(settings: &Settings, own: &Path) -> io::Result<()> {
 /// The keys of a snapshot that are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
-    /// All, and its functions, as Redis does. If that fails, the node ends.
+    /// All keys and functions, as in Redis. If loading fails, the node exits.
     Alone,
-    /// Those of the slots that this node claims. The file is deleted before they are served.
+    /// The keys of the slots that this node claims. The file is deleted before they are served.
     Once,
-    /// Of those only the keys of whole databases and of `restore-prefixes`, because others may have been deleted since.
+    /// Only the claimed slots' keys in whole databases and under `restore-prefixes`, because other keys may have been
+    /// deleted since the save.
     InPart,
 }
 
@@ -168,7 +169,7 @@ impl Found {
 /// The snapshot and the record of the last run, read from `dir` at the start.
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
-    /// Whether it has neither seeds nor former members.
+    /// Whether the node has neither seeds nor former members.
     pub(crate) is_alone: bool,
     /// The cluster to which the files belong.
     pub(crate) cluster: Option<ClusterId>,
@@ -196,7 +197,8 @@ impl Remains {
         {
             (remains.offer.served, remains.offer.was_cut_off) = (Some(run), is_cut_off);
             let (at_ms, stayed) = ended.unwrap_or_default();
-            // The members of a stop were leaving, too. But they are expected back, and count for the quorum.
+            // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
+            // back, and count for the quorum.
             for SavedMember { info, .. } in before.into_iter().flat_map(|before| &mut before.members) {
                 info.is_leaving &= Run::of(info).is_none_or(|run| !stayed.contains(&run));
             }
@@ -228,7 +230,7 @@ impl Remains {
         Ok(remains)
     }
 
-    /// Takes a snapshot, or records why it is refused.
+    /// Accepts a snapshot file for loading, or records why it is refused.
     fn consider(&mut self, settings: &Settings, path: &Path, has_successor: bool) -> Result<(), String> {
         let is_dump = path == dump_path(settings);
         let is_required = is_dump && self.is_alone;
@@ -297,7 +299,7 @@ pub(crate) fn remove_stop(settings: &Settings) -> io::Result<()> {
     own_path(settings, "rdb").map_or(Ok(()), |path| disk::remove(&path))
 }
 
-/// Moves a snapshot of a stop out of the way that could not be used. It replaces an earlier such file.
+/// Renames an unusable shutdown snapshot to `*.unused.rdb`, and replaces any earlier file of that name.
 pub(crate) fn set_stop_aside(settings: &Settings) {
     let Some(path) = own_path(settings, "rdb") else { return };
     let aside = path.with_extension(UNUSED);

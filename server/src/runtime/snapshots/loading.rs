@@ -43,9 +43,11 @@ const MENTION_EVERY: Duration = Duration::from_secs(2);
 /// The memory is measured after this many keys, and before each long string.
 const KEYS_PER_CHECK: u64 = 64;
 const LONG_STRING_LEN: usize = 4096;
-/// A table needs about this many bytes for a key, and a file at least as many. So a wrong count cannot use up the memory.
+/// The approximate bytes per key in a table, and the minimum in a file. It bounds preallocation, so that a corrupt key
+/// count cannot exhaust the memory.
 const BYTES_PER_KEY_MIN: u64 = 8;
-/// The life of a protected value without a TTL. Only a value with a deadline can be due.
+/// The TTL given to a loaded value that the shield protects and that has none. Only a value with a TTL can become due
+/// for reloading.
 const DUE_LIFE_MS: u64 = 3_600_000;
 
 /// Why a snapshot cannot be loaded.
@@ -65,12 +67,12 @@ pub(crate) enum LoadError {
     Library(String),
     #[error("it needs more memory than maxmemory, which was reached at the key {0}, and maxmemory-policy keeps keys")]
     Memory(String),
-    /// The rest of the file is not needed.
+    /// Not a failure: stops reading, because the rest of the file is not needed.
     #[error("the node is shutting down")]
     Ended,
 }
 
-/// The header of a member's snapshot. `None`: a node that was alone has written the file, or another program.
+/// The header of a member's snapshot. `None`: a standalone node or another program has written the file.
 pub(super) fn read_header(path: &Path) -> Result<Option<Header>, LoadError> {
     let mut header = None;
     let read = file::read(&mut disk::open(path)?, &EncodingLimits::default(), |record| match record {
@@ -140,7 +142,7 @@ fn keeps_keys(settings: &Settings) -> bool {
     !settings.maxmemory_policy.name().starts_with("allkeys")
 }
 
-/// The file. It reports the progress.
+/// A reader of the snapshot file that reports its progress.
 struct Source<'a> {
     file: Box<dyn Read>,
     node: &'a Node,
@@ -170,7 +172,7 @@ struct Counts {
     expired: u64,
     /// Keys for which there was no memory.
     left_out: u64,
-    /// They are loaded last, when the checksum has proved right.
+    /// Function libraries. They are loaded last, after the checksum has been verified.
     libraries: Vec<Vec<u8>>,
 }
 
@@ -180,7 +182,7 @@ struct Loader<'a> {
     ks: Keyspace<'a>,
     found: &'a Found,
     slots: &'a SlotBits,
-    /// Those of the next key.
+    /// The marks for the next key in the file.
     marks: Marks,
     /// The bytes that may still be reserved for tables.
     room: u64,
@@ -243,7 +245,8 @@ impl Loader<'_> {
             return Ok(());
         }
         let mut ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
-        // Applications could not delete values while the cache was away. So the first reader loads a protected one again.
+        // Applications could not invalidate values while the cache was down. So mark shielded values as in doubt: their
+        // first reader reloads them from the origin.
         let may_be_due = matches!(value, Restored::String(_)) && !marks.contains(Marks::NEVER_DUE);
         if may_be_due && self.settings.shield.protecting(name).is_some() {
             (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + DUE_LIFE_MS)));
@@ -260,7 +263,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// A node that was full must be able to load its own snapshot, so the limit has a margin.
+    /// Whether there is memory for another key. The limit has a margin, so that a node that was full can load its own
+    /// snapshot.
     fn has_room(&mut self, key: &[u8]) -> Result<bool, LoadError> {
         let memory = &self.node.memory;
         if !memory.is_limited() {
@@ -268,7 +272,7 @@ impl Loader<'_> {
         }
         memory.publish();
         while self.node.store.age_newcomers() {}
-        // The file has plain values, and may be several times as large as the memory.
+        // Wait for compression: the file has uncompressed values, and may be several times as large as the memory.
         if self.is_compression_helpful || memory.compaction.may_gain.load(Relaxed) {
             self.is_compression_helpful = memory.await_compression();
         }

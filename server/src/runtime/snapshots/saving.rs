@@ -39,7 +39,7 @@ use super::{
 const TICK: Duration = Duration::from_secs(1);
 /// After a failure a save point waits this long, as in Redis.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// A save point begins a save only after this many times the duration of the last one, so that the disk is mostly idle.
+/// An automatic save waits for this many times the duration of the last save, so that the disk is mostly idle.
 const REST_FACTOR: u32 = 4;
 /// The bytes that are written at once.
 const WRITE_LEN: usize = 128 * 1024;
@@ -50,13 +50,13 @@ const MENTION_EVERY: Duration = Duration::from_secs(5);
 
 /// Saves when a command has asked for it, or a save point is reached. Runs until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
-    // A run that was killed may have left it.
+    // A process that was killed during a save may have left its temporary file.
     let _ = fs::remove_file(temporary_path(&node.settings.load()));
     let mut ticks = node.activity.ticks(TICK);
     loop {
         if begins_now(&node) {
             let node = node.clone();
-            // A panic has been logged.
+            // The only possible error is a panic, which is already logged.
             let _ = tokio::task::spawn_blocking(move || save_dump(&node, false)).await;
         }
         tokio::select! {
@@ -116,7 +116,8 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
     saved
 }
 
-/// Another member whose files are in this node's `dir`, unless the operator has chosen a name for the snapshot.
+/// Returns another member that would write the same `dump.rdb`, because it shares this node's `dir`. Not checked if the
+/// operator has chosen another file name.
 fn member_with_same_dump(node: &Node) -> Option<String> {
     let settings = node.settings.load();
     let status = node.cluster.status(&settings);
@@ -128,7 +129,7 @@ fn member_with_same_dump(node: &Node) -> Option<String> {
     live.find(|member| is_here(member.addrs.bus)).map(|member| member.name.clone())
 }
 
-/// Writes what a node that has stopped leaves for its next start.
+/// Writes the snapshot and the `.run` file of a stopped node, for its next start.
 ///
 /// # Errors
 /// The reason why its keys could not be saved.
@@ -140,7 +141,8 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
     }
     let (saves, parting, is_saved) = {
         let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
-        // Functions are no changes of keys, so only the save of SHUTDOWN itself is recent enough.
+        // The change counter ignores functions. So skip the final save only right after another save, such as
+        // SHUTDOWN's own.
         let is_recent = state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.changes())
     };
@@ -167,7 +169,8 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
         }
     };
     let _alone = snapshots.recording.lock();
-    // Only now, because the other node may have begun to serve while this one was saving.
+    // Check for another node with the same `dir` only after saving, because that node may have begun to serve
+    // meanwhile.
     let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
     if me.and(LastRun::on_disk(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
         tracing::warn!(
@@ -183,7 +186,8 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
     saved
 }
 
-/// A replica counts only if it has its owner's last position.
+/// Builds the header of a shutdown snapshot. A replicated slot is included only if it has reached its owner's final
+/// position.
 fn stop_header(node: &Node, cluster: ClusterId, stopped: &Stopped) -> Header {
     let store = &node.store;
     let owned = SlotBits::of(|slot| {
@@ -197,13 +201,13 @@ fn stop_header(node: &Node, cluster: ClusterId, stopped: &Stopped) -> Header {
     Header { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
 }
 
-/// Nodes that share a `dir` have different ports.
+/// The temporary file of a save. Its name contains the port, because nodes may share a `dir`.
 fn temporary_path(settings: &Settings) -> PathBuf {
     let port = settings.main_addrs().first().map_or(0, |addr| addr.port());
     Path::new(&settings.dir).join(format!("{}.{port}.tmp", settings.snapshots.file_name))
 }
 
-/// `is_last`: the node has stopped. Any other save ends when the node shuts down.
+/// Writes a snapshot to `path`. `is_last`: this is the final save of a stopped node. A shutdown aborts any other save.
 fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Result<(), String> {
     let (temporary, began) = (temporary_path(&node.settings.load()), Instant::now());
     let saved = disk::replace(path, &temporary, |file| write(node, file, header, is_last));
@@ -212,7 +216,7 @@ fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Res
     Ok(())
 }
 
-/// Returns the number of keys.
+/// Writes the snapshot's content. Returns the number of keys.
 fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
     let format = node.settings.load().as_redis.as_ref().map_or(Format::Valkey, |redis| redis.format);
     let mut snapshot = node

@@ -21,10 +21,10 @@ pub(in crate::simulation) struct Subject {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
-    /// Clients use it all the time.
+    /// A key that clients use all the time.
     Hot,
     Pair,
-    /// Clients write it rarely, so a wrong value stays until it is checked. Those with odd numbers are hashes.
+    /// A key that clients rarely write, so a wrong value stays until it is checked. Odd numbers are hashes.
     Cold(u8),
 }
 
@@ -38,7 +38,7 @@ impl Subject {
         (0..COLD_KEYS).map(move |number| Self { slot, key: Key::Cold(number) })
     }
 
-    /// A command for it: one of two names, the key, and a hash's field.
+    /// Builds a command on this key: `for_hash` with a field if the key is a hash, or else `for_string`.
     fn command(self, for_string: &str, for_hash: &str) -> String {
         match self.key {
             Key::Cold(number) if number % 2 == 1 => format!("{for_hash} {} f", self.name()),
@@ -80,22 +80,22 @@ pub(in crate::simulation) enum Ask {
     DeleteSome(Vec<u16>),
     /// MSET of a slot's pair of keys.
     SetPair(u16, i64),
-    /// INCR of both keys in a transaction.
+    /// INCR of both keys of a slot's pair in a transaction.
     IncrementPair(u16),
-    /// MGET of both keys.
+    /// MGET of both keys of a slot's pair.
     GetPair(u16),
-    /// GET of both keys in a transaction.
+    /// GET of both keys of a slot's pair in a transaction.
     GetPairInTurn(u16),
 }
 
 /// The kinds of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::simulation) enum Role {
-    /// It has this number, and reads and writes any keys.
+    /// A numbered client that reads and writes any keys.
     Plain(usize),
-    /// It waits for the elements of lists.
+    /// A client that blocks on lists and pops their elements.
     Consumer,
-    /// It keeps the values that it has read until they are invalidated.
+    /// A client that caches the values that it reads until they are invalidated.
     Caching,
 }
 

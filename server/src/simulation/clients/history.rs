@@ -1,4 +1,4 @@
-//! The replies that clients got during a round, and the check whether they are possible.
+//! The replies that clients got during a round, and the check that they satisfy the guarantees.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,7 +76,7 @@ pub(in crate::simulation) struct History {
     pub(in crate::simulation) answered: u64,
     /// Hosts without a quorum. Their reads may be old, and are checked separately.
     pub(in crate::simulation) cut_off: BTreeSet<usize>,
-    /// The replies of these hosts.
+    /// The replies from the hosts in `cut_off`.
     pub(in crate::simulation) told: Vec<Told>,
 }
 
@@ -107,7 +107,7 @@ impl History {
         }
     }
 
-    /// Numbers a call.
+    /// Creates a call with a unique number.
     pub(super) fn call(&mut self, role: Role, asks: Vec<Ask>, host: usize, now: Now) -> Call {
         self.calls += 1;
         Call { client: self.calls, role, asks, host, called_ms: now.ms }
@@ -241,7 +241,8 @@ impl History {
                     operations.retain(|operation| !is_read(operation));
                     self.is_linearizable(options, subject, &operations, last)
                 }
-                // The winner of a whole database keeps its data.
+                // Whole databases are exempt: after a partition the winning side keeps its data, even if it is
+                // outdated.
                 _ => options.is_whole || value.is_none_or(|value| is_true(value, subject, &operations, faults)),
             };
             if !is_right {
@@ -264,8 +265,9 @@ impl History {
         Ok(())
     }
 
-    /// Reads do not wait for replicas. So a read may return a write that no client has a reply for yet, and a failover
-    /// may then undo this write. Such reads are not checked. If replicas serve reads, a value may be seconds old.
+    /// Checks a key's history. Reads do not wait for replicas. So a read may return a write that no client has a reply
+    /// for yet, and a failover may then undo this write. Such reads are not checked. If replicas serve reads, a value
+    /// may be seconds old.
     fn is_linearizable(&self, options: &Options, subject: Subject, operations: &[Operation], last: Operation) -> bool {
         let stale = if options.read_from == ReadFrom::Owner { Duration::ZERO } else { STALE_MAX };
         let as_of_before = |operation: &Operation| match operation.action {

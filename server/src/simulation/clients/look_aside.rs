@@ -20,9 +20,9 @@ use super::{
 pub(in crate::simulation) const WAIT_MS: u64 = 500;
 pub(in crate::simulation) const CONVERGED_MS: u64 = 3 * LEASE_MS;
 const LEASE_MS: u64 = 3000;
-/// One key in each of these slots.
+/// The application uses one key in each of these slots.
 const SLOTS: [u16; 6] = [0, 5, 10, 15, 19, 22];
-/// The first clients write. Each has its own keys.
+/// The number of clients that write. Each writer has its own keys.
 const WRITERS: usize = 2;
 
 /// A row of the origin.
@@ -44,7 +44,7 @@ pub(in crate::simulation) struct LookAside {
     pub(in crate::simulation) is_unruly: bool,
     /// The longest time that a GET may take.
     pub(in crate::simulation) read_ms_max: u64,
-    /// The values that were compared with the origin.
+    /// The number of values that were compared with the origin.
     pub(in crate::simulation) compared: u64,
     rows: BTreeMap<u16, Row>,
     /// For each client that loads: when it is done, and its SET.
@@ -57,7 +57,7 @@ impl Application for LookAside {
         let ask = match self.loading.get(&client) {
             Some((done_ms, _)) if now.ms < *done_ms => return None,
             Some(_) => {
-                // The origin's work ends here. The SET may end its lease long before its reply arrives.
+                // Count the load as finished now, because the SET may release the lease long before its reply arrives.
                 let (_, set) = self.loading.remove(&client)?;
                 self.rows.entry(set.slots()[0]).or_default().loads -= 1;
                 set

@@ -85,7 +85,7 @@ enum State {
     Held(Call),
     /// The command is blocked at its entry node, since this time.
     Blocked(Call, Blocked, u64),
-    /// It has this reply, for which replicas have to confirm its write.
+    /// The command has this reply, which waits until replicas confirm the write.
     Unblocked(Call, Vec<u8>, Confirming),
     Waiting(Call, RemoteBatchKey),
     Confirming(Call, RemoteBatchKey, Confirming),
@@ -114,7 +114,7 @@ impl Client {
         self.connection.as_ref().map(|connection| connection.host)
     }
 
-    /// Whether it waits for no reply, and may connect to another node.
+    /// Whether the client waits for no reply, and may connect to another node.
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.state, State::Idle { .. })
     }
@@ -139,7 +139,7 @@ impl Client {
         }
     }
 
-    /// The client's node has ended.
+    /// Drops the connection, because the client's node has ended.
     pub(super) fn disconnect(&mut self, history: &mut History, now: Now) {
         self.connection = None;
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms + PAUSE_MS });
@@ -148,7 +148,7 @@ impl Client {
             | State::Confirming(call, ..)
             | State::Blocked(call, ..)
             | State::Unblocked(call, ..) => history.note_lost(&call, now),
-            // The node has not executed it.
+            // Nothing to record: the node has not executed a command.
             State::Idle { .. } | State::Held(_) => {}
         }
     }

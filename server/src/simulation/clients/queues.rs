@@ -8,9 +8,9 @@ pub(in crate::simulation) const QUEUE_SLOTS: [u16; 3] = [1, 7, 13];
 /// The elements of all lists during a round. Each is unique.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// Those that the lists had at its start, and those whose pushes were acknowledged.
+    /// Elements that were in the lists when the round began, or whose pushes were acknowledged.
     pub(super) pushed: BTreeSet<i64>,
-    /// Those whose pushes have an unknown outcome.
+    /// Elements whose pushes have an unknown outcome.
     pub(super) maybe_pushed: BTreeSet<i64>,
     pub(super) popped: Vec<i64>,
     /// The number of pops with an unknown outcome.
@@ -18,8 +18,8 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// Checks a round after which the elements `left` are in the lists. Unless it `is_exact`, elements may be lost or
-    /// delivered twice.
+    /// Checks a round after which the elements `left` are in the lists. Unless `is_exact` is set, elements may be lost
+    /// or delivered twice.
     pub(super) fn check(&self, left: &[i64], is_exact: bool) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         for element in self.popped.iter().chain(left).filter(|_| is_exact) {

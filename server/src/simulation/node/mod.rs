@@ -67,13 +67,13 @@ const STREAMS: u16 = 2;
 /// The longest time for which a node loads or deletes a snapshot.
 const JOB_MS_MAX: u64 = 3_000;
 const BUS_PORT: u16 = 16379;
-/// As in `thread/driver.rs`.
+/// The same timings as in `thread/driver.rs`.
 const DEPARTURE_MS: u64 = 500;
 const LOOK_AGAIN_MS: u64 = 30_000;
 /// The pause between two attempts to join, and to reach a member whose address refuses connections.
 const JOIN_PAUSE_MS: u64 = 300;
 
-/// A message to another node that does not use a wire.
+/// A message to another node that does not use a simulated TCP connection (`Wire`).
 #[derive(Debug)]
 pub(super) enum Parcel {
     Datagram(SocketAddr, Vec<u8>),
@@ -84,10 +84,10 @@ pub(super) enum Parcel {
     Join(Box<MemberInfo>),
 }
 
-/// The present time on all clocks that a node reads.
+/// The current time on all clocks that a node reads.
 #[derive(Clone, Copy)]
 pub(super) struct Now {
-    /// Since the start of the simulation.
+    /// The time since the start of the simulation.
     pub(super) ms: u64,
     pub(super) instant: Instant,
 }
@@ -107,16 +107,16 @@ pub(super) struct SimNode {
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
     pub(super) ends_ms: Option<u64>,
-    /// Set if its host has saved a cluster.
+    /// Decides when to restart the cluster. Set if the host has a saved cluster.
     pub(super) founding: Option<Founding>,
     lacks_memory: bool,
     /// The content of its `.cluster` file.
     pub(super) saved: SavedCluster,
-    /// The work for other threads, and when each piece is done.
+    /// Background jobs, each with the simulated time at which it completes.
     jobs: Vec<(u64, Box<dyn FnOnce() + Send>)>,
     mover: Mover,
     outlets: Outlets,
-    /// When it started. Its regular work is due at fixed times after that.
+    /// When the node started. Its regular work is due at fixed times after that.
     born_ms: u64,
     slots: u16,
 }
@@ -221,7 +221,7 @@ impl SimNode {
         &self.coordination.coordinator
     }
 
-    /// The node has started or found a cluster with these members.
+    /// Enters a cluster with these members, which the node has started or found.
     pub(super) fn enter(&mut self, now: Now, members: Vec<MemberRecord>, role: JoinedAs) {
         if self.is_joined && self.founding.is_none() {
             return;
@@ -264,7 +264,7 @@ impl SimNode {
         }
     }
 
-    /// Whether it has joined, and has not departed.
+    /// Whether the node has joined, and has not departed.
     pub(super) fn is_coordinating(&self) -> bool {
         self.is_joined && self.ends_ms.is_none()
     }
@@ -288,7 +288,7 @@ impl SimNode {
             self.coordination.view_changed(view);
             if self.saved.dir_id.is_some() {
                 self.saved.update(&self.view, self.membership.me(), clock::unix_ms());
-                // The disk may be full.
+                // Ignore errors: the simulated disk may be full.
                 let _ = self.saved.write(&saved::file_name(BUS_PORT));
             }
         }
@@ -331,9 +331,9 @@ impl SimNode {
         self.coordination.send_catalog(self.node.cluster.catalog.take_news());
         self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
-            // Real control links are connected again and again while they are down.
+            // Model the real control links, which keep reconnecting while they are down.
             self.outbox.extend(self.others().into_iter().map(Parcel::Probe));
-            // There is no `maxmemory`, so each change of the settings turns this off.
+            // Set eviction again: without `maxmemory`, each change of the settings turns it off.
             self.node.store.set_evicting(self.lacks_memory, Scope::All);
         }
         if has_ticks {
@@ -422,7 +422,7 @@ impl SimNode {
 pub(in crate::simulation) struct Forwards {
     /// The peers that this node's links have connected to, by wire.
     dialled: BTreeMap<u64, PeerIndex>,
-    /// The wires among these that are open.
+    /// The wires in `dialled` that are open.
     open: Vec<u64>,
     /// Connections of other nodes that send requests to this one, by wire.
     serving: BTreeMap<u64, Serving>,
@@ -434,7 +434,7 @@ impl SimNode {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
         self.node.stats.in_background(|stats| self.worker.links.count_merged(&self.node.store, stats));
-        // As in `remote/broadcast.rs`.
+        // Subscribe to the peers' invalidations, as `remote/broadcast.rs` does.
         for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
             self.worker.links.follow(PeerIndex(index), self.node.hub.tracking.clients() > 0);
         }

@@ -23,7 +23,7 @@ const WRITE_LEN_MAX: usize = 512 * 1024;
 struct Feeding {
     outgoing: Arc<Outgoing>,
     wire: Option<u64>,
-    /// Whether the replica has reported its position over the present wire.
+    /// Whether the replica has reported its position over the current wire.
     has_resumed: bool,
     redial_ms: u64,
 }
@@ -83,7 +83,8 @@ impl SimNode {
         if let Some(applier) = self.streams.applying.get_mut(&wire) {
             let mut acks = Vec::new();
             applier.apply(bytes, &mut acks).expect("members make sense");
-            // All simulated nodes share one allocator, so chance takes the place of a measurement.
+            // All simulated nodes share one allocator and cannot measure their memory, so they request evictions at
+            // random.
             if self.lacks_memory && fastrand::u8(..16) == 0 {
                 put_ack(
                     &mut acks,

@@ -148,7 +148,7 @@ impl World {
         self.hosts.iter_mut().zip(disks).for_each(|(host, disk)| host.disk = disk);
     }
 
-    /// Lets no coordinator's message reach a host, until the network heals.
+    /// Drops all coordinator messages to a host, until the network heals.
     pub(in crate::simulation) fn leave_unanswered(&mut self, host: usize) {
         self.note(&("unanswered", host));
         self.faults.note(0..self.hosts.len(), self.now_ms);

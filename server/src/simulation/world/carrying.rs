@@ -246,7 +246,7 @@ impl World {
     }
 }
 
-/// Whether a member admits a program.
+/// Whether the joining node supports this member's cluster version.
 fn fits(node: &SimNode, joiner: &MemberInfo) -> bool {
     let version = node.node.settings.load().cluster.version;
     version == 0 || rondache_node::peers::version::check(version, joiner.protocol).is_ok()

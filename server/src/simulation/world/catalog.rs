@@ -26,11 +26,11 @@ struct Change {
     node: Option<Identity>,
 }
 
-/// The changes of a round by prefix. The first stands for the rule at its start.
+/// The changes of a round by prefix. The first entry is the rule's state at the start of the round.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     changes: BTreeMap<&'static str, Vec<Change>>,
-    /// Whether tombstones were dropped. A rule that only one side of a partition has may go with them.
+    /// Whether tombstones were dropped. A rule that only one side of a partition has may then be lost.
     has_dropped_tombstones: bool,
 }
 
@@ -82,7 +82,7 @@ impl World {
         let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
         // Each change advances the catalog's clock by a millisecond, and the churn takes no virtual time.
         let skew_ms = skew_ms + if self.operator.has_dropped_tombstones { 2 * CHURNED_RULES } else { 0 };
-        // The catalog is not saved here, so it can end with the nodes that have it.
+        // The simulation does not save the catalog, so it is lost if all nodes that have it end.
         let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()
             || self.options.has_dir && self.faults.ends >= self.hosts.len();
         for prefix in PREFIXES {

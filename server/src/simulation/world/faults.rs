@@ -1,6 +1,6 @@
 //! The faults of a round, and what `docs/guarantees.md` promises in spite of them.
 //!
-//! The promise follows from the faults that were made, never from what the nodes did about them.
+//! The promise depends only on the injected faults, never on how the nodes reacted to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +37,7 @@ pub(in crate::simulation) struct Faults {
     pub(super) faulty: BTreeSet<usize>,
     /// The nodes that have ended while they were faulty.
     pub(super) killed: BTreeSet<Identity>,
-    /// When the last of them ended.
+    /// When the last node in `killed` ended.
     pub(super) killed_ms: u64,
     /// How many nodes have ended in any way.
     pub(super) ends: usize,
@@ -84,13 +84,13 @@ impl Faults {
         }
     }
 
-    /// Whether a replica that was cut off with its owner may have a write that was never confirmed. It cannot know that,
-    /// and reports the key as replaced.
+    /// Whether a replica that was cut off with its owner may have a write that was never confirmed. The replica cannot
+    /// know that, and reports the key as replaced.
     pub(in crate::simulation) fn may_strand_replicas(&self, options: &Options) -> bool {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }
 
-    /// Whether the replicas had a write of this time before the first fault.
+    /// Whether a write at `at_ms` had reached the replicas before the first fault.
     pub(in crate::simulation) fn is_old(&self, at_ms: u64) -> bool {
         self.first_ms.is_none_or(|first_ms| at_ms + LAG_MS < first_ms)
     }
@@ -100,11 +100,12 @@ impl Faults {
         !self.killed.is_empty() && self.killed_ms <= write_ms + UNNOTICED_MS
     }
 
-    /// Whether a write may have ended with the node that executed it: the exceptions of *no lie*.
+    /// Whether a write may have been lost with the node that executed it. These are the exceptions to the *no lie*
+    /// guarantee.
     pub(in crate::simulation) fn may_have_buried(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
         let may_be_unsent = self.freezes_ms.range(*write_ms.start()..=write_ms.end() + LAG_MS).next().is_some();
-        // A node that was frozen knows that it lacks something.
+        // A freeze alone is no exception: the frozen node knows that it may have missed writes.
         let is_unknown =
             may_be_unsent || self.has_cut || self.killed.len() > 1 || self.may_have_lagged(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();

@@ -1,12 +1,13 @@
-//! Keys of every type in a spread database. Each is written once before the faults of a round. Some are then outdated
-//! once, by a random command at any node that executes their slot. So a key that comes back stays until it is noticed.
+//! Keys of every type in a spread database. Each is written once before the faults of a round. Some are then deleted or
+//! overwritten once, by a random command at any node that executes their slot. So an old value that reappears stays
+//! until the check finds it.
 
 use rondache_protocol::resp::value::Value;
 
 use super::{Promise, STEP_MS, World};
 use crate::simulation::{clients::tag_of, node::SimNode};
 
-/// The clients use database 0. If that is whole, it shares slot 0 with this one.
+/// The database of these keys. The clients use database 0, which shares slot 0 with this one if it is whole.
 const DB: usize = 1;
 const KEYS: usize = 150;
 /// The mean time between two commands.
@@ -37,12 +38,13 @@ struct Key {
     name: String,
     slot: u16,
     read: &'static str,
-    /// The command that has outdated it, and when.
+    /// The command that has deleted or overwritten the key, and when.
     outdated: Option<(&'static str, u64)>,
 }
 
 impl Key {
-    /// A key with a deadline does not count, because the clocks of nodes differ.
+    /// Whether the node still has the key's old value. A key with a deadline does not count, because the clocks of
+    /// nodes differ.
     fn is_old_at(&self, node: &SimNode) -> bool {
         let run = |line: &str| node.run_now(DB, &line.replace(" K", &format!(" {}", self.name)));
         run(self.read).as_bytes() == Some(b"old") && run("TTL K") == Value::Integer(-1)
@@ -54,12 +56,12 @@ pub(super) struct Ledger {
     keys: Vec<Key>,
     /// Hosts, each with a key that was outdated while the host was frozen. It is read there as soon as that is possible.
     missed: Vec<(usize, usize)>,
-    /// Each node's latest loss before the round.
+    /// The time of each node's latest reported loss before the round.
     losses_before_ms: Vec<u64>,
 }
 
 impl World {
-    /// Begins a round. Its commands wait for no replica, so there are none if clients do.
+    /// Writes the keys for a new round. Writes none with `write-acks`, because these commands do not wait for replicas.
     pub(in crate::simulation) fn fill_ledger(&mut self) {
         self.ledger = Ledger { losses_before_ms: self.last_losses_ms().collect(), ..Ledger::default() };
         for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
@@ -91,7 +93,8 @@ impl World {
     }
 
     pub(super) fn use_ledger(&mut self) {
-        // Each side of a partition serves its own values, and a second freeze can hide a write for as long as it lasts.
+        // Old values are allowed in two cases. Each side of a partition serves its own values, and a second freeze can
+        // hide a write for as long as it lasts.
         let mut missed = std::mem::take(&mut self.ledger.missed);
         missed.retain(|&(host, at)| {
             let (key, may_be_old) = (&self.ledger.keys[at], self.faults.has_cut || self.faults.freezes_ms.len() > 1);
@@ -105,7 +108,7 @@ impl World {
         if self.ledger.keys.is_empty() || !self.are_clients_on || self.random.u64(..COMMAND_MS / STEP_MS) > 0 {
             return;
         }
-        // The last third is never outdated.
+        // The last third of the keys is never changed, so that lost keys can be detected.
         let (at, line) =
             (self.random.usize(..=self.ledger.keys.len() * 2 / 3), OUTDATING[self.random.usize(..OUTDATING.len())]);
         let mut hosts: Vec<usize> = (0..self.hosts.len()).filter(|host| !self.avoided.contains(host)).collect();
@@ -121,10 +124,11 @@ impl World {
         }
     }
 
-    /// Ends a round: no outdated key is back, no other is lost without need, and a node has reported each loss.
+    /// Checks a round: no old value has reappeared, no other key is lost unless the faults allow it, and each loss was
+    /// reported.
     pub(super) fn check_ledger(&self) {
         let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
-        // Evictions are no losses, and a report ends with its node.
+        // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1;
         let may_be_lost = self.faults.promise(&self.options) == Promise::NoLie && (is_reported || may_be_silent);
         for key in &self.ledger.keys {

@@ -81,7 +81,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// The slot that holds the keys with the hash tag of this one.
+    /// The slot that actually holds the keys whose hash tag maps to the slot `tagged`.
     pub(super) fn slot_of(&self, tagged: u16) -> u16 {
         if self.is_whole { 0 } else { tagged }
     }
@@ -108,7 +108,7 @@ impl Default for Options {
     }
 }
 
-/// Something that has to happen in a scenario, or it would show nothing.
+/// An event that a scenario must reach. Otherwise the scenario would test nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Situation {
     /// A round was checked against this promise.
@@ -117,14 +117,14 @@ pub(super) enum Situation {
     EmptyBeginning,
     /// Two nodes executed one slot at the same time.
     TwoOwners,
-    /// A winner deleted keys that the loser had replaced.
+    /// After a partition, the winning owner deleted keys that the loser had replaced.
     Outdated,
     /// The nodes on one side of a cut forgot the others.
     Forgotten,
     Eviction,
     /// A node loaded keys from a snapshot.
     Restored,
-    /// A read got the reply to an equal one.
+    /// A read shared the reply of an identical read.
     MergedRead,
     /// The cluster version rose after an upgrade.
     VersionRaised,
@@ -167,7 +167,7 @@ pub(super) struct World {
     pub(super) random: fastrand::Rng,
     /// Whether only one fault happens at a time. Then no data may be lost, and no client may see an error.
     pub(super) is_strict: bool,
-    /// The faults of the present round.
+    /// The faults of the current round.
     faults: Faults,
     operator: Operator,
     ledger: Ledger,
@@ -362,7 +362,7 @@ impl World {
         let Some(mut node) = self.hosts[host].node.take() else { return };
         self.look_at_clocks_of(host);
         let now = self.now();
-        // On a real node, either thread may run first.
+        // On a real node, clients and background work may run in either order.
         let clients_first = self.random.bool();
         if clients_first {
             self.let_clients_of(host, &mut node);

@@ -1,4 +1,4 @@
-//! An operator who upgrades the nodes, goes back, upgrades them again, and lets the cluster version rise.
+//! An operator who upgrades the nodes, rolls back, upgrades them again, and lets the cluster version rise.
 
 use std::sync::atomic::Ordering::Relaxed;
 

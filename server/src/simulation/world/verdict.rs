@@ -20,7 +20,7 @@ use crate::simulation::{
 const IDLE_MAX_MS: u64 = 3_500;
 /// The longest time for which two nodes that have a quorum, and see each other, may execute one slot.
 const TWO_WRITERS_MAX_MS: u64 = 3_500;
-/// How long a node may keep data that the slot's row does not name.
+/// How long a node may keep a slot's data if the slot table does not list the node for that slot.
 const ABANDONED_MAX_MS: u64 = 2_000;
 /// How often the slot tables are checked.
 const LOOK_MS: u64 = 50;
@@ -34,7 +34,8 @@ pub(super) struct Checks {
     taken: BTreeSet<(u16, u64, Identity)>,
     /// The slots without an executor, and since when.
     idle_since_ms: BTreeMap<u16, u64>,
-    /// When each slot last had no two such executors.
+    /// For each slot, the last time at which it was not executed by two nodes that both have a quorum and see each
+    /// other.
     single_ms: BTreeMap<u16, u64>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
     deadlines: BTreeMap<(u16, i64), u64>,
@@ -79,8 +80,8 @@ impl World {
         self.reached.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(situation, _)| situation));
     }
 
-    /// Ends a round: stops the clients, checks all that they were told against the promise for the round's faults, and
-    /// starts them again. The faults must be over.
+    /// Ends a round: stops the clients, checks all their replies against the promise for the round's faults, and starts
+    /// them again. The faults must be over.
     pub(in crate::simulation) fn end_round(&mut self) {
         self.let_clients(false);
         self.run(500);

@@ -38,7 +38,7 @@ impl Write for &dyn NewFile {
 /// The size and the age of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Metadata {
-    /// In bytes.
+    /// The file's size in bytes.
     pub len: u64,
     /// The Unix time of its last change.
     pub modified_us: u64,

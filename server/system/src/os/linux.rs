@@ -15,7 +15,8 @@ pub const SEND_AT_ONCE: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNA
 /// - `thp`: huge pages, because random access to a large heap spends most of its time on page table walks.
 /// - `dirty_decay_ms`, `muzzy_decay_ms`, `background_thread`: return freed pages to the system almost at once.
 /// - `narenas`: few arenas, because only an arena's own threads fill the gaps in its pages.
-/// - `cache_oblivious`: no extra page for each block from 16 KB on. It would let blocks start at different cache lines.
+/// - `cache_oblivious`: no extra page for each block from 16 KB on. That page would only let blocks start at different
+///   cache lines.
 /// - `oversize_threshold`: blocks from 8 MB on stay in the normal arenas. In an arena of their own they would be
 ///   returned to the system at once, and cause page faults at every write.
 pub const ALLOCATOR_OPTIONS: &CStr =
@@ -32,13 +33,14 @@ pub fn allow_huge_pages(are_allowed: bool) -> bool {
     disable_transparent_huge_pages(!are_allowed).is_ok()
 }
 
-/// Makes the calling thread yield to others. It still gets a third of what they get, because it may hold a lock.
+/// Lowers the calling thread's priority. The thread still gets a third of a normal CPU share, because it may hold a
+/// lock.
 pub fn lower_thread_priority() {
-    // On Linux this concerns one thread. The node works without it, too.
+    // On Linux, `nice` affects only the calling thread. A failure is harmless.
     let _ = rustix::process::nice(5);
 }
 
-/// Lets a connection break if the peer's kernel acknowledges no data for so long.
+/// Sets `TCP_USER_TIMEOUT`: the connection fails if sent data stays unacknowledged for `limit`.
 ///
 /// # Errors
 /// The system's error.
@@ -46,7 +48,7 @@ pub fn limit_silence(socket: &Socket, limit: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(limit))
 }
 
-/// The processor time of this process: in its own code, and in the kernel.
+/// The user and system CPU time of this process.
 #[must_use]
 pub fn processor_time() -> [Duration; 2] {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
@@ -62,7 +64,7 @@ pub fn resident_bytes() -> Option<u64> {
     resident().map(|[all, _]| all)
 }
 
-/// The part of [`resident_bytes`] that is in no file, so that the kernel cannot drop it.
+/// The part of [`resident_bytes`] that is not backed by a file, so that the kernel cannot drop it.
 #[must_use]
 pub fn private_bytes() -> Option<u64> {
     resident().map(|[all, in_files]| all.saturating_sub(in_files))
@@ -82,14 +84,15 @@ pub fn machine_bytes() -> Option<u64> {
     line.split_ascii_whitespace().nth(1)?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The memory limit of the process's cgroup, or the lowest of its parents', when it was first asked for.
+/// The lowest memory limit of the process's cgroup and its ancestors. Read once and cached.
 #[must_use]
 pub fn container_bytes() -> Option<u64> {
     static BYTES: OnceLock<Option<u64>> = OnceLock::new();
     *BYTES.get_or_init(|| memory_bytes_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?))
 }
 
-/// `cgroups` has lines as in `/proc/self/cgroup`. A container may see its own cgroup as the root.
+/// Reads the lowest cgroup memory limit under `root`. `cgroups` has lines as in `/proc/self/cgroup`. A container may
+/// see its own cgroup as the root.
 fn memory_bytes_in(root: &Path, cgroups: &str) -> Option<u64> {
     let files = cgroups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(':')? {
         ("", path) => Some((root.to_owned(), path, ["memory.max", "memory.high"].as_slice())),

@@ -1,4 +1,4 @@
-//! The twins of Linux's items, for macOS and other Unix systems. They are good enough for development.
+//! Fallbacks for the items in `linux`, for macOS and other Unix systems. They are good enough for development.
 
 use std::{ffi::CStr, io, time::Duration};
 
@@ -14,7 +14,7 @@ pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 /// Sends without waiting. Rust's programs ignore SIGPIPE.
 pub const SEND_AT_ONCE: SendFlags = SendFlags::DONTWAIT;
 
-/// The options of jemalloc, without huge pages and without a thread of its own.
+/// The options of jemalloc, without huge pages and without a background thread.
 pub const ALLOCATOR_OPTIONS: &CStr =
     c"dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:false,narenas:4,cache_oblivious:false,oversize_threshold:0";
 
@@ -34,7 +34,7 @@ pub fn limit_silence(_socket: &Socket, _limit: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// The processor time of this process. The kernel's part counts as its own.
+/// The CPU time of this process. System time is reported as user time.
 #[must_use]
 pub fn processor_time() -> [Duration; 2] {
     [clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default(), Duration::ZERO]
