@@ -12,28 +12,28 @@ pub const WEIGHT_ONE: u32 = 100;
 /// A node's addresses, as others reach them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Addrs {
-    /// Clients, any key. With TLS, if the node has no port without it.
+    /// The main port, where clients may use any key. It uses TLS if the node has no plaintext port.
     pub client: SocketAddr,
-    /// Clients, under Redis Cluster's rules. Port 0: the node accepts only clients with TLS.
+    /// The redirect port, which follows Redis Cluster's rules. Port 0: the node accepts only clients with TLS.
     pub redirect: SocketAddr,
-    /// Clients that read from replicas, under Redis Cluster's rules.
+    /// The port for reads from replicas, which follows Redis Cluster's rules.
     pub replica: SocketAddr,
-    /// Nodes: TCP and, on the same port, UDP.
+    /// The port for other nodes, both TCP and UDP.
     pub bus: SocketAddr,
     /// HTTP for operators.
     pub admin: SocketAddr,
-    /// Clients that use TLS. `None`: the node has no such port.
+    /// The client ports with TLS. `None`: the node has no such port.
     pub tls: Option<ClientAddrs>,
 }
 
 /// A node's addresses for clients, either without TLS or with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClientAddrs {
-    /// Any key.
+    /// The main port, where clients may use any key.
     pub main: SocketAddr,
-    /// Under Redis Cluster's rules.
+    /// The redirect port, which follows Redis Cluster's rules.
     pub redirect: SocketAddr,
-    /// For reads from replicas, under Redis Cluster's rules.
+    /// The port for reads from replicas, which follows Redis Cluster's rules.
     pub replica: SocketAddr,
 }
 
@@ -49,14 +49,14 @@ impl Addrs {
     }
 }
 
-/// A member's own info. Each change has a higher `version`.
+/// The description that a member gossips about itself. Each change has a higher `version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
     /// The node and its generation.
     pub identity: Identity,
     /// Counts the changes of the following fields in this generation.
     pub version: u32,
-    /// A name for people.
+    /// A human-readable name.
     pub name: String,
     /// Whether an operator has set the name. Then a node with that name replaces this one after its death.
     #[serde(default)]
@@ -64,35 +64,36 @@ pub struct MemberInfo {
     /// A random number that the node keeps in its `dir`. A node with that number replaces this one after its death.
     #[serde(default)]
     pub dir_id: Option<u64>,
-    /// Its addresses.
+    /// The member's addresses.
     pub addrs: Addrs,
-    /// Its share of the slots in hundredths: 100 is weight 1, and a node with 0 owns nothing.
+    /// The member's share of the slots in hundredths: 100 is weight 1, and a node with 0 owns nothing.
     pub weight: u32,
-    /// Its memory, by which the placement adjusts the weight.
+    /// The member's memory, by which the placement adjusts the weight.
     #[serde(default)]
     pub capacity: Capacity,
-    /// Its zone (rack, data centre). Replicas are placed in other zones if possible. Empty: none.
+    /// The member's zone (rack, data centre). Replicas are placed in other zones if possible. Empty: none.
     pub zone: String,
-    /// Whether it is leaving: it hands off its slots and gets no new ones.
+    /// Whether the member is leaving: it hands off its slots and gets no new ones.
     pub is_leaving: bool,
-    /// The oldest and the newest cluster version that it speaks.
+    /// The oldest and the newest cluster version that the member speaks.
     pub protocol: (u16, u16),
-    /// Its program's release, such as 0.1.0.
+    /// The release that the member runs, such as 0.1.0.
     pub release: [u16; 3],
 }
 
 /// A member's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
-    /// Its `maxmemory`. 0: no limit.
+    /// The member's `maxmemory`. 0: no limit.
     pub bytes: u64,
-    /// Whether its weight follows that, because no operator has set one.
+    /// Whether the member's weight is derived from `bytes`, because no operator has set a weight.
     pub sets_weight: bool,
-    /// The large whole databases that it holds: each one's slot, and about how many bytes it has.
+    /// The large whole databases that the member holds: each one's slot, and about how many bytes it has.
     pub whole_databases: Vec<(u16, u64)>,
 }
 
-/// Something that only one running node has. A live member that has it replaces a dead one.
+/// An address, name or directory that only one running node can have. A live member replaces a dead member with the
+/// same one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Belonging<'a> {
     Address(SocketAddr),
@@ -107,7 +108,7 @@ impl MemberInfo {
             .chain(self.dir_id.map(Belonging::Dir))
     }
 
-    /// Whether this node has started later in the place of the other.
+    /// Whether this node replaces `other`: it started later, with the same address, configured name or `dir`.
     pub(crate) fn succeeds(&self, other: &Self) -> bool {
         self.identity.generation > other.identity.generation
             && self.places().any(|mine| other.places().any(|its| its == mine))
@@ -117,28 +118,28 @@ impl MemberInfo {
 /// The state of a member, as others see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Health {
-    /// It replies.
+    /// The member replies to probes.
     Alive,
-    /// It missed a probe. It can still refute the suspicion.
+    /// The member missed a probe. It can still refute the suspicion.
     Suspect,
-    /// It is gone, or cut off. Replicas may take over its slots.
+    /// The member is gone, or cut off. Replicas may take over its slots.
     Dead,
-    /// It is dead, and its address has refused a connection. Its process has most likely ended.
+    /// The member is dead, and its address has refused a connection. Its process has most likely ended.
     Ended,
 }
 
 /// Whether a node that a row names can still hold the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// It is alive, or only suspected.
+    /// The member is alive, or only suspected.
     Alive,
-    /// It is dead, and may come back with its data.
+    /// The member is dead, and may come back with its data.
     Missing,
     /// As [`Health::Ended`].
     Ended,
-    /// It has left, or was replaced.
+    /// The member has left, or was replaced.
     Gone,
-    /// It is not in the view: it has just joined, or it was forgotten.
+    /// The member is not in the view: it has just joined, or it was forgotten.
     Unknown,
 }
 
@@ -147,12 +148,12 @@ pub enum Standing {
 pub struct Member {
     /// The member's own info.
     pub info: MemberInfo,
-    /// Its state.
+    /// The member's state.
     pub health: Health,
 }
 
 impl Member {
-    /// Whether it can own and replicate slots.
+    /// Whether the member can own and replicate slots.
     #[must_use]
     pub fn may_serve(&self) -> bool {
         matches!(self.health, Health::Alive | Health::Suspect)
@@ -186,7 +187,7 @@ impl View {
         self.members.values().filter(|member| member.may_serve())
     }
 
-    /// Where the live members except these listen for nodes.
+    /// The bus addresses of the live members, except `left_out`.
     #[must_use]
     pub fn bus_addrs_but(&self, left_out: &[Identity]) -> Vec<SocketAddr> {
         let members = self.live().map(|member| &member.info).filter(|info| !left_out.contains(&info.identity));
@@ -202,7 +203,7 @@ impl View {
     /// The standing of each member.
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
         let taken: HashSet<Belonging<'_>> = self.live().flat_map(|member| member.info.places()).collect();
-        // A member that was replaced stays so when its successor has left.
+        // A replaced member still counts as replaced after its successor has left.
         let mut left: HashMap<Belonging<'_>, u64> = HashMap::new();
         for Member { info, .. } in self.members.values().filter(|member| member.info.is_leaving) {
             for place in info.places() {
@@ -225,7 +226,7 @@ impl View {
     }
 
     /// How many members count for a quorum: the live ones, and the dead ones that have neither left nor were replaced.
-    /// Members that died one after the other in the same place count as one.
+    /// Dead members that share an address, configured name or `dir` count as one.
     #[must_use]
     pub fn counted(&self) -> usize {
         let mut places = HashSet::new();
@@ -250,7 +251,7 @@ mod tests {
     use super::*;
     use crate::simulation::info;
 
-    /// The members with these ids, each at the address of that number.
+    /// Builds a view from tuples of node id, address number and health.
     fn view(members: &[(u128, u128, Health)]) -> View {
         let member = |(id, place, health): &(u128, u128, Health)| {
             let info = MemberInfo { identity: info(*id, 1).identity, ..info(*place, 1) };

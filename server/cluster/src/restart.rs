@@ -2,7 +2,7 @@
 //!
 //! 1. A slot that has no row in the slot table is *vacant*. A node that knows vacant slots sends the other members an
 //!    [`Offer`]. A member of a living cluster sends none, so a node that joins one never uses its snapshot.
-//! 2. The nodes wait until the members of the stop are back, or for `restore-wait`.
+//! 2. The nodes wait until the members that stopped together are back, or for `restore-wait`.
 //! 3. Each node computes the same [`Sources`] from the offers, loads its slots, and claims them.
 //!
 //! Two nodes whose views differ may both claim a slot. That is an ordinary dispute, which their change lists settle.
@@ -55,7 +55,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// `None`: the member keeps no files.
+    /// The member's current run. `None`: the member keeps no files.
     pub fn of(info: &MemberInfo) -> Option<Self> {
         Some(Self { dir_id: info.dir_id?, generation: info.identity.generation })
     }
@@ -70,18 +70,19 @@ pub struct Header {
     pub saved_ms: u64,
     /// Whether all members had stopped serving. Otherwise clients may have changed its keys since.
     pub is_of_stop: bool,
-    /// The members at that time, this one included.
+    /// The members when the snapshot was saved, including this node.
     pub members: Vec<Run>,
-    /// Members that did not take part in the stop, and may have gone on without this one.
+    /// Members that did not take part in the stop, and may have kept serving.
     pub absent: Vec<Run>,
-    /// The slots whose keys it has …
+    /// The slots whose keys are in the snapshot.
     pub held: SlotBits,
-    /// … and those of them that the node owned.
+    /// The slots in `held` that the node owned.
     pub owned: SlotBits,
 }
 
 impl Header {
-    /// Whether a node may have served clients after the snapshot. Clocks are compared only if it was no member then.
+    /// Whether the node of `offer` may have served clients after this snapshot. Clocks are compared only for a node
+    /// that was not a member at the time.
     pub(crate) fn is_outdated_by(&self, offer: &Offer) -> bool {
         let has_gone_on = |run| {
             self.absent.contains(&run)
@@ -100,13 +101,13 @@ impl Header {
 /// A node's last run and its snapshot, as it reports them to the other members after its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// Its last run that served clients.
+    /// The node's last run that served clients.
     pub served: Option<Run>,
-    /// Whether that run ended without a quorum, while other members may have been serving.
+    /// Whether the run in `served` ended without a quorum, while other members may have been serving.
     pub was_cut_off: bool,
-    /// If that run ended in a planned way: the members that stayed, or stopped with it. One of them may have the keys.
+    /// After a planned stop: the members that kept running, or stopped with this node. One of them may have the keys.
     pub stayed: Vec<Run>,
-    /// Its snapshot.
+    /// The node's snapshot.
     pub snapshot: Option<Header>,
 }
 
@@ -115,13 +116,13 @@ pub struct Offer {
 pub enum RestartMessage {
     /// The whole cluster has to stop.
     Stop,
-    /// The sender leaves, sees no member that stays, and has finished its handoffs.
+    /// The sender and all members that it sees are leaving, and the sender has finished its handoffs.
     Ready,
-    /// The sender serves no more, and never will. These are the last positions of its slots.
+    /// The sender has stopped serving for good. Lists the final replication positions of its slots.
     Parked(Vec<(u16, SlotPosition)>),
-    /// The sender knows vacant slots.
+    /// The sender sees slots without a row, and reports its last run and its snapshot.
     Offer(Box<Offer>),
-    /// It knows none any more. The offer still shows whether snapshots were outdated.
+    /// The sender no longer sees slots without a row. Its offer still shows whether snapshots were outdated.
     Opened(Box<Offer>),
     /// The snapshots that the cluster has loaded were outdated, so all strings and hashes have to be deleted.
     Outdated,
@@ -134,7 +135,8 @@ pub struct Sources<'a> {
 }
 
 impl<'a> Sources<'a> {
-    /// The snapshot of a stop is void if any node has served since, because its clients may have deleted keys.
+    /// Selects the usable snapshots. The snapshot of a planned stop is outdated if any node has served since, because
+    /// its clients may have deleted keys.
     pub fn of(offers: &'a BTreeMap<Identity, Offer>) -> Self {
         let is_void = |header: &Header| offers.values().any(|offer| header.is_outdated_by(offer));
         let headers = offers.iter().filter_map(|(node, offer)| Some((*node, offer.snapshot.as_ref()?)));
@@ -155,7 +157,7 @@ impl<'a> Sources<'a> {
         for (member, standing) in view.standings() {
             missing.retain(|run| match standing {
                 Standing::Alive => member.info.dir_id != Some(run.dir_id),
-                // It was forgotten, or replaced by a node with a new `dir`.
+                // The member was forgotten, or replaced by a node with a new `dir`.
                 Standing::Gone if !is_of_former_member(member.info.addrs.bus) => Run::of(&member.info) != Some(*run),
                 _ => true,
             });
@@ -163,7 +165,7 @@ impl<'a> Sources<'a> {
         missing
     }
 
-    /// The members that may have a snapshot, or know that one is void.
+    /// The members that may have a snapshot, or know that a snapshot is outdated.
     pub(crate) fn awaited(&self) -> BTreeSet<Run> {
         let knows_stop = self.usable.iter().any(|(_, header)| header.is_of_stop);
         let saved = self.usable.iter().filter(|(_, header)| header.is_of_stop == knows_stop);
@@ -171,7 +173,8 @@ impl<'a> Sources<'a> {
         saved.flat_map(|(_, header)| header.members.iter().chain(&header.absent)).chain(stayed).copied().collect()
     }
 
-    /// The node that claims a slot, and whether its snapshot has the slot. Slots that none has go to the oldest node.
+    /// The node that claims a slot, and whether its snapshot has the slot. Slots that are in no snapshot go to the
+    /// oldest node.
     pub fn claimant(&self, slot: u16) -> Option<(Identity, bool)> {
         let holders = self.usable.iter().filter(|(_, header)| header.held.contains(slot));
         let best = holders.max_by_key(|(_, header)| (header.is_of_stop, header.owned.contains(slot), header.saved_ms));
@@ -217,7 +220,7 @@ mod tests {
 
     #[test]
     fn node_that_has_served_since_the_stop_voids_its_snapshots() {
-        // A member's clock does not matter. That of a node that was no member does.
+        // Clocks are compared only for a node that was not a member (7), not for a member (0).
         for (served, is_used) in [(run(0, 10), true), (run(0, 11), false), (run(7, 499), true), (run(7, 501), false)] {
             let offers = BTreeMap::from([(node(0), Offer { served: Some(served), ..Offer::default() }), stopped(1)]);
             assert_eq!(Sources::of(&offers).uses(node(1)), is_used, "{served:?}");

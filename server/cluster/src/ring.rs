@@ -1,8 +1,9 @@
-//! The ring: the order in which each slot prefers the nodes.
+//! The consistent-hashing ring: the order in which each slot prefers the nodes.
 //!
-//! Every node has many points on a circle of 64-bit positions. Slot *s* is at position *s* × 2⁵⁰. A clockwise walk from
-//! the slot meets the nodes in the order in which the slot prefers them. A node that joins or leaves changes the order
-//! only near its own points. Neighbouring slots mostly prefer the same node, so that ownership comes in long ranges.
+//! Every node has many points (virtual nodes) on a circle of 64-bit positions. Slot *s* is at position *s* × 2⁵⁰. A
+//! clockwise walk from the slot meets the nodes in the order in which the slot prefers them. A node that joins or
+//! leaves changes the order only near its own points. Neighbouring slots mostly prefer the same node, so that ownership
+//! comes in long ranges.
 
 use rondache_protocol::{bus::identity::NodeId, slot::SLOTS};
 use xxhash_rust::xxh3::xxh3_64;
@@ -33,7 +34,7 @@ pub fn position_of(slot: u16) -> u64 {
     u64::from(slot) << SLOT_SHIFT
 }
 
-/// One of a node's points.
+/// A virtual node: one of a node's points on the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Point {
     /// The position.

@@ -1,4 +1,4 @@
-//! Parts of all simulations, also those of other crates.
+//! Helpers that all simulations share, including the simulations of other crates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,8 +48,8 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
 /// The seeds of a scenario begin at a multiple of this number.
 const PER_SCENARIO: u64 = 1_000_000;
 
-/// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise these are `RONDACHE_SIM_SEEDS`
-/// (default: `usual`), from the scenario's `RONDACHE_SIM_FIRST`th on.
+/// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise `RONDACHE_SIM_SEEDS` sets their number
+/// (default: `usual`), and `RONDACHE_SIM_FIRST` the offset of the first.
 fn seeds(scenario: u64, usual: u64) -> Vec<u64> {
     let number = |name: &str| env::var(name).ok().and_then(|value| value.parse().ok());
     if let Some(seed) = number("RONDACHE_SIM_SEED") {
@@ -192,7 +192,7 @@ impl Network {
         }
     }
 
-    /// Joins all links again.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow_ms.clear();

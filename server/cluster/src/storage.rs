@@ -11,16 +11,16 @@ use crate::table::Row;
 /// How complete and current a node's data of a slot is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Data {
-    /// It has none.
+    /// The node has no data of the slot.
     #[default]
     Nothing,
-    /// It has followed an owner, or was one, and gets no effects any more.
+    /// The node was a replica or the owner, and no longer receives effects.
     Behind,
-    /// It is being filled. Its keys have the owner's values, but some are missing.
+    /// The slot is being copied to the node. The keys that have arrived are current, but some are missing.
     Part,
-    /// It has all keys, and gets the owner's effects.
+    /// The node has all keys, and gets the owner's effects.
     Whole,
-    /// It is the owner's.
+    /// The node owns the slot.
     Own,
 }
 
@@ -29,14 +29,14 @@ pub enum Data {
 pub struct Held {
     /// How complete and current the data is.
     pub data: Data,
-    /// Its last effect.
+    /// The position of the last effect in the data.
     pub at: SlotPosition,
 }
 
 /// The data with which an epoch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// That of the epoch before: this node was the owner, or the owner has handed the slot off.
+    /// The data of the previous epoch: this node was the owner, or the owner has handed the slot off.
     Continued,
     /// The data that this node had when the owner died.
     Failover,
@@ -53,12 +53,12 @@ pub enum Order {
     Own {
         /// The epoch.
         epoch: u64,
-        /// Its first data.
+        /// The data with which the epoch begins.
         start: Start,
-        /// The replicas that have the same data. One that has not refuses the stream.
+        /// The replicas that should have the same data. A replica whose data differs refuses the stream.
         replicas: Vec<Identity>,
     },
-    /// Whether confirmations of the replicas count for nothing, because this node may have to give the slot up.
+    /// Sets whether replicas' acknowledgements are ignored, because this node may have to give the slot up.
     Doubt(bool),
     /// Send the slot's commands to another node, and refuse the streams of earlier epochs.
     Follow {
@@ -66,8 +66,8 @@ pub enum Order {
         epoch: u64,
         /// `None`: the owner is dead, or no owner is known (epoch 0).
         owner: Option<Identity>,
-        /// Whether the row names this node as a replica. An owner is so named by its handoff. Data that was a replica's
-        /// or an owner's, and is not so named, is [`Data::Behind`] from now on.
+        /// Whether the row names this node as a replica, as it does after this node's handoff. If not, the data of a
+        /// former replica or owner is [`Data::Behind`] from now on.
         is_replica: bool,
     },
     /// Drop the keys of a slot that another node owns.
@@ -76,13 +76,14 @@ pub enum Order {
     Fill(Identity),
     /// Delete the keys that the changes of another node have outdated, and add these changes to the own list.
     Merge(Arc<ChangeList>),
-    /// Like [`Order::Fill`], but send only the keys in which the node differs. It reports [`Event::Admitted`].
+    /// Like [`Order::Fill`], but send only the keys in which the node differs. The receiving node reports
+    /// [`Event::Admitted`].
     Admit {
         /// The node.
         to: Identity,
-        /// Its list. It refuses if its data has changed since.
+        /// The node's change list. The node refuses the stream if its data has changed since it sent the list.
         theirs: Arc<ChangeList>,
-        /// The row that names it as a learner.
+        /// The row that names the node as a learner.
         row: Row,
     },
     /// The row names the replica from now on, so it counts for `write-acks`.
@@ -100,14 +101,14 @@ pub enum Order {
 /// An event of the storage for one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// A node that was being filled has everything.
+    /// A node that was being filled now has all keys of the slot.
     Synced {
         /// The epoch in which the fill began.
         epoch: u64,
         /// The node.
         to: Identity,
     },
-    /// A node gets no further effects: it has refused one, or too many waited for it.
+    /// Replication to a node has stopped: the node refused an effect, or its backlog grew too large.
     Lost {
         /// The owner's epoch.
         epoch: u64,
@@ -131,7 +132,7 @@ pub trait Storage {
     /// for the slot.
     fn order(&mut self, slot: u16, order: Order);
 
-    /// This node's data of the slot. `None`: another thread holds its shard, or orders wait for it.
+    /// This node's data of the slot. `None`: another thread holds its shard, or orders for the slot are still queued.
     fn held(&self, slot: u16) -> Option<Held>;
 
     /// This node's latest changes of the slot, at most `len_max`. `None`: as for [`Storage::held`].

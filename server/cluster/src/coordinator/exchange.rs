@@ -18,7 +18,8 @@ use crate::{
 
 /// How often this node asks for tables as long as it does not know all slots.
 const DIGEST_HURRY_MS: u64 = 200;
-/// With how many new members a node exchanges tables at once. All nodes do that, so a few are enough.
+/// The largest number of new members that this node exchanges tables with at once. Every node starts such exchanges, so
+/// a few are enough.
 const NEW_MEMBERS_MAX: usize = 3;
 /// The number of ranges of rows in one message.
 const RANGES_PER_MESSAGE: usize = 8;

@@ -1,4 +1,5 @@
-//! The messages between coordinators. Any of them may be lost. Those that matter are repeated.
+//! The messages between coordinators. Any of them may be lost. Senders repeat the messages that the protocol depends
+//! on.
 
 use rondache_protocol::bus::identity::Identity;
 use serde::{Deserialize, Serialize};
@@ -16,20 +17,20 @@ pub enum CoordinatorMessage {
     Rows(RowBatch),
     /// Digests of the sender's table and placement.
     Digest(TableDigest),
-    /// All rows of some ranges. The receiver sends back what is newer there, as [`Self::Rows`].
+    /// All rows of some slot ranges. The receiver replies with its own newer rows of these ranges, as [`Self::Rows`].
     Ranges(Ranges),
     /// A placement.
     Placement(Placement),
     /// Messages about single slots.
     Slots(Vec<Message>),
-    /// Has the receiver answered all earlier messages of the sender?
+    /// A barrier, sent after a freeze. Its reply shows that the receiver has processed the sender's earlier messages.
     Fence {
-        /// Counts the sender's rounds.
+        /// A sequence number, which the reply repeats.
         round: u64,
     },
-    /// The answer to [`Self::Fence`]. Earlier questions have been answered before.
+    /// The reply to [`Self::Fence`]. It follows the replies to all earlier messages.
     Fenced {
-        /// The round.
+        /// The sequence number of the fence.
         round: u64,
     },
 }
@@ -37,7 +38,7 @@ pub enum CoordinatorMessage {
 /// Digests of a table and a placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableDigest {
-    /// One per range of slots.
+    /// One digest for each range of slots.
     pub ranges: Vec<u64>,
     /// [`Placement::rank`], if there is a placement.
     pub placement: Option<(u64, Identity)>,
@@ -46,9 +47,9 @@ pub struct TableDigest {
 /// All rows of some ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ranges {
-    /// The ranges.
+    /// The indexes of the slot ranges.
     pub ranges: Vec<u8>,
-    /// Their rows.
+    /// The sender's rows in these ranges.
     pub rows: Vec<RowBatch>,
 }
 

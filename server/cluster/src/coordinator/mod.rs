@@ -80,9 +80,9 @@ impl Members {
     }
 }
 
-/// The surroundings of a coordinator while it handles one input.
+/// The time, the storage and the outbox that a coordinator uses while it handles one input.
 pub struct Io<'a> {
-    /// The time, by a clock of this node that never goes back.
+    /// The time on this node's monotonic clock.
     pub now_ms: u64,
     /// The storage.
     pub storage: &'a mut dyn Storage,
@@ -107,7 +107,7 @@ pub enum Founding {
     First,
     /// The cluster starts again, and the slot is empty. The claim loses to that of any living member.
     Again,
-    /// The same with the keys of a snapshot. It wins over an empty beginning.
+    /// The cluster restarts, and the slot has the keys of a snapshot. The claim wins over the claim of an empty slot.
     Restored,
 }
 
@@ -176,7 +176,7 @@ impl Coordinator {
         }
     }
 
-    /// Becomes the first owner of those of the slots that have no row, with the keys that this node has of them.
+    /// Makes this node the first owner of each of `slots` that has no row yet. The slots keep their local keys.
     pub fn found_vacant(&mut self, io: &mut Io<'_>, slots: impl Iterator<Item = u16>, founding: Founding) {
         let claim = match founding {
             Founding::First => Claim::firm(1),
@@ -233,7 +233,7 @@ impl Coordinator {
         self.input(io, slot, Input::Event(event));
     }
 
-    /// Does what is due. Call it every 10 to 50 ms: changed rows are broadcast then.
+    /// Runs timers and periodic work. Call it every 10 to 50 ms: changed rows are broadcast then.
     pub fn tick(&mut self, io: &mut Io<'_>) {
         self.tick_thaw(io);
         self.tick_slots(io);
@@ -257,7 +257,7 @@ impl Coordinator {
     }
 
     /// Whether no member is suspect or missing, and no slot waits for another node. Only then is it certain that no
-    /// other node will need this one's older changes.
+    /// other node will need the older entries of this node's change lists.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
@@ -292,9 +292,9 @@ impl Coordinator {
         self.tick(io);
     }
 
-    /// For how many slots this node is still needed after [`Coordinator::leave`]: as their owner, or as a replica until
-    /// they have another. Without a quorum, or a member with a weight, replicas are not replaced, so these do not count. The number may never
-    /// reach 0, for example if no member can take slots. So the caller limits how long it waits.
+    /// The number of slots that still need this node after [`Coordinator::leave`]: as owner, or as replica until it is
+    /// replaced. Replicas do not count if they cannot be replaced, for lack of a quorum or of a member with a weight.
+    /// The number may never reach 0, for example if no member can take slots, so the caller needs a timeout.
     #[must_use]
     pub fn slots_held(&self) -> usize {
         let is_replica = |slot| self.table.replicas(slot).any(|replica| replica == self.me);
@@ -303,8 +303,8 @@ impl Coordinator {
         self.owned() + (0..self.settings.slots).filter(is_needed).count()
     }
 
-    /// Call this before the members are told that the node is gone. From then on it accepts no slot. If an owner is
-    /// handing one off to it, that owner is a replica and takes the slot back.
+    /// Stops accepting slots. Call it before announcing this node's departure. If a handoff to this node is in
+    /// progress, the former owner is still a replica and takes the slot back.
     pub fn depart(&mut self) {
         self.has_departed = true;
     }
@@ -326,7 +326,7 @@ impl Coordinator {
         self.other_holders().min(self.settings.replicas)
     }
 
-    /// The other members to which a placement gives slots.
+    /// The number of other live members that can hold slots: they have a weight, and are not leaving.
     fn other_holders(&self) -> usize {
         let holds = |info: &MemberInfo| info.identity != self.me && !info.is_leaving && info.weight > 0;
         self.view.live().filter(|member| holds(&member.info)).count()

@@ -1,4 +1,4 @@
-//! Placements: which nodes should own and replicate each slot, who makes them and when.
+//! Placements: which nodes should own and replicate each slot, and when the oldest member publishes a new placement.
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
@@ -78,7 +78,7 @@ impl Placement {
         self.number
     }
 
-    /// The member that made it.
+    /// The member that made the placement.
     #[must_use]
     pub fn publisher(&self) -> Identity {
         self.publisher
@@ -122,7 +122,7 @@ impl Placement {
         self.nodes(slot).next()
     }
 
-    /// Whether the placement gives the node anything.
+    /// Whether the node is the planned owner or a planned replica of any slot.
     #[must_use]
     pub fn names(&self, node: &Identity) -> bool {
         self.nodes.binary_search(node).is_ok()
@@ -207,8 +207,8 @@ impl Coordinator {
         owners.any(|(state, owner)| self.members.standing(&owner) == Standing::Unknown && state.may_meet_unknown())
     }
 
-    /// Whether the placement is outdated because it leaves out a living member. No slot should move by it. Such a
-    /// placement may come from a node that was cut off: it places slots without the others, and may win by its number
+    /// Whether the placement leaves out a live member, so that slots should wait for the next placement. A node that
+    /// was cut off plans without the members that it could not reach, and its placement may have the highest number
     /// after the partition.
     pub(super) fn awaits_placement(&self, now_ms: u64) -> bool {
         let Some(placement) = self.placement.as_ref().filter(|_| now_ms < self.publishing.awaited_until_ms) else {
@@ -218,8 +218,8 @@ impl Coordinator {
         self.view.live().any(|member| counts(&member.info) && !placement.names(&member.info.identity))
     }
 
-    /// Follows a placement that is later than this node's. If another member made it, the oldest member checks it,
-    /// because it may have been made for fewer members.
+    /// Adopts a placement that ranks higher than the current one. The oldest member recomputes a placement of any other
+    /// publisher, which may have seen fewer members.
     pub(super) fn learn_placement(&mut self, io: &mut Io<'_>, placement: Placement) {
         let now_ms = io.now_ms;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {
@@ -249,7 +249,7 @@ impl Coordinator {
         self.learn_placement(io, placement);
     }
 
-    /// Requests a new placement if no slot has moved towards the present one, because it may want something impossible.
+    /// Schedules a new placement if no slot has moved since the last check: the current placement may be unreachable.
     fn check_placement(&mut self, now_ms: u64) {
         let drifted = self.survey().slots_to_move();
         if drifted > 0 && drifted == self.publishing.drifted {

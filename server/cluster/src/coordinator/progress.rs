@@ -1,4 +1,4 @@
-//! How far the slots are: the slot table beside the placement, and figures for operators.
+//! The progress of rebalancing: compares the slot table with the placement, and computes figures for operators.
 
 use rondache_protocol::bus::identity::Identity;
 
@@ -67,7 +67,7 @@ impl Survey<'_> {
         (0..self.table.slots()).filter(|slot| self.is_to_move(*slot)).count()
     }
 
-    /// The number of owners that have such slots.
+    /// The number of owners that have to hand off at least one slot.
     #[must_use]
     pub fn owners_with_slots_to_move(&self) -> usize {
         let mut gives = vec![false; self.nodes.len()];
@@ -100,13 +100,13 @@ impl Coordinator {
 /// Failovers by this node since its start, in slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Failovers {
-    /// With a quorum.
+    /// Slots taken over with a quorum.
     pub firm: u64,
-    /// Without one.
+    /// Slots taken over without a quorum.
     pub provisional: u64,
-    /// Slots of both kinds that started empty: their keys are lost.
+    /// Slots that started empty, with or without a quorum. Their keys are lost.
     pub cold: u64,
-    /// Whole databases that went on with data that may be old.
+    /// Whole databases that are served although their data may be outdated.
     pub unproven: u64,
     /// Slots that this node gave up because another claim was better.
     pub lost: u64,
@@ -188,7 +188,7 @@ impl Coordinator {
         progress
     }
 
-    /// Whether it is known what this node should own: it owns slots, or there is a placement, or it should own none.
+    /// Whether this node's share of the slots is known: it owns slots, the placement names it, or its weight is 0.
     fn has_part(&self, owned: usize) -> bool {
         let is_planned = || self.placement.as_ref().is_some_and(|placement| placement.names(&self.me));
         let gets_none = || self.view.get(&self.me).is_some_and(|me| me.info.weight == 0);

@@ -20,12 +20,12 @@ use crate::{
 
 /// How often this node's share of the handoffs is computed.
 const HANDOFFS_SHARED_MS: u64 = 200;
-/// An owner may always begin this many handoffs in a tick …
+/// The lower bound of an owner's budget of handoffs per tick.
 const HANDOFFS_MIN: usize = 4;
-/// … unless this many of its slots are parked already.
+/// An owner begins no further handoff while this many of its slots are parked (paused for a handoff).
 const PARKED_MAX: usize = 768;
 
-/// The owner's work that is under way.
+/// The state of this owner's rebalancing work.
 #[derive(Debug, Default)]
 pub(super) struct Reconcile {
     /// Own slots to compare with the placement. Slots that wait for an event are not in it.
@@ -33,19 +33,20 @@ pub(super) struct Reconcile {
     cursor: u16,
     /// How many replicas are being made on each node.
     per_peer: BTreeMap<Identity, usize>,
-    /// Nodes that get nothing new for a while, and until when. They have just lost a replica, or handed off a slot that
-    /// the placement wants on them.
+    /// Nodes that get no new replicas or handoffs until the given time. They have just lost a replica, or handed off a
+    /// slot that the placement wants on them.
     paused_until_ms: BTreeMap<Identity, u64>,
-    /// The handoffs that have begun in this tick. A limit for those under way would tie their pace to the round trip.
+    /// The number of handoffs begun in this tick. The limit is per tick, because a limit on concurrent handoffs would
+    /// make their rate depend on the round-trip time.
     handoffs_begun: usize,
-    /// How many may begin in a tick, and until when that holds.
+    /// How many handoffs may begin per tick. Recomputed at `handoffs_due_ms`.
     handoffs_max: usize,
     handoffs_due_ms: u64,
     /// Living members that this node cannot reach although others can.
     unreachable: BTreeSet<Identity>,
     /// When survivors without a quorum start to make replicas, unless the members change before.
     alone_from_ms: u64,
-    /// Whether that time has come and there is no quorum.
+    /// Whether `alone_from_ms` has passed and there is still no quorum.
     is_alone: bool,
 }
 
@@ -72,7 +73,7 @@ impl Reconcile {
         self.paused_until_ms.get(peer).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
-    /// Records the nodes that a slot was filling before a step, and is filling after it.
+    /// Updates `per_peer`. `before` and `after` are the nodes that a slot was being copied to before and after a step.
     pub(super) fn count_fills(&mut self, before: &[Identity], after: &[Identity]) {
         after.iter().for_each(|to| *self.per_peer.entry(*to).or_default() += 1);
         for to in before {
@@ -133,8 +134,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether the slot can only wait for room. While slots move, most of them are in this state, and each tick checks
-    /// all of them. So this check comes first and is cheap.
+    /// Whether the limits on copies and handoffs block the slot's next step. During rebalancing that is true of most
+    /// slots, and each tick checks them all, so this cheap check comes first.
     fn must_wait(&self, now_ms: u64, slot: u16) -> bool {
         let is_as_usual = !self.is_leaving && self.owns(slot) && !self.departs_from_placement();
         let Some(placement) = self.placement.as_ref().filter(|_| is_as_usual) else { return false };
@@ -151,7 +152,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether the replica is neither being made nor can be started now.
+    /// Whether copying the slot to `to` has not begun, and cannot begin now.
     fn must_wait_to_copy(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
         !self.slots.get(slot).filling().contains(to) && !self.has_room(now_ms, slot, to)
     }
@@ -163,7 +164,7 @@ impl Coordinator {
         (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now_ms)
     }
 
-    /// Whether no further slot may be parked now.
+    /// Whether this tick's budget of handoffs is spent, or too many slots are parked.
     fn has_no_handoff_left(&self) -> bool {
         self.reconcile.handoffs_begun >= self.reconcile.handoffs_max || self.slots.handoffs >= PARKED_MAX
     }
@@ -189,7 +190,7 @@ impl Coordinator {
         self.members.has_quorum() && self.slots.get(row.slot).is_settled(row)
     }
 
-    /// Does the next step for a slot. Returns `false` if there is no room for it now.
+    /// Moves a slot one step towards the placement. Returns `false` if the step must be retried later.
     fn step(&mut self, io: &mut Io<'_>, slot: u16) -> bool {
         let Some(row) = self.table.row(slot).filter(|_| self.slots.get(slot).is_serving()) else { return true };
         // A new replica or owner would not know that the data may be outdated.
@@ -276,7 +277,7 @@ impl Coordinator {
         if self.has_no_handoff_left() || self.reconcile.is_paused(&new_owner, io.now_ms) {
             return false;
         }
-        // Its learners would have to start again.
+        // Wait until the slot has no learners: after a handoff they would have to start catching up again.
         if self.is_leaving || row.learners.is_empty() {
             self.reconcile.handoffs_begun += 1;
             self.input(io, row.slot, Input::HandOff(new_owner));
@@ -287,7 +288,7 @@ impl Coordinator {
     /// Starts a replica if there is room for it. Returns whether it is being made.
     fn start_replica(&mut self, io: &mut Io<'_>, row: &Row, to: Identity) -> bool {
         let filling = self.slots.get(row.slot).filling();
-        // A learner asks to be taken in by itself.
+        // A learner needs no full copy: it asks the owner for the keys that it has missed.
         if filling.contains(&to) || row.names(&to) {
             return true;
         }
@@ -302,7 +303,7 @@ impl Coordinator {
         has_room
     }
 
-    /// Makes room in a row that has no place for another replica.
+    /// Drops one unplanned replica from a full row, to make room for a planned one.
     fn drop_unplanned_replicas(&mut self, io: &mut Io<'_>, row: &Row) {
         let is_planned = |node: &Identity| self.placement.iter().any(|plan| plan.nodes(row.slot).any(|n| n == *node));
         if let Some(unplanned) = row.replicas.iter().rfind(|replica| !is_planned(replica)) {
@@ -311,7 +312,8 @@ impl Coordinator {
         }
     }
 
-    /// Call this after a change of members, or if there is a quorum again.
+    /// Restarts the delay after which replicas are made without a quorum. Call it when the members change, or the
+    /// quorum returns.
     pub(super) fn put_off_replicas_without_quorum(&mut self, now_ms: u64) {
         self.reconcile.alone_from_ms = now_ms + self.settings.survivors_ms;
         self.reconcile.is_alone = false;

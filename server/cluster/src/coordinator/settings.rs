@@ -25,13 +25,16 @@ pub struct Settings {
     pub survivors_ms: u64,
     /// How often tables are compared with those of a random member.
     pub digest_ms: u64,
-    /// A member gets nothing new for this long after it has lost a replica, or was too slow for a handoff.
+    /// A member gets no new replicas or handoffs for this long after it has lost a replica, or was too slow for a
+    /// handoff.
     pub avoid_ms: u64,
-    /// Nothing is handed back for this long to a member that has handed off what the placement wants on it.
+    /// How long handoffs to a member pause after it has handed off a slot that the placement assigns to it. This keeps
+    /// the slot from bouncing back.
     pub hand_back_pause_ms: u64,
     /// The largest number of replicas that are being made on one member.
     pub copying_per_peer_max: usize,
-    /// The number of the store's shards. Slots that are a multiple of it apart share a shard, and are copied together.
+    /// The number of the store's shards. Slots that are equal modulo this number share a shard, and are copied
+    /// together.
     pub shards: u16,
     /// The largest number of handoffs that begin in the whole cluster in one tick. The owners share it evenly. A leaving
     /// node may use all of it.

@@ -16,10 +16,10 @@ use crate::{
     table::{Row, exchange::BATCH_ROWS_MAX},
 };
 
-/// How many slots are looked at in each tick without a cause. So each is looked at every few seconds.
+/// How many slots each tick checks in round-robin order, so that every slot is checked every few seconds.
 const CHECKED_PER_TICK: u16 = 64;
 
-/// The states of all slots, and what they want sent.
+/// The protocol state of all slots, with their timers and unsent messages.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     states: Interned<Slot>,
@@ -30,11 +30,11 @@ pub(super) struct Slots {
     checked: u16,
     /// Slots whose rows have to be broadcast.
     changed: BTreeSet<u16>,
-    /// Bound: the messages of one input or tick.
+    /// Messages that wait for the next flush, by receiver. Bound: the messages of one input or tick.
     unsent: BTreeMap<Identity, Vec<Message>>,
-    /// Whether requests may be waiting for what has not been sent.
+    /// Whether client requests may be waiting for an unsent message or row.
     pub(super) is_urgent: bool,
-    /// How many slots lack a proof.
+    /// The number of slots whose data is from before a freeze, and not yet proven to be current.
     pub(super) unproven: usize,
     pub(super) owned: usize,
     pub(super) handoffs: usize,
@@ -109,7 +109,7 @@ impl Coordinator {
         let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.lacks_proof());
         self.reconcile.count_fills(&was_filling, state.filling());
-        // A claim that stays provisional is confirmed without a change of its row.
+        // Compare `is_settled`, too: confirming a claim that stays provisional does not change the row.
         let is_freer =
             !was_serving || state.filling().len() < was_filling.len() || !was_settled && state.is_settled(&row);
         if state.is_serving() && (is_freer || row != before) {
@@ -170,7 +170,8 @@ impl Coordinator {
         self.input(io, slot, Input::Message(from, message, mine));
     }
 
-    /// Lets the slots know of new members that they concern. `is_changed` tells the nodes whose standing has changed.
+    /// Passes a change of membership to the slots that it affects. `is_changed` returns whether a node's standing has
+    /// changed.
     pub(super) fn pass_members(&mut self, io: &mut Io<'_>, is_changed: impl Fn(&Identity) -> bool) {
         for slot in 0..self.settings.slots {
             let state = self.slots.get(slot);
@@ -191,7 +192,8 @@ impl Coordinator {
         }
     }
 
-    /// Runs the timers that are due. Also looks at the next slots, whose data may have fallen behind without a new row.
+    /// Runs the timers that are due. Also checks a few slots in round-robin order, because their data may have fallen
+    /// behind without a new row.
     pub(super) fn tick_slots(&mut self, io: &mut Io<'_>) {
         while let Some(timer) = self.slots.timers.first_entry().filter(|timer| timer.key().0 <= io.now_ms) {
             let ((_, slot), ms) = timer.remove_entry();

@@ -5,7 +5,8 @@
 //!     ── Fence, until it is answered ─────► answers once it sees this node alive
 //!     ── Digest, and a second Fence ──────► sends the rows that differ, and then answers
 //! ```
-//! The first answer shows that the links work again, so that the rows are not lost with a connection from before.
+//! The reply to the first fence shows that the links work again. Rows that were requested earlier could be lost on a
+//! connection from before the freeze.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use rondache_protocol::bus::identity::Identity;
 use super::{Coordinator, Io, message::CoordinatorMessage};
 use crate::{ownership::Input, proof::Witnesses};
 
-/// How long a live member may stay silent. It may be slow just because it is taking over this node's slots.
+/// How long to wait for a live member's reply. The member may be slow because it is taking over this node's slots.
 const PATIENCE_MS: u64 = 7_000;
 /// A member is asked for its rows at most once in this time.
 const REPEAT_MS: u64 = 1_000;
@@ -24,7 +25,7 @@ pub(super) struct Thaw {
     pub(super) witnesses: Witnesses,
     /// The number of the first fence. The second has the next number.
     round: u64,
-    /// When the wait began. `None`: it has ended.
+    /// When the wait for the members' replies began. `None`: the wait has ended.
     began_ms: Option<u64>,
     /// When the first fence is sent next.
     due_ms: u64,
@@ -34,14 +35,16 @@ pub(super) struct Thaw {
 }
 
 impl Thaw {
-    /// Begins the wait again. A member that comes back may have the proof that some slots still lack.
+    /// Restarts the wait for the members' replies. A member that comes back may have the proof that some slots still
+    /// lack.
     pub(super) fn await_witnesses(&mut self, now_ms: u64) {
         (self.began_ms, self.due_ms, self.witnesses.is_overdue) = (Some(now_ms), now_ms, false);
     }
 }
 
 impl Coordinator {
-    /// Call this first when the node continues after a freeze. `is_long`: members may have taken it for its death.
+    /// Call this first when the node continues after a freeze. `is_long`: the freeze was long enough for members to
+    /// declare this node dead.
     pub fn thaw(&mut self, io: &mut Io<'_>, is_long: bool) {
         let known_before =
             if self.slots.unproven == 0 { &self.members.others } else { &self.thaw.witnesses.known_before };
@@ -59,7 +62,7 @@ impl Coordinator {
         self.thaw.holds_requests
     }
 
-    /// Whether a slot that this node owns has had no proof since a freeze.
+    /// Whether this node owns a slot whose data has not been proven current since a freeze.
     #[must_use]
     pub fn awaits_proof(&self) -> bool {
         (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).lacks_proof())
@@ -71,7 +74,7 @@ impl Coordinator {
             return;
         }
         let waited_ms = thaw.began_ms.map_or(PATIENCE_MS, |began_ms| io.now_ms - began_ms);
-        // As long as a freeze of the cluster's thread lasts, the wait begins anew with each input.
+        // While the cluster thread is still frozen, each input restarts the wait. Send no fences until it runs again.
         if waited_ms == 0 {
             return;
         }
@@ -91,7 +94,8 @@ impl Coordinator {
         }
     }
 
-    /// Only a node that was frozen sends fences. The answer also says that no failover against it is about to begin.
+    /// Replies to the fence of a node that was frozen, once this node sees it alive. So the reply also shows that this
+    /// node is not about to take over the sender's slots.
     pub(super) fn on_fence(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
         let thaw = &mut self.thaw;
         if !self.view.is_alive(&from) {
@@ -99,7 +103,7 @@ impl Coordinator {
         }
         if thaw.holds_requests && !thaw.witnesses.also_frozen.contains(&from) {
             thaw.witnesses.also_frozen.push(from);
-            // The sender has to know the same before it counts the answer.
+            // Send a fence first: the sender must learn that this node was frozen, too, before it counts the reply.
             io.send(from, CoordinatorMessage::Fence { round: thaw.round });
         }
         io.send(from, CoordinatorMessage::Fenced { round });

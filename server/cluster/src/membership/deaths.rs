@@ -30,14 +30,14 @@ use super::{
     gossip::GossipId,
 };
 
-/// How long a finding counts (ms).
+/// How long a report of a refused connection stays valid (ms).
 const FINDING_MS: u64 = 3000;
 /// How many members on average try an address themselves when they learn that it refuses connections.
 const PROBERS_MEAN: f64 = 4.0;
 /// How many suspects get a message at a time.
 const NOTIFIED_MAX: usize = 16;
 
-/// The recent findings: member that refuses, and member that found it. At most one entry per pair of members.
+/// Recent reports of refused connections, keyed by refusing member and reporter. Bound: one entry per pair of members.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     found_ms: HashMap<(Identity, Identity), u64>,
@@ -50,12 +50,12 @@ impl Refusals {
         self.found_ms.insert((of, by), now_ms).is_none()
     }
 
-    /// Whether `by` has found that.
+    /// Whether `by` has reported that `of` refuses connections.
     fn has(&self, of: Identity, by: Identity) -> bool {
         self.found_ms.contains_key(&(of, by))
     }
 
-    /// Whether any member has found that lately.
+    /// Whether any member has recently reported that `of` refuses connections.
     pub(super) fn has_any(&self, of: Identity, now_ms: u64) -> bool {
         self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < FINDING_MS)
     }
@@ -72,14 +72,14 @@ impl Refusals {
         findings >= witnesses.min(2)
     }
 
-    /// Drops the findings about a member that has come back.
+    /// Drops the refusal reports about a member that has come back.
     pub(super) fn forget(&mut self, of: Identity) {
         self.found_ms.retain(|(found, _), _| *found != of);
     }
 }
 
 impl Membership {
-    /// A connection to the member was refused, or another node listens at its address.
+    /// Reports that a connection to `of` was refused, or that another node listens at its address.
     pub fn on_absent(&mut self, now_ms: u64, of: Identity) {
         self.begin_call(now_ms);
         let by = self.me.identity;
@@ -95,7 +95,7 @@ impl Membership {
         self.end_call();
     }
 
-    /// Another member reports that an address refuses connections.
+    /// Handles another member's report that `of` refuses connections.
     pub(super) fn on_reported_refusal(&mut self, of: Identity) {
         if !self.is_live(&of) {
             return;
@@ -131,7 +131,7 @@ impl Membership {
         self.outputs.extend(messages);
     }
 
-    /// Another member suspects this node.
+    /// Refutes the suspicion that the member `by` has of this node.
     pub(super) fn refute(&mut self, by: Identity, renewal: u32, incarnation: u16) {
         let me = *self.foca.identity();
         if me.renewal == renewal {
@@ -160,7 +160,7 @@ struct LiveMember {
 #[derive(Debug, Default)]
 pub(super) struct ReportedDeaths {
     living: BTreeMap<NodeId, LiveMember>,
-    /// For each: the id that was reported dead, and the time of the first report.
+    /// For each member: the generation and renewal that were reported dead, and the time of the first report.
     reported: BTreeMap<NodeId, ((u64, u32), u64)>,
     /// For how long this node must have suspected a member before it believes the report (ms).
     suspicion_ms_min: u64,
@@ -209,7 +209,7 @@ impl ReportedDeaths {
                     confirmed.push(living.gossip_id)
                 }
                 Some(_) => return true,
-                // This node may start to suspect it soon.
+                // Keep a recent report: this node may soon suspect the member itself.
                 None => return is_young,
             }
             false

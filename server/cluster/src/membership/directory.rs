@@ -25,9 +25,9 @@ pub enum GossipItem {
     Info(MemberInfo),
     /// A member's address refuses connections.
     Refuses {
-        /// The member.
+        /// The member that refuses connections.
         of: Identity,
-        /// The member that found it.
+        /// The member whose connection was refused.
         by: Identity,
     },
 }
@@ -35,7 +35,7 @@ pub enum GossipItem {
 /// Why an item is dropped.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GossipItemError {
-    /// It cannot be decoded, or is of a newer version.
+    /// The item cannot be decoded, or is of a newer version.
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// A name or a zone is too long for a datagram.
@@ -51,7 +51,7 @@ pub(super) enum GossipItemKey {
 }
 
 impl Invalidates for GossipItemKey {
-    /// Foca passes only items that were new.
+    /// Equal keys suffice: foca queues only items that were newer than the known ones.
     fn invalidates(&self, other: &Self) -> bool {
         self == other
     }
@@ -71,7 +71,7 @@ pub(super) struct Known {
     pub(super) reported_deaths: ReportedDeaths,
     /// Set when an info was added or replaced.
     pub(super) has_changed: bool,
-    /// Members whose addresses refuse connections, as other members reported since the last look.
+    /// Members that were reported to refuse connections. `Membership::end_call` drains this list.
     pub(super) refusing: Vec<Identity>,
 }
 
@@ -158,7 +158,7 @@ pub(super) struct MemberState {
     pub(super) gossip_id: GossipId,
     pub(super) suspect_since_ms: Option<u64>,
     pub(super) dead_since_ms: Option<u64>,
-    /// Whether its address has refused a connection around the time of its death.
+    /// Whether the member's address has refused a connection around the time of its death.
     pub(super) has_refused: bool,
 }
 
@@ -247,8 +247,8 @@ impl MemberStates {
     /// Forgets the members that have been dead for long enough, and returns their ids. Keeps members for which
     /// `must_keep` returns true.
     ///
-    /// A dead member goes at once if its successor has left. That successor is forgotten soon, and then the member
-    /// would count as missing again.
+    /// A dead member is forgotten at once if its successor has left. Otherwise it would count as missing again when the
+    /// successor is forgotten.
     pub(super) fn forget(
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,

@@ -27,27 +27,27 @@ pub struct MemberRecord {
     pub info: MemberInfo,
     /// How often this run of the member came back after it had been declared dead.
     pub renewal: u32,
-    /// For how long it has been dead (ms), if it is.
+    /// For how long the member has been dead (ms), if it is.
     pub dead_for_ms: Option<u64>,
 }
 
-/// An [`MemberRecord`] without the info.
+/// A [`MemberRecord`] without the info.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The node and its generation.
     pub identity: Identity,
     /// As in [`MemberRecord`].
     pub renewal: u32,
-    /// The version of its info.
+    /// The version of the member's info.
     pub version: u32,
-    /// Whether it is dead.
+    /// Whether the member is dead.
     pub is_dead: bool,
 }
 
 /// A message of a push-pull.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exchange {
-    /// The start: a hash over all [`Summary`]s.
+    /// Starts a push-pull: a hash over all [`Summary`]s.
     Digest(u64),
     /// The reply if the hashes differ.
     Summary(Vec<Summary>),
@@ -90,7 +90,7 @@ impl From<&MemberRecord> for Summary {
     }
 }
 
-/// The hash of what is known, in the order of the nodes' ids.
+/// Hashes the summaries, which must be sorted by node id.
 pub(super) fn digest<'a>(summaries: impl Iterator<Item = &'a Summary>) -> u64 {
     let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
     for summary in summaries {

@@ -242,7 +242,7 @@ impl FocaRuntime {
         self.timers.peek().map(|Reverse((due_ms, _, _))| *due_ms)
     }
 
-    /// Puts all timers off.
+    /// Delays all timers by `by_ms`.
     pub(super) fn postpone(&mut self, by_ms: u64) {
         let timers = std::mem::take(&mut self.timers).into_iter();
         self.timers = timers.map(|Reverse((due_ms, timer, index))| Reverse((due_ms + by_ms, timer, index))).collect();
@@ -271,9 +271,9 @@ pub struct Tuning {
     pub forget_after: Duration,
     /// How often every member probes another. Fixed, because foca cannot change it while it runs.
     pub probe_period: Duration,
-    /// How long a member of a small cluster stays suspect before it counts as dead. Twice the time would double the
-    /// time without an owner after a node that vanished without refusing connections. Half the time would declare nodes
-    /// dead that a busy machine delays.
+    /// How long a member of a small cluster stays suspect before it counts as dead. A longer time delays the failover
+    /// of a node that vanishes without refusing connections. Half the default would declare nodes dead that are only
+    /// slow on a busy machine.
     pub suspicion: Duration,
 }
 
@@ -296,9 +296,10 @@ const GOSSIP_FANOUT: usize = 3;
 /// How often a dead member gets an announcement, one member at a time. This is how the sides of a partition find each
 /// other again.
 pub(super) const ANNOUNCE_TO_DEAD_PERIOD: Duration = Duration::from_secs(2);
-/// How often a member is asked for further members. Push-pull does that better; this is for the first moments.
+/// How often a member is asked for further members. This matters only just after the start; later, push-pull finds
+/// them.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(30);
-/// How often every member that learns an item sends it on, at least.
+/// The least number of times that a member retransmits each gossip item.
 const TRANSMISSIONS_MIN: u8 = 6;
 
 /// How long a suspect has to refute the suspicion, in a cluster of `members`. It grows with the logarithm of the size,

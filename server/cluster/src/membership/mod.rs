@@ -45,8 +45,8 @@ use crate::member::{Health, Member, MemberInfo, Standing, View};
 
 /// [`Membership::tick`] must be called at least this often (ms), if there are other members.
 const TICK_MS: u64 = 100;
-/// If nothing was called for longer than this (ms), the node itself was frozen or starved of CPU. The other members are
-/// not late then.
+/// A longer gap between two calls (ms) means that this node was frozen or starved of CPU. Other members must not be
+/// suspected because of such a gap.
 const STALL_MS: u64 = 600;
 /// How often old members are forgotten and missing infos are requested (ms).
 const MAINTENANCE_MS: u64 = 500;
@@ -54,7 +54,7 @@ const MAINTENANCE_MS: u64 = 500;
 const EXCHANGE_MS: u64 = 4000;
 /// How many members get an announcement at a time.
 const ANNOUNCED_MAX: usize = 16;
-/// In how many ticks a node that has left repeats that it has left.
+/// For how many ticks a node keeps gossiping its departure.
 const DEPARTURE_TICKS: u32 = 5;
 
 /// The members, as one node knows them.
@@ -76,7 +76,7 @@ pub struct Membership {
     maintenance_due_ms: u64,
     suspects_due_ms: u64,
     refuted_deaths: u64,
-    /// Set once the node has left: in how many further ticks it repeats that.
+    /// Ticks left in which this node gossips its departure. `None`: it has not left.
     departure_ticks: Option<u32>,
 }
 
@@ -131,18 +131,18 @@ impl Membership {
         self.refuted_deaths
     }
 
-    /// This node has joined, or has asked its seeds again: `members` are the members that the seed knows.
+    /// Merges the `members` that a seed has sent, when this node joins or asks its seeds again.
     pub fn on_welcome(&mut self, now_ms: u64, members: Vec<MemberRecord>) {
         self.begin_call(now_ms);
-        // The other members know all this already. Gossiping it again would fill this node's datagrams for many
-        // seconds.
+        // Do not gossip the first list: the other members know it already, and it would fill this node's datagrams for
+        // many seconds.
         let is_new = self.states.all().len() > 0;
         members.into_iter().for_each(|entry| self.merge(entry, is_new));
         self.gossip_now();
         self.end_call();
     }
 
-    /// A node joins through this one.
+    /// Adds a node that joins the cluster through this node, and gossips its info.
     pub fn on_joiner(&mut self, now_ms: u64, info: MemberInfo) {
         self.begin_call(now_ms);
         if check(&info).is_ok() {
@@ -331,7 +331,7 @@ impl Membership {
             OwnedNotification::Rename(_, gossip_id) => self.states.rename(gossip_id),
             OwnedNotification::Rejoin(_) => {
                 self.refuted_deaths += 1;
-                // The others may have forgotten this node, by an info with the next version.
+                // Skip a version: `forget` on another member may have used the next one to mark this node as left.
                 self.me.version = self.me.version.saturating_add(2);
                 self.broadcast(&GossipItem::Info(self.me.clone()));
                 self.is_stale = true;
@@ -392,13 +392,14 @@ impl Membership {
     /// Forgets members that died long ago, adapts foca's settings to the cluster's size, and requests missing infos.
     fn maintain(&mut self) {
         let now_ms = self.runtime.now_ms;
-        // A node that is cut off would otherwise end up with a quorum of its own.
+        // Without a quorum, keep the missing members. A cut-off node that forgot them would form a quorum of its own.
         let view = self.view();
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
         let missing = view.standings().filter(is_missing).map(|(member, _)| member.info.identity.id);
         let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
         if self.me.is_leaving {
-            // The last node saves its keys only if the others have ended. It may never have seen them alive.
+            // Probe the missing members: the last node saves its keys only if their processes have ended, and it may
+            // never have connected to them.
             let missing = view.standings().filter(|(_, standing)| *standing == Standing::Missing);
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }
@@ -411,7 +412,7 @@ impl Membership {
         let live = self.states.live().count() + 1;
         if live != self.tuned_for {
             self.tuned_for = live;
-            // Refused only for settings that never change here.
+            // Cannot fail: foca rejects only changes of settings that are constant here.
             let _ = self.foca.set_config(gossip::config(live, &self.tuning));
         }
         self.request_missing_infos();
@@ -437,7 +438,7 @@ impl Membership {
         self.announce_to_some();
     }
 
-    /// Requests the infos of live members that got lost.
+    /// Asks a random member for the infos of live members that gossip has not delivered.
     fn request_missing_infos(&mut self) {
         let wanted: Vec<_> = self.directory.with(|known| {
             let ids = self.states.live().map(|state| state.gossip_id.identity);

@@ -48,10 +48,10 @@ const MAGIC: [u8; 4] = *b"RG\x02\x00";
 const NONCE_LEN: usize = 24;
 const HEAD_LEN: usize = MAGIC.len() + NONCE_LEN;
 const TAG_LEN: usize = 16;
-/// The first number of a run is its generation (Unix time in ms) times this. No node sends that many datagrams in a
-/// millisecond.
+/// A node's first sequence number is its generation (Unix time in ms) times this factor. No node sends that many
+/// datagrams per millisecond, so a restart never reuses a number.
 const NUMBERS_PER_MS: u64 = 1 << 20;
-/// By how many numbers datagrams may overtake each other.
+/// The size of the replay window: by how many sequence numbers datagrams may be reordered.
 const WINDOW: u64 = 128;
 /// Keys that a node remembers. At most this many parts of a cluster may be started again separately.
 const KEYS_MAX: usize = 8;
@@ -96,24 +96,24 @@ impl DatagramKey {
 /// Why a datagram is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SealError {
-    /// It is too long or too short, or the magic number is missing.
+    /// The datagram is too long or too short, or the magic number is missing.
     #[error("it is no gossip of Rondache, or gossip of another version")]
     NotGossip,
     /// The sender does not have the key.
     #[error("it is forged, or gossip of another cluster")]
     Forged,
-    /// It has arrived before, or is too old to know that.
+    /// The datagram is a replay, or is older than the replay window.
     #[error("it has come before")]
     Repeated,
 }
 
-/// Seals and opens the datagrams of one member.
+/// Encrypts and decrypts the datagrams of one member.
 pub struct Sealer {
     /// Each key has one cipher for each secret. The very first cipher encrypts; all of them decrypt.
     keys: Vec<(DatagramKey, Vec<XChaCha20Poly1305>)>,
     secrets: Vec<ClusterKey>,
     me: NodeId,
-    /// The next number.
+    /// The sequence number of the next datagram.
     number: u64,
     received: HashMap<NodeId, Received>,
 }
@@ -161,7 +161,8 @@ impl Sealer {
         true
     }
 
-    /// The payload as a datagram. `None` if all numbers are used up, which takes longer than any node runs.
+    /// Encrypts the payload into a datagram. `None` if all sequence numbers are used up, which takes longer than any
+    /// node runs.
     #[must_use]
     pub fn seal(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         let number = self.number;
@@ -174,13 +175,13 @@ impl Sealer {
         Some([&MAGIC[..], &nonce, &sealed].concat())
     }
 
-    /// The sender that a datagram names. It is genuine only if the datagram opens.
+    /// The sender in a datagram's header. It is authentic only if the datagram can be decrypted.
     #[must_use]
     pub fn sender(datagram: &[u8]) -> Option<NodeId> {
         Some(NodeId(u128::from_be_bytes(*datagram.strip_prefix(&MAGIC)?.first_chunk()?)))
     }
 
-    /// The payload of a datagram.
+    /// Decrypts a datagram, and returns its payload.
     ///
     /// # Errors
     /// The datagram does not come from a member, or has arrived before.
@@ -192,7 +193,7 @@ impl Sealer {
         }
         let number = u64::from_be_bytes(*nonce.last_chunk().ok_or(SealError::NotGossip)?);
         let from = Self::sender(datagram).ok_or(SealError::NotGossip)?;
-        // Checked first, because it costs less than decryption. But only genuine datagrams are recorded.
+        // Check for a replay first, which is cheaper than decryption. Only authentic datagrams advance the window.
         if self.received.get(&from).is_some_and(|received| received.has(number)) {
             return Err(SealError::Repeated);
         }
@@ -208,7 +209,7 @@ impl Sealer {
     }
 }
 
-/// Which numbers of a sender have arrived.
+/// The replay window of one sender: which of its sequence numbers have arrived.
 #[derive(Debug, Default)]
 struct Received {
     highest: u64,
@@ -217,7 +218,7 @@ struct Received {
 }
 
 impl Received {
-    /// Whether the number has arrived, or is too old to know.
+    /// Whether the sequence number has arrived before, or is older than the window.
     fn has(&self, number: u64) -> bool {
         match self.highest.checked_sub(number) {
             Some(age) if age >= WINDOW => true,

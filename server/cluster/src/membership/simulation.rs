@@ -29,9 +29,9 @@ const UDP_HEADERS: u64 = 28;
 /// Upper bound of what a control message costs beside its payload: frame, TCP, IP, acknowledgement.
 const TCP_HEADERS: u64 = 12 + 2 * 52;
 const FORGET: Duration = Duration::from_secs(60);
-/// The id of a simulated node is this plus its index …
+/// The first id of a simulated node is this base plus the node's index.
 const ID_BASE: u128 = 1 << 64;
-/// … plus this for each time that the node was restarted.
+/// Each restart adds this step to a node's id.
 const ID_STEP: u128 = 1 << 32;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,9 +45,9 @@ struct Node {
     membership: Membership,
     sealer: Sealer,
     condition: Condition,
-    /// The side of a partition.
+    /// Which side of a partition the node is on.
     side: u8,
-    /// Datagrams that arrived while it was frozen.
+    /// Datagrams that arrived while the node was frozen.
     backlog: Vec<Parcel>,
     bytes_sent: u64,
 }

@@ -287,7 +287,7 @@ fn replayed_datagrams_declare_no_member_dead() {
     let mut net = Network::new(10, 4);
     net.run_ms(1000);
     net.recorded = Some(Vec::new());
-    // Each member finds the address refusing at a time when the findings of the others have expired.
+    // Each member reports a refused connection only after the previous report has expired.
     for at in [0, 1, 2] {
         net.report_absent(at, 3);
         net.run_ms(5000);
@@ -349,9 +349,9 @@ fn joiner_does_not_gossip_the_member_list_that_it_received() {
     assert!((1..400).contains(&longest), "{longest} bytes");
 }
 
-/// All members must know of a death within this time (ms) …
+/// All members must know of a death within this time (ms).
 const KNOWN_MS_MAX: u64 = 10_000;
-/// … while no node sends more than this on average (bytes/s).
+/// The highest average gossip rate that a node may send (bytes/s).
 const RATE_MAX: u64 = 20_000;
 
 struct Measured {

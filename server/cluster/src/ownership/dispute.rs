@@ -9,9 +9,10 @@
 //!        ◄── or: Dismiss ─────────────────── if the lists do not show which keys differ
 //! ```
 //!
-//! Of two owners the one with the lesser row asks first. The other decides: it takes the first in, or yields and asks
-//! to be taken in itself. Until the winner's word the loser keeps its keys, and goes on with them if the winner dies.
-//! Only a node that was frozen knows that it is the one that is behind. It begins empty then.
+//! Of two owners, the one with the lower-ranked row asks first. The second owner decides: it admits the first as a
+//! learner, or yields and asks to be admitted itself. The loser keeps its keys until the winner replies, and serves
+//! them again if the winner dies. The exception is a loser that was frozen: it knows that its data is behind, and
+//! starts the slot empty.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -35,7 +36,8 @@ impl Step<'_> {
     }
 
     pub(super) fn learn_as_owner(&mut self, row: Row) {
-        // A better row that names this node is the late handoff of an owner from which it has taken the slot.
+        // A better row with this node as owner is a delayed handoff: this node has already taken the slot by failover.
+        // Decline the handoff.
         let is_late_handoff = row.owner == self.context.me && supersedes(&row, self.row);
         let row = if is_late_handoff { row.resigned() } else { row };
         if row.owner != self.context.me && supersedes(&row, self.rival().unwrap_or(self.row)) {
@@ -53,17 +55,18 @@ impl Step<'_> {
         self.owner().wait = Some(Wait::Dispute(rival));
     }
 
-    /// Ends a dispute with a rival that is dead. After a partition it may only seem so for a moment longer.
+    /// Ends the dispute if the rival owner is dead. Waits `ANSWER_MS` first, because a live rival may still look dead
+    /// just after a partition.
     pub(super) fn advance_dispute(&mut self, rival: Row) {
         let is_dead = !matches!(self.standing(&rival.owner), Standing::Alive | Standing::Unknown);
         if !is_dead || self.slot.waited_ms < ANSWER_MS || self.verdict() == Verdict::Wait {
             return;
         }
-        // A quorum has gone on without this node, so its data is known to be behind.
+        // If a quorum has confirmed the rival's claim, this node's data is known to be behind.
         if rival.claim.firm > self.row.claim.firm { self.give_up(rival) } else { self.resume(&rival) }
     }
 
-    /// Ends a dispute with a rival to which this node has yielded, if that follows this node by now.
+    /// Resumes serving if this node has yielded to a rival, but the rival now reports this node as the owner.
     pub(super) fn on_rival_report(&mut self, from: Identity, report: &Report) {
         let rival = self.rival().filter(|rival| rival.owner == from && supersedes(self.row, rival));
         if let Some(rival) = rival.filter(|_| report.row.owner == self.context.me).cloned() {
@@ -71,7 +74,7 @@ impl Step<'_> {
         }
     }
 
-    /// Serves the slot again. The epoch is new, so that nothing applies that the rival has decided meanwhile.
+    /// Serves the slot again in a new epoch, which voids any decision that the rival has made meanwhile.
     pub(super) fn resume(&mut self, rival: &Row) {
         let provisional = self.row.claim.max(rival.claim).raised().provisional;
         let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
@@ -87,7 +90,8 @@ impl Step<'_> {
         }
     }
 
-    /// Follows the rival. Other nodes accept its row only from this one: see [`Step::is_contested`].
+    /// Gives the slot up to the rival, and broadcasts the rival's row. Other nodes accept that row only from this node:
+    /// see [`Step::is_contested`].
     fn give_up(&mut self, rival: Row) {
         self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
         *self.row = rival;
@@ -119,7 +123,7 @@ impl Step<'_> {
         }
     }
 
-    /// Handles a node that wants to be taken in. `row` is its own if it is a rival.
+    /// Handles a node that returns with data and asks to be admitted. If `row` names it as owner, it is a rival.
     pub(super) fn take_in(&mut self, from: Identity, row: &Row, theirs: Arc<ChangeList>, mine: &ChangeList) {
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
@@ -131,7 +135,7 @@ impl Step<'_> {
         }
         let is_fed = self.row.replicas.contains(&from) || self.slot.filling().contains(&from);
         if self.owner().merged.contains(&(from, theirs.at)) {
-            // The question was repeated before the answer arrived.
+            // A duplicate request: the node is already being admitted.
             if is_fed && self.row.names(&from) {
                 return;
             }
@@ -157,7 +161,7 @@ impl Step<'_> {
         }
     }
 
-    /// The replicas have the deletions that a node's changes have caused.
+    /// Records that the node's changes up to `at` are merged, and that the replicas have the resulting deletions.
     pub(super) fn note_merged(&mut self, node: Identity, at: SlotPosition) {
         let merged = &mut self.owner().merged;
         merged.retain(|(known, _)| *known != node);
@@ -165,8 +169,8 @@ impl Step<'_> {
     }
 }
 
-/// Of two owners the stronger one keeps the slot: the one that a quorum has confirmed last; else the one that did not
-/// begin empty; else the one whose clients have written more, or later; else the one that has had the slot longer.
+/// Ranks two rival owners; the stronger keeps the slot. The criteria, in order: confirmed by a quorum more recently,
+/// did not start empty, more client writes, a later client write, has owned the slot longer.
 fn strength(row: &Row, changes: &ChangeList, other: &ChangeList) -> impl Ord + use<> {
     let ages_ms = || changes.beyond(other).filter(|change| change.kind != Kind::Lapse).map(|change| change.age_ms);
     (row.claim.firm, !row.claim.is_empty, ages_ms().count(), Reverse((ages_ms().min(), row.claim.provisional)))

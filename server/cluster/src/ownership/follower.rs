@@ -16,8 +16,9 @@ use crate::{
 };
 
 impl Step<'_> {
-    /// Whether the row is a provisional claim against an owner that is alive. The claimant may have been cut off. So
-    /// the two settle that, and other nodes stay with the owner until it sends the row itself.
+    /// Whether the row is a provisional claim against an owner that is alive. The claimant may have been cut off.
+    /// Claimant and owner settle the dispute. Other nodes keep following the owner until the owner itself sends the
+    /// row.
     pub(super) fn is_contested(&self, row: &Row) -> bool {
         let known = &*self.row;
         let may_be_handoff = row.claim == known.claim && epoch_count(row.epoch) > epoch_count(known.epoch);
@@ -25,7 +26,8 @@ impl Step<'_> {
         is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
     }
 
-    /// The data with which this node takes the slot over, if the row begins empty and no quorum has confirmed it.
+    /// If `row` is an unconfirmed claim that starts the slot empty, and this node has usable data, returns how this
+    /// node should take the slot over instead.
     pub(super) fn start_instead_of(&self, row: &Row) -> Option<Start> {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
@@ -66,7 +68,8 @@ impl Step<'_> {
     pub(super) fn order_following(&mut self, is_replica: bool) {
         let is_dead = !matches!(self.standing(&self.row.owner), Standing::Alive | Standing::Unknown);
         let owner = (!is_dead).then_some(self.row.owner);
-        // A replica that agrees to a failover confirms no further writes of the owner, which the successor would lack.
+        // Raise the epoch to reject the dead owner's stream. A replica that agrees to a failover must not acknowledge
+        // further writes, because the new owner would lack them.
         let epoch = self.row.epoch.saturating_add((is_dead && is_replica).into());
         self.order(Order::Follow { epoch, owner, is_replica });
     }
@@ -85,8 +88,8 @@ impl Step<'_> {
         }
     }
 
-    /// The former owner has sent the row only after this node had applied all effects. If the data is gone since, this
-    /// node resigns, and the replicas take the slot over as from a dead owner.
+    /// Accepts a handoff. The former owner has sent the row only after this node had applied all effects. If the data
+    /// is gone since, this node resigns, and the replicas take the slot over as from a dead owner.
     fn accept_handoff(&mut self) {
         let Some(held) = self.context.held else { return };
         let is_next = epoch_count(held.at.epoch) + 1 == epoch_count(self.row.epoch);
@@ -103,14 +106,14 @@ impl Step<'_> {
         may_write && !self.context.has_departed && self.standing(&self.row.owner) != Standing::Unknown
     }
 
-    /// Whether a node may take the slot over with this data. Data that the row does not name may lack any number of
-    /// acknowledged writes, and is never served.
+    /// Whether a node may take the slot over with this data. A node that is not in the row may lack any number of
+    /// acknowledged writes, so its data is never served.
     fn is_candidate(&self, node: &Identity, data: Data) -> bool {
         data != Data::Nothing && self.row.names(node)
     }
 
-    /// The nodes that an orphan has to hear from: the other holders if it has data, and all members before it begins
-    /// the slot empty.
+    /// The nodes to ask before a failover: the other holders if this node has data, or all members if this node is to
+    /// start the slot empty.
     fn consulted(&self) -> Vec<Identity> {
         let is_candidate = self.data.is_some_and(|data| self.is_candidate(&self.context.me, data));
         let is_asked = |node: &&Identity| if is_candidate { self.row.names(node) } else { self.context.is_heir };
@@ -147,7 +150,7 @@ impl Step<'_> {
         }
     }
 
-    /// Whether the slot waits for a holder that may come back, instead of going on with less than it has.
+    /// Whether the failover waits for a missing holder, which may return with more data than the live nodes have.
     fn awaits_holders(&self, is_empty: bool) -> bool {
         let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_MS;
         let in_sync = std::iter::once(&self.row.owner).chain(&self.row.replicas);
@@ -159,7 +162,8 @@ impl Step<'_> {
         })
     }
 
-    /// The claim is provisional, even with a quorum: a node that is being cut off loses the members one by one.
+    /// Takes the slot over. The claim is provisional even with a quorum: a node that is being cut off loses the members
+    /// one by one, so its quorum may be out of date.
     pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: Start) {
         let (me, before) = (self.context.me, &*self.row);
         let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start == Start::Failover;
@@ -170,7 +174,8 @@ impl Step<'_> {
         self.own(Row { slot: before.slot, epoch, version: 1, claim, owner: me, replicas, learners }, start);
     }
 
-    /// An owner that stops filling this node says so only once, and this node may be frozen then.
+    /// Asks the owner about data that this node holds although the row does not name it. An owner that aborts a copy
+    /// says so only once, and a frozen node can miss that message.
     pub(super) fn report_unnamed_data(&mut self) {
         let is_fed = matches!(self.data, Some(Data::Part | Data::Whole));
         if is_fed && !self.row.names(&self.context.me) && self.context.is_alive(&self.row.owner) {

@@ -41,15 +41,16 @@ use crate::{
     table::{Row, supersedes},
 };
 
-/// Questions are repeated after this time, and then after twice as long each time …
+/// The first interval at which an unanswered question is repeated. The interval then doubles.
 const REPEAT_MS_MIN: u32 = 100;
-/// … up to this.
+/// The longest interval at which an unanswered question is repeated.
 const REPEAT_MS_MAX: u32 = 1_000;
 /// How long a slot's commands wait for replicas to catch up. No handoff succeeds over a longer round trip.
 const CATCH_UP_MS: u32 = 400;
-/// How long a node waits for another one that should answer, before it goes on without it.
+/// How long a node waits for another node's answer before it proceeds without the answer.
 const ANSWER_MS: u32 = 800;
-/// How long a node that a row names may be unknown. It may have joined a moment ago. After that it counts as forgotten.
+/// How long to wait for a node that is in a row but not in the view, because it may have just joined. After this time
+/// it counts as forgotten.
 const UNKNOWN_MS: u32 = 5_000;
 /// How long a whole database waits for holders that may only be cut off, under [`PartitionPolicy::Available`].
 const WHOLE_DATABASE_MS: u32 = 30_000;
@@ -57,10 +58,10 @@ const WHOLE_DATABASE_MS: u32 = 30_000;
 /// The behaviour of a node without a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PartitionPolicy {
-    /// It serves, and takes slots over provisionally.
+    /// The node serves, and takes slots over provisionally.
     #[default]
     Available,
-    /// It refuses writes and takes no slot over.
+    /// The node refuses writes and takes no slot over.
     Majority,
 }
 
@@ -78,15 +79,15 @@ pub struct Context<'a> {
     pub misses_members: bool,
     /// The behaviour without a quorum.
     pub policy: PartitionPolicy,
-    /// Whether this node has announced its end, and so accepts no slot.
+    /// Whether this node has announced its departure, and so accepts no slot.
     pub has_departed: bool,
     /// The members' answers since this node's last freeze.
     pub witnesses: &'a Witnesses,
-    /// Whether this node begins the slot empty if no holder is left. That is the owner in the placement.
+    /// Whether this node is the planned owner, which starts the slot empty if no holder is left.
     pub is_heir: bool,
     /// Whether the slot holds a whole database.
     pub is_whole_database: bool,
-    /// This node's data. `None`: it cannot be looked at now.
+    /// The state of this node's data of the slot. `None`: the slot's shard is busy.
     pub held: Option<Held>,
 }
 
@@ -95,7 +96,8 @@ impl Context<'_> {
         self.others.len() + 1 >= self.quorum
     }
 
-    /// The start for data that may be outdated. Only a whole database is kept, because its jobs are nowhere else.
+    /// How to start a slot whose data may be outdated. Only a whole database is kept: it may hold job queues, which
+    /// cannot be reloaded from the origin.
     fn start_without_proof(&self) -> Start {
         if self.is_whole_database { Start::WholeDatabase } else { Start::Empty }
     }
@@ -108,26 +110,27 @@ impl Context<'_> {
 /// A node's report on a slot: its row, and the state of its data.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Report {
-    /// The row that it follows, or its own.
+    /// The sender's row of the slot.
     pub row: Row,
-    /// Its data.
+    /// The state of the sender's data.
     pub held: Held,
-    /// Whether it takes the row's owner for dead.
+    /// Whether the sender considers the row's owner dead.
     pub is_orphan: bool,
-    /// The row's learners that it takes for alive.
+    /// The row's learners that the sender considers alive.
     pub live_learners: Vec<Identity>,
-    /// Its changes, if it wants the receiver to take it in.
+    /// The sender's change list, if it asks the receiver to admit it as a learner.
     pub changes: Option<Arc<ChangeList>>,
 }
 
 /// A message about one slot. Any may be lost: a node repeats its question until it has the answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
-    /// The sender's report. It wants the receiver's.
+    /// Carries the sender's report, and requests the receiver's report.
     Ask(Report),
     /// The reply to [`Message::Ask`].
     Answer(Report),
-    /// The owner of the row does not need the receiver's data, or, with a position, its data at that position.
+    /// The row's owner tells the receiver to discard its data. With a position: only if the data is still at that
+    /// position.
     Dismiss(Row, Option<SlotPosition>),
 }
 
@@ -156,15 +159,15 @@ impl Message {
 pub enum Input {
     /// A node has sent this row.
     Row(Identity, Row),
-    /// A node has sent a message. If that has changes, so has the input: this node's own.
+    /// A node has sent a message. If the message has a change list, the third field is this node's own list.
     Message(Identity, Message, Option<ChangeList>),
     /// The storage reports an event.
     Event(Event),
     /// The members or the placement have changed.
     Members,
-    /// This node was frozen for so long that others may have gone on without it.
+    /// This node was frozen for so long that other nodes may have taken over its slots.
     Thaw,
-    /// This many ms have passed since [`Output::Wake`]. With 0, the slot is only looked at.
+    /// This many ms have passed since [`Output::Wake`]. 0 means a routine check, not a timer.
     Timer(u32),
     /// Make a replica on this node, which the row does not name. Needs [`Slot::is_serving`].
     Replicate(Identity),
@@ -189,7 +192,7 @@ pub enum Output {
     Broadcast,
     /// Pass [`Input::Timer`] after this many ms. It replaces an earlier timer.
     Wake(u32),
-    /// The node is slow. Give it nothing new for a moment.
+    /// The node is slow. Pause new replicas and handoffs to it.
     Avoid(Identity),
 }
 
@@ -201,13 +204,14 @@ pub struct Slot {
     waited_ms: u32,
     has_timer: bool,
     lacks_proof: bool,
-    /// Whether a question was open when the node froze. An admission may then be older than the gap.
+    /// Whether the slot was waiting for another node when this node froze. An admission may then be from before the
+    /// freeze, and proves nothing.
     was_open_at_freeze: bool,
-    /// Whether a replica without a proof has seen a claim against its owner, which the owner has not outbid yet.
+    /// Whether this replica, while its data is unproven, has seen a rival claim that its owner has not superseded yet.
     has_seen_rival: bool,
 }
 
-// A node has 16384 of them, and they count against `maxmemory`.
+// A node has 16384 `Slot`s, and they count against `maxmemory`.
 const _: () = assert!(size_of::<Slot>() <= 32);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -215,7 +219,7 @@ enum Role {
     /// The row's owner is alive.
     #[default]
     Follower,
-    /// It is not. These nodes agree, and hold this.
+    /// The row's owner is not alive. Lists the nodes that agree, each with the state of its data.
     Orphan(Vec<(Identity, Held)>),
     Owner(Box<Owner>),
 }
@@ -240,19 +244,19 @@ impl Slot {
         self.owner().is_some()
     }
 
-    /// Whether it owns the slot, and the slot's commands do not wait.
+    /// Whether this node owns the slot and executes its commands.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.owner().is_some_and(|owner| owner.wait.is_none())
     }
 
-    /// Whether it has parked the slot for a handoff.
+    /// Whether this node has parked the slot (paused its commands) for a handoff.
     #[must_use]
     pub fn is_handing_off(&self) -> bool {
         matches!(self.owner(), Some(Owner { wait: Some(Wait::Transfer { theirs: None, .. }), .. }))
     }
 
-    /// Whether it owns the slot, and knows of another owner.
+    /// Whether this node owns the slot, and knows of a rival owner.
     #[must_use]
     pub fn is_disputed(&self) -> bool {
         self.owner().is_some_and(|owner| owner.rival().is_some())
@@ -270,7 +274,7 @@ impl Slot {
         matches!(self.role, Role::Orphan(_))
     }
 
-    /// Whether this node waits for something of another one.
+    /// Whether the slot is waiting for another node.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.has_timer
@@ -282,20 +286,20 @@ impl Slot {
         self.waited_ms < UNKNOWN_MS
     }
 
-    /// Whether the members have confirmed this owner's claim, and that the replicas which it has lost are out.
+    /// Whether the members have confirmed this owner's claim, and the removal of any replicas that it has lost.
     #[must_use]
     pub fn is_settled(&self, row: &Row) -> bool {
         let has_lost = row.learners.iter().any(|learner| !self.filling().contains(learner));
         !has_lost && self.owner().is_some_and(|owner| row.claim.provisional == 0 || owner.is_confirmed)
     }
 
-    /// The nodes that this owner is filling.
+    /// The nodes that this owner is copying the slot to.
     #[must_use]
     pub fn filling(&self) -> &[Identity] {
         self.owner().map_or(&[], |owner| &owner.filling)
     }
 
-    /// This node's report for another one. `None`: the data cannot be looked at now.
+    /// Builds this node's report for the node `to`. `None`: the slot's shard is busy.
     pub fn report(
         &self,
         row: &Row,
@@ -353,7 +357,7 @@ impl Step<'_> {
             Input::Event(Event::Synced { epoch, to }) if self.owns_in(epoch) => self.on_synced(to),
             Input::Event(Event::Lost { epoch, to }) if self.owns_in(epoch) => self.lose(to),
             Input::Event(Event::CaughtUp { epoch, to }) if self.owns_in(epoch) => self.on_caught_up(to),
-            // The slot has moved on since the storage sent it.
+            // An outdated event: the slot's state has changed since the storage sent it.
             Input::Event(_) => {}
             Input::Timer(0) => self.report_unnamed_data(),
             Input::Thaw => (self.slot.lacks_proof, self.slot.was_open_at_freeze) = (true, self.slot.is_open()),
@@ -368,7 +372,8 @@ impl Step<'_> {
         }
     }
 
-    /// Does all that can be done now. If something is left that depends on other nodes, asks them, and sets the timer.
+    /// Makes all state transitions that are possible now. If the slot then still waits for other nodes, asks them and
+    /// sets the retry timer.
     fn advance(&mut self) {
         if !self.slot.is_owner() {
             self.advance_follower();
@@ -420,7 +425,8 @@ impl Step<'_> {
                 self.follow(row);
             }
         } else if supersedes(&row, self.row) && row.owner == self.context.me && row.version == 0 {
-            // A claimant that leaves has handed its contested claim to this node. Only that one can settle it.
+            // A leaving node has handed its contested claim to this node. Decline: only the claimant can settle the
+            // dispute.
             self.follow(row.resigned());
             self.out.push(Output::Broadcast);
         } else if supersedes(&row, self.row) {
@@ -439,7 +445,7 @@ impl Step<'_> {
             Role::Owner(_) => {
                 self.note_answer(from, &report);
                 self.dismiss_unwanted(from, &report);
-                // The report may be from before this node's freeze. Its sender repeats it.
+                // Ignore a report that may be from before this node's freeze. The sender will repeat it.
                 if self.verdict() == Verdict::Wait {
                     return;
                 }
@@ -476,7 +482,7 @@ impl Step<'_> {
         self.out.push(Output::Order(order));
     }
 
-    /// Begins another wait: its questions are asked at once.
+    /// Resets the retry timer, so that the next questions are sent at once.
     fn restart_wait(&mut self) {
         (self.slot.waited_ms, self.slot.has_timer) = (0, false);
     }

@@ -15,7 +15,7 @@ use crate::{
     table::{Claim, HOLDERS_MAX, Row},
 };
 
-/// The state of an own slot.
+/// The state of a slot that this node owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Owner {
     /// Why the slot's commands wait.
@@ -36,12 +36,12 @@ pub(super) struct Owner {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Wait {
-    /// The replicas in `behind` have to apply all effects. Then `to` becomes the owner or, if it has sent `theirs`, is
-    /// told that its changes are safe.
+    /// The slot is parked until the replicas in `behind` have applied all effects. Then `to` becomes the owner. If `to`
+    /// has sent the change list `theirs`, it is admitted as a learner instead.
     Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
-    /// The owner of this row has to take this node in, or yield to it.
+    /// The rival owner in this row has to admit this node as a learner, or yield the slot.
     Dispute(Row),
-    /// The data lacks a proof, and fewer members than a quorum have answered.
+    /// The data is from before a freeze, and no quorum has answered yet to prove it current.
     Proof,
 }
 
@@ -60,7 +60,7 @@ impl Step<'_> {
         owner
     }
 
-    /// Begins an epoch.
+    /// Makes this node the owner in a new epoch, and broadcasts the row.
     pub(super) fn own(&mut self, row: Row, start: Start) {
         let before = self.slot.owner().cloned().unwrap_or_default();
         let is_claimant = before.is_claimant || start != Start::Continued;
@@ -72,8 +72,9 @@ impl Step<'_> {
         self.out.push(Output::Broadcast);
     }
 
-    /// Confirmations of replicas count for nothing while a node without them may win the slot: the former owner, or a
-    /// replica that was lost. Without a quorum that does not end. If the policy allows writes nevertheless, they do count.
+    /// Tells the storage to ignore replicas' acknowledgements while a node that lacks these writes may still win the
+    /// slot: the former owner, or a lost replica. Only a quorum ends this doubt. So if the policy allows writes without
+    /// a quorum, and there is none, acknowledgements do count.
     fn order_doubt(&mut self) {
         let can_be_confirmed = self.context.has_quorum() || self.context.policy == PartitionPolicy::Majority;
         let is_in_doubt = can_be_confirmed && (self.owner().is_claimant || !self.idle_learners().is_empty());
@@ -108,8 +109,8 @@ impl Step<'_> {
         self.order(Order::Stop(node));
     }
 
-    /// A node is out of sync. A replica stays in the row as a learner until a quorum has agreed, because it may be this
-    /// node that is cut off, and then the replica has the only other data.
+    /// Stops replicating to a node that is out of sync. A replica stays in the row as a learner until a quorum agrees:
+    /// this owner may be the node that is cut off, and then the replica has the only other data.
     pub(super) fn lose(&mut self, node: Identity) {
         let is_replica = self.row.replicas.contains(&node);
         if !is_replica && !self.slot.filling().contains(&node) {
@@ -127,7 +128,8 @@ impl Step<'_> {
         }
     }
 
-    /// Makes room in the row for one more node, at the cost of a learner that gets no effects.
+    /// Makes room in the row for one more node, by removing an idle learner if necessary. Returns whether there is
+    /// room.
     pub(super) fn make_room(&mut self) -> bool {
         let unnamed = self.slot.filling().iter().filter(|node| !self.row.names(node)).count();
         if self.row.holders().count() + unnamed < HOLDERS_MAX {
@@ -155,7 +157,8 @@ impl Step<'_> {
             self.order(Order::List(to));
             let owner = self.owner();
             owner.filling.retain(|node| *node != to);
-            // It was still being filled when the slot was parked, so it will not report that it has caught up.
+            // Park again: the new replica was still being filled at the first `Park`, so it would never report
+            // `CaughtUp`.
             if let Some(Wait::Transfer { behind, .. }) = &mut owner.wait {
                 behind.push(to);
                 self.order(Order::Park);
@@ -192,7 +195,8 @@ impl Step<'_> {
         }
     }
 
-    /// Carries out the verdict on an own slot. While live members are awaited, the node executes no request at all.
+    /// Applies the verdict on an owned slot after a freeze. The slot need not be parked while live members are still
+    /// awaited, because the whole node holds its requests then.
     fn follow_verdict(&mut self) {
         let is_parked = self.owner().wait == Some(Wait::Proof);
         match self.verdict() {
@@ -246,14 +250,15 @@ impl Step<'_> {
         match theirs {
             Some(theirs) => {
                 self.note_merged(to, theirs.at);
-                // Its answer has the changes again, and then it is taken in.
+                // The node's answer repeats its change list, and `take_in` then admits it.
                 self.out.push(Output::Ask(to));
             }
             None => self.out.push(Output::Avoid(to)),
         }
     }
 
-    /// The row has version 0 until the new owner has accepted it. This node repeats it until then.
+    /// Hands the slot off. The row has version 0 until the new owner accepts it, and this node resends the row until
+    /// then.
     fn hand_off(&mut self, to: Identity) {
         self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
         let (me, before) = (self.context.me, self.row.clone());
@@ -279,7 +284,8 @@ impl Step<'_> {
         }
         if self.needs_confirmation() {
             let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
-            // After a cut this node meets the members one by one. A learner that lives must not be dropped as dead.
+            // After a partition this node rediscovers the members one by one. Do not drop a learner as dead while
+            // another member sees it alive.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
             let answers = &mut self.owner().answers;
             answers.retain(|(node, _)| *node != from);
@@ -311,15 +317,16 @@ impl Step<'_> {
         self.slot.owner()?.answers.iter().find(|(from, _)| from == node).map(|(_, agrees)| *agrees)
     }
 
-    /// All live members have to agree. Those that stay silent are left out, as long as the others are a quorum.
+    /// Whether the members agree to the claim: a quorum agrees, and no member objects. Silent members are awaited for
+    /// `ANSWER_MS`.
     fn is_agreed(&self) -> bool {
         let count = |answer| self.context.others.iter().filter(|node| self.answer_of(node) == answer).count();
         let is_complete = count(None) == 0 || self.slot.waited_ms >= ANSWER_MS;
         is_complete && count(Some(false)) == 0 && count(Some(true)) + 1 >= self.context.quorum
     }
 
-    /// A quorum has agreed. The claim now wins over every claim that was made from an earlier row, so the learners that
-    /// get no effects can no longer take the slot over.
+    /// Confirms the claim after a quorum has agreed. The claim now wins over every claim that was made from an earlier
+    /// row, so the learners that get no effects can no longer take the slot over.
     fn confirm(&mut self) {
         self.idle_learners().into_iter().for_each(|learner| self.unname(learner));
         let yields = self.yields_to_data();

@@ -292,9 +292,9 @@ impl Owners<'_> {
 /// How far a slot's holders must be apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Apart {
-    /// They must be in different zones.
+    /// The holders must be in different zones.
     Zones,
-    /// They must be different nodes, and may share a zone.
+    /// The holders must be different nodes, and may share a zone.
     Nodes,
 }
 
@@ -302,7 +302,7 @@ enum Apart {
 /// choice.
 const ROUNDS_MAX: usize = 8;
 
-/// A partner may hold this percentage of its part.
+/// How many of an owner's replicas one partner may hold, in percent of an equal split.
 const PART_PERCENT_MAX: u32 = 130;
 
 /// Chooses all replicas. Present replicas stay where they are. Missing ones are added, in other zones if these have
@@ -319,7 +319,7 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     let node_keys = (0..draft.nodes.len() as u16).collect();
     let mut replicas = Replicas { draft, loads, node_keys, donors_above: Level::Most, apart: Apart::Nodes };
     replicas.keep();
-    // A placement that was reached stays as it is, also if other partners would be a little better.
+    // Choose partners only if replicas must move anyway. Slightly better partners are not worth copying data.
     if replicas.must_change()
         && let Some(partners) = partners::choose(replicas.draft, &owned)
     {
@@ -332,7 +332,7 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     replicas.part_zones();
 }
 
-/// The replicas as items to be assigned. They are numbered through all slots.
+/// The replicas as items to be assigned. An item is `slot * replica_count + index`.
 struct Replicas<'a> {
     draft: &'a mut Draft,
     /// The nodes' slots as owners and replicas together.
@@ -438,7 +438,8 @@ impl Replicas<'_> {
         }
         let mut excluded = Vec::new();
         self.apart = Apart::Zones;
-        // An odd step visits every item once. So the owners take turns, and none finds its partners filled by another.
+        // Visit the slots in a scattered order; an odd stride reaches each slot once. So the owners take turns, and no
+        // owner fills up the partners that it shares with another.
         let mixed =
             |at: u32| (at / u32::from(SLOTS)) + (at * 6007 % u32::from(SLOTS)) * self.draft.replica_count as u32;
         let order: Vec<u32> = items.map(mixed).collect();
@@ -453,7 +454,8 @@ impl Replicas<'_> {
                 None if node == NOBODY || !is_apart(&node) => self.loads.emptiest(free),
                 apart => apart,
             };
-            // A replica that has to be copied anyway may go anywhere. Another moves only to keep the bounds.
+            // A replica that has to be copied anyway may go anywhere. An existing replica moves only to keep the loads
+            // within their bounds.
             let is_better = |best: &u16| {
                 let is_new = !self.draft.held(self.slot(item)).contains(&node);
                 self.loads.is_above(node, Level::Most) && self.loads.is_below(*best, Level::Most)
@@ -576,7 +578,7 @@ impl Replicas<'_> {
         NodesWithRoom::new(&self.draft.ring, room, &keys).deal(self, queue)
     }
 
-    /// The replicas that are missing, or on a node that gives some away.
+    /// The replicas that are missing, or on a node whose load is above `donors_above`.
     fn movable(&self) -> Vec<u32> {
         (0..self.draft.replicas.len() as u32).filter(|item| self.must_go(*item)).collect()
     }
@@ -586,7 +588,7 @@ impl Replicas<'_> {
         start..start + self.draft.replica_count as u32
     }
 
-    /// Tries other zones first. Without zones, one pass is enough.
+    /// The constraints to try, strictest first: different zones if there are zones, then different nodes.
     fn by_strictness(&self) -> &'static [Apart] {
         if self.draft.has_zones { &[Apart::Zones, Apart::Nodes] } else { &[Apart::Nodes] }
     }

@@ -39,7 +39,7 @@ enum Kind {
 struct Worst {
     /// The lowest and the highest number of owned slots, in proportion to the node's share.
     owners: (f64, f64),
-    /// The same for owned and replicated slots together.
+    /// As `owners`, for owned and replicated slots together.
     held: (f64, f64),
     /// How many slots changed their owner, in proportion to the necessary minimum.
     moved: Ratio,

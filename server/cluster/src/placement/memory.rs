@@ -1,9 +1,9 @@
 //! The part of a placement that depends on memory. It applies only if all members have a `maxmemory`.
 //!
 //! 1. A member's weight follows its `maxmemory`, unless an operator has set it.
-//! 2. Large whole databases are placed by their bytes, because each is one slot like any other for the rest of the
-//!    placement. A database stays with its holders unless it leaves less than a quarter of a holder free, and
-//!    another member has clearly more room.
+//! 2. Large whole databases are placed by their bytes, because the rest of the placement only counts slots, whatever
+//!    their size. A database stays with its holders unless it leaves less than a quarter of a holder free, and another
+//!    member has clearly more room.
 //! 3. A member's weight is reduced by the share of its memory that these databases take.
 
 use std::{cmp::Reverse, collections::BTreeMap};
@@ -23,13 +23,13 @@ fn are_limited(members: &[&MemberInfo]) -> bool {
     members.iter().all(|member| !holds(member) || member.capacity.bytes > 0)
 }
 
-/// `weight` × `part` ÷ `all`. A member with a weight keeps one.
+/// Returns `weight` × `part` ÷ `all`. A weight above 0 is never rounded down to 0.
 fn scaled(weight: u32, part: u64, all: u64) -> u32 {
     let scaled = u128::from(weight) * u128::from(part) / u128::from(all.max(1));
     scaled.clamp(u128::from(weight.min(1)), u128::from(WEIGHT_MAX)) as u32
 }
 
-/// The weight of each of the live members. Those that follow `maxmemory` have 1 on average.
+/// The weight of each of the live members. Weights that are derived from `maxmemory` average 1.
 #[must_use]
 pub fn weights(members: &[&MemberInfo]) -> Vec<u32> {
     let are_limited = are_limited(members);
@@ -59,7 +59,7 @@ pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, r
     let count = able.len().min(replicas + 1);
     let databases = if are_limited(members) && count > 0 { largest_first(members) } else { Vec::new() };
     let mut free: Vec<u64> = members.iter().map(|member| member.capacity.bytes).collect();
-    // All that may stay do so first, so that no database displaces another one.
+    // First reserve memory for the databases that stay, so that a moving database does not displace them.
     let mut chosen: Vec<Vec<usize>> = Vec::new();
     for &(slot, bytes) in &databases {
         let held = holders(slot);
@@ -96,7 +96,8 @@ pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, r
     }
 }
 
-/// The slots and sizes of the databases. A replica that is being filled reports less than the owner.
+/// The slots and sizes of the whole databases, largest first. Uses the largest reported size, because a replica that is
+/// being filled reports too little.
 fn largest_first(members: &[&MemberInfo]) -> Vec<(u16, u64)> {
     let mut sizes = BTreeMap::new();
     for &(slot, bytes) in members.iter().flat_map(|member| &member.capacity.whole_databases) {

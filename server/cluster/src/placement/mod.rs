@@ -1,8 +1,8 @@
 //! The placement: which nodes should own and replicate each slot.
 //!
-//! It is a pure function of the live members, the present owners and replicas, and the number of replicas. The same
-//! inputs give the same placement on every machine. If the table already matches the placement, the result is the same
-//! placement again. Safety never depends on a placement, only balance does.
+//! The placement is a pure function of the live members, the present owners and replicas, and the number of replicas.
+//! The same inputs give the same placement on every machine. If the table already matches the placement, the result is
+//! the same placement again. Safety never depends on a placement, only balance does.
 //!
 //! | module | holds |
 //! |---|---|
@@ -53,11 +53,11 @@ use crate::ring::{NODES_MAX, Ring};
 pub struct Candidate {
     /// The node and its generation. If a node occurs in several generations, only the latest counts.
     pub identity: Identity,
-    /// Its weight in hundredths. 0: it holds nothing.
+    /// The node's weight in hundredths. 0: it holds nothing.
     pub weight: u32,
-    /// Its zone. Empty: it shares no zone with any other node.
+    /// The node's zone. Empty: it shares no zone with any other node.
     pub zone: String,
-    /// Whether it is leaving. Then it holds nothing.
+    /// Whether the node is leaving. Then it holds nothing.
     pub is_leaving: bool,
 }
 
@@ -165,7 +165,7 @@ impl Draft {
         self.replicas = gather(kind, |slot| self.replicas_of(slot)).concat();
     }
 
-    /// Plans the present state. If a slot's owner is gone, its first replica becomes the owner.
+    /// Returns a placement in which no data moves. If a slot's owner is gone, its first replica becomes the owner.
     fn stay(mut self) -> Holders {
         for (slot, held) in self.held.iter().enumerate() {
             let Some((owner, replicas)) = held.split_first() else { continue };

@@ -4,9 +4,9 @@
 //! writes would fall apart into one message for each write. With few partners, two deaths rarely share a slot, although
 //! they then share more (Cidon et al., *Copysets: reducing the frequency of data loss in cloud storage*, ATC 2013).
 //!
-//! Each partner stands for an equal part of its owner's replicas, and these parts are balanced as slots are:
+//! An owner's replicas are split into equal *parts*, one for each partner. The parts are balanced over the nodes:
 //! 1. An owner keeps the partners that have most of its replicas.
-//! 2. It gets missing ones among the emptiest nodes, in other zones first.
+//! 2. An owner with too few partners gets the emptiest nodes, from other zones first.
 //! 3. Nodes that are too full give parts to those that are too empty.
 
 use std::cmp::Reverse;
@@ -19,9 +19,10 @@ use super::{
     shares::{Level, Loads},
 };
 
-/// A death raises the load of each partner by a quarter, until the slots have moved on.
+/// The least number of partners per owner. With four, the owner's death raises each partner's load by a quarter until
+/// the slots are rebalanced.
 const PARTNERS_MIN: usize = 4;
-/// A part moves if its node is beyond this percentage of its share, or if another is below the second.
+/// A part moves if its node holds more than `FULL_PERCENT` of its share, or the receiver less than `EMPTY_PERCENT`.
 const FULL_PERCENT: u64 = 107;
 const EMPTY_PERCENT: u64 = 93;
 
@@ -29,7 +30,7 @@ const EMPTY_PERCENT: u64 = 93;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Partners {
     pub(super) nodes: Vec<u16>,
-    /// How many of the owner's replicas each of them is to hold.
+    /// How many of the owner's replicas each partner should hold.
     pub(super) part: u32,
 }
 
@@ -51,7 +52,8 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
     for (owner, &wanted) in (0..).zip(&wanted) {
         choice.fill_up(owner, wanted);
     }
-    // Each move lowers the fuller of two nodes. The bound only limits the time.
+    // The loop would end by itself, because each move unloads the fuller of two nodes. The bound only limits the run
+    // time.
     (0..count * least).all(|_| choice.move_one());
     Some(choice.all)
 }
@@ -59,7 +61,7 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
 struct Choice<'a> {
     draft: &'a Draft,
     all: Vec<Partners>,
-    /// The owned slots and the parts.
+    /// Each node's load: the slots that it owns, plus the replicas that it gets as a partner.
     loads: Loads,
 }
 
@@ -76,7 +78,8 @@ impl Choice<'_> {
         counted.sort_unstable();
         for (Reverse(held), (owner, node)) in counted {
             let Partners { nodes, part } = &self.all[usize::from(owner)];
-            // A few slots that have changed their owner are no reason to give a node a whole part.
+            // Keep a partner only if it holds at least half a part. Fewer replicas may come from slots that changed
+            // their owner.
             if nodes.len() < wanted[usize::from(owner)] && held >= part / 2 && !self.shares_zone(owner, node) {
                 self.add(owner, node);
             }
@@ -109,7 +112,7 @@ impl Choice<'_> {
                 self.draft.zones[usize::from(from)] == self.draft.zones[usize::from(to)]
                     || self.crowding(owner, to) == 0
             };
-            // Balance comes before zones, but only beyond the bounds of a placement.
+            // Give up separate zones only if the donor is above its upper bound and the receiver below its lower bound.
             let is_forced = |from| self.loads.is_above(from, Level::Most) && self.loads.is_below(to, Level::Least);
             let possible = parts.filter(helps).filter(|&(owner, from, _)| is_apart(owner, from) || is_forced(from));
             let best = possible.max_by_key(|&(owner, from, _)| (is_apart(owner, from), self.percent(from, 0)));
@@ -139,7 +142,8 @@ impl Choice<'_> {
         self.draft.zones[usize::from(one)] == self.draft.zones[usize::from(other)]
     }
 
-    /// 2 if the node is in the owner's zone; 1 if its zone already has the parts for one replica of each slot.
+    /// The penalty for making `node` a partner: 2 in the owner's zone, 1 in a zone whose partners already cover one
+    /// replica of each slot, otherwise 0.
     fn crowding(&self, owner: u16, node: u16) -> u8 {
         let nodes = &self.all[usize::from(owner)].nodes;
         let in_zone = nodes.iter().filter(|other| self.shares_zone(**other, node)).count();

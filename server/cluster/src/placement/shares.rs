@@ -53,7 +53,7 @@ pub(super) fn shares(weights: &[u32], rounds: usize) -> Vec<Share> {
         let weight = u128::from(weights[node]);
         if total * weight >= slots * sum {
             shares[node] = Share::new(slots, 1, 1);
-            // The remaining slots, for the remaining nodes.
+            // This node holds every slot. The lighter nodes share the rest.
             (total, sum) = (total.saturating_sub(slots), (sum - weight).max(1));
         } else {
             shares[node] = Share::new(total, weight, sum);
@@ -82,8 +82,8 @@ impl Loads {
         self.load[usize::from(node)] -= 1;
     }
 
-    /// Lets each node that holds too much give slots away down to its fair share. At its bound it would be full long
-    /// before the others, and make them evict.
+    /// Lowers the upper bound of each overloaded node to its fair share. A node left at the usual bound would run out
+    /// of memory long before the other nodes, and make them evict.
     pub(super) fn aim_at_fair_shares(&mut self) {
         for (load, Share(levels)) in self.load.iter().zip(&mut self.share) {
             if *load > levels[Level::Most as usize] {

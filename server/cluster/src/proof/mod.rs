@@ -1,7 +1,7 @@
 //! May this node serve the data that it has? One pure function decides that: [`prove`].
 //!
-//! A node that runs without a gap follows its slots' rows, and needs no further proof. After a gap, other nodes may have
-//! served its slots, and their clients may have deleted keys.
+//! A node that runs without interruption sees its slots' rows change, and needs no proof. During a *gap* (a freeze or a
+//! restart), other nodes may have served its slots, and their clients may have deleted keys.
 //!
 //! ```text
 //! a freeze ──── the rows of the members ──────┐            ┌─► Serve
@@ -25,11 +25,12 @@ use crate::{
 /// The decision about a node's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It may serve the data.
+    /// The node may serve the data.
     Serve(Proof),
     /// A proof may still arrive.
     Wait,
-    /// It must not serve the data. Only a whole database in memory is kept, because its jobs are nowhere else.
+    /// The node must not serve the data. Only a whole database in memory is kept: it may hold job queues, which cannot
+    /// be reloaded from the origin.
     Flush(Doubt),
 }
 
@@ -88,7 +89,7 @@ pub enum Facts<'a> {
         have_all_parked: bool,
         /// Whether the node has no quorum, and a member may only be frozen or unreachable.
         is_cut_off: bool,
-        /// Whether one of its own slots still waits for a proof after a freeze.
+        /// Whether one of the node's own slots is still unproven after a freeze.
         awaits_proof: bool,
     },
     /// The data is in a file, or was loaded from one.
@@ -109,11 +110,11 @@ pub enum Facts<'a> {
 /// A snapshot, as a node has found it at its start.
 #[derive(Clone, Debug, Default)]
 pub struct File {
-    /// `None`: it is the `dump.rdb` of a single node, or of another program.
+    /// `None`: the snapshot is the `dump.rdb` of a single node, or of another program.
     pub header: Option<Header>,
-    /// Whether it was older than `restore-max-age`.
+    /// Whether the snapshot was older than `restore-max-age`.
     pub is_too_old: bool,
-    /// Whether its folder has a later snapshot of the same keys.
+    /// Whether the snapshot's folder has a later snapshot of the same keys.
     pub has_successor: bool,
     /// Whether the node has neither seeds nor former members.
     pub is_node_alone: bool,
@@ -152,12 +153,13 @@ pub fn prove(facts: Facts<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // A failover is made by a holder, and confirmed by a quorum. So either would know of one.
+            // A holder starts a failover and a quorum confirms it, so the answers of all holders or of a quorum would
+            // reveal one.
             let mut holders = row.holders().filter(|node| known_before.contains(node));
             let are_enough = has_answered(&row.owner) || holders.all(has_answered) || has_quorum;
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
-            // Nodes that have all slept vouch for each other only if no other node could write meanwhile.
+            // Nodes that were frozen together can vouch for each other only if no other node could write meanwhile.
             let is_gap_covered = known_before.iter().all(has_answered)
                 || known_before
                     .iter()

@@ -1,7 +1,8 @@
 //! Checks [`prove`] and [`Sources`] for every sequence of starts, leaves, stops and crashes up to a bound.
 //!
-//! Three nodes hold one key. Clients replace it whenever the cluster serves, so only the latest run of the cluster knows
-//! its true value. The network is whole, and the nodes act in lockstep. The simulation covers the moments in between.
+//! Three nodes hold one key. Clients replace it whenever the cluster serves, so only the latest run of the cluster
+//! knows its true value. There are no partitions, and the nodes act in lockstep. The simulation covers the moments in
+//! between.
 
 use std::collections::BTreeMap;
 
@@ -27,9 +28,10 @@ enum Action {
 #[derive(Clone, Default)]
 struct Node {
     run: Option<Run>,
-    /// Its `.run` file and its snapshot. A crash can keep the snapshot from being deleted, so it never is.
+    /// The node's `.run` file and snapshot. The model never deletes a snapshot, because a crash can prevent the
+    /// deletion.
     disk: Offer,
-    /// The value in its snapshot.
+    /// The value in the node's snapshot.
     saved: Option<u64>,
 }
 
@@ -62,7 +64,8 @@ impl World {
         self.is_serving && self.value.is_some_and(|value| value != self.truth)
     }
 
-    /// A cluster that has restored an old value only waits for the late members: see the limits in the guarantees.
+    /// The possible next actions. After restoring an outdated value, the cluster only waits for the late members: see
+    /// the limits in the guarantees.
     fn actions(&self) -> Vec<Action> {
         let (up, down): (Vec<usize>, Vec<usize>) = (0..NODES).partition(|at| self.nodes[*at].run.is_some());
         let mut actions = Vec::from_iter(down.into_iter().map(Action::Start));
@@ -130,7 +133,7 @@ impl World {
         (self.value, self.is_serving) = (self.loaded.as_ref().and(claimant.saved), true);
     }
 
-    /// Returns the way to a lie or to a needless loss.
+    /// Returns a sequence of actions that ends in an outdated value or a needless loss.
     fn search(mut self, steps: usize) -> Option<(&'static str, Vec<Action>)> {
         if self.is_lying() && self.runs().len() == NODES {
             return Some(("a lie", self.past));

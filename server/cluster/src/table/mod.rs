@@ -30,9 +30,9 @@ pub const HOLDERS_MAX: usize = 8;
 pub struct Claim {
     /// How often a quorum has confirmed an owner of the slot.
     pub firm: u64,
-    /// How many failovers and disputes there were since then. 0: the claim is firm.
+    /// How many failovers and disputes there were since the last confirmation. 0: the claim is firm.
     pub provisional: u32,
-    /// Whether the slot has begun empty since then.
+    /// Whether the slot has begun empty since the last confirmation.
     pub is_empty: bool,
 }
 
@@ -66,7 +66,7 @@ pub struct Row {
     /// The nodes that are in sync, the most preferred first.
     pub replicas: Vec<Identity>,
     /// Nodes that are not in sync, but may take the slot over if no replica can. They are catching up, or no quorum has
-    /// agreed yet that they are out.
+    /// agreed yet to remove them.
     pub learners: Vec<Identity>,
 }
 
@@ -78,9 +78,9 @@ impl Row {
         Self { epoch: row.next_epoch(0, owner), ..row }
     }
 
-    /// The epoch that a node makes from this row, later than the row's and than `after`. The high half counts. The low
-    /// half is a hash of the node and the row, which a node leaves only once. So no epoch is used twice: neither by nodes
-    /// that are cut off from each other, nor by one that claims the slot from the same owner again.
+    /// Returns a new epoch that is later than the row's epoch and than `after`. The high 32 bits are a counter. The low
+    /// 32 bits hash `maker` and this row, which a node replaces only once. So no epoch is used twice: neither by nodes
+    /// that are cut off from each other, nor by a node that claims the slot from the same owner again.
     #[must_use]
     pub fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
         let mut hash = Xxh3Default::new();
@@ -99,8 +99,8 @@ impl Row {
         self.holders().any(|holder| holder == node)
     }
 
-    /// The row by which the owner declines the slot. It names an earlier run of the owner, which every member takes for
-    /// dead.
+    /// The row by which the owner declines the slot. It names generation 0 of the owner, which every member considers
+    /// dead, so the replicas take the slot over.
     #[must_use]
     pub fn resigned(&self) -> Self {
         let owner = Identity { generation: 0, ..self.owner };

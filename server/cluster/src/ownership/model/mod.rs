@@ -5,7 +5,8 @@
 //! client, and every *deviation*: another order, a timer that fires early, a lost message. It does so up to a bound for
 //! each of the three (delay-bounded scheduling: Emmi, Qadeer and Rakamarić, POPL 2011).
 //!
-//! Properties about the end are checked by letting a copy of each quiet state heal and run out.
+//! Liveness is checked on a copy of each quiescent state: all faults are healed, and the copy runs until nothing
+//! changes.
 //!
 //! `cargo test --release -p rondache-cluster --lib model -- --ignored --nocapture` checks larger bounds.
 
@@ -25,7 +26,7 @@ const NO_LIE: &str = "no lie";
 const NO_NEEDLESS_LOSS: &str = "no needless loss";
 const PROGRESS: &str = "progress";
 
-/// An error that the checker has to find.
+/// A bug that is planted on purpose, to show that the checker finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Planted {
     /// The winner ignores the loser's changes.
@@ -152,9 +153,10 @@ impl Model for Config {
 }
 
 impl Config {
-    /// The property that does not hold in this state, or after it. Later states stand for one that is not quiet.
+    /// Returns a property that is violated in this state, or after healing it. A state that is not quiescent is covered
+    /// by its successors.
     fn violation(&self, world: &World) -> Option<&'static str> {
-        // A read in any state: a node that was frozen returns no value that was replaced meanwhile.
+        // Checked in every state: a node that was frozen must not return a value that was replaced meanwhile.
         let reads_old = |at: usize| {
             let has_slept = |number| later_writes(world, number).any(|write| has(write.sleepers, at));
             world.executes(at) && world.nodes[at].storage.value.is_some_and(has_slept)
@@ -187,7 +189,7 @@ impl Config {
         }
         let faulty = (0..self.nodes).filter(|node| has(world.faulty, *node)).count();
         let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
-        // A node that is taken in drops the keys that differ, and a second fault may keep it from getting them again.
+        // A readmitted node drops the keys that differ, and a second fault may keep it from getting them again.
         let may_differ = self.bounds.0 > 1 && world.writes.iter().any(|write| write.acknowledged.is_none());
         let lacks_write = faulty <= self.write_acks
             && (faulty == 0 || world.leaving == 0)
@@ -199,7 +201,7 @@ impl Config {
         (faulty <= replicas && !data.has_old || lacks_write).then_some(NO_NEEDLESS_LOSS)
     }
 
-    /// Returns the violated property with the way to it.
+    /// Returns the violated property with the actions that lead to the violation.
     fn check(self) -> Option<(&'static str, Vec<Action>, World)> {
         let checker = self.checker().threads(2).spawn_bfs().join();
         eprintln!("{self:?}: {} states, {} steps deep", checker.unique_state_count(), checker.max_depth());

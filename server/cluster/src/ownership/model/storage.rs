@@ -39,7 +39,7 @@ pub(super) enum Record {
         value: Option<Value>,
         has_old: Option<bool>,
     },
-    /// The owner's outdating changes.
+    /// The owner's changes that make earlier values wrong.
     Changes {
         epoch: u64,
         changes: Vec<Change>,
@@ -64,9 +64,9 @@ pub(super) struct ModelStorage {
     pub(super) data: Data,
     pub(super) value: Value,
     pub(super) has_old: bool,
-    /// The changes have their times in place of ages.
+    /// The change list. In the model, `age_ms` holds a timestamp instead of an age.
     list: ChangeList,
-    /// The nodes that get effects, and whether each is listed.
+    /// The nodes that get effects, and whether each is a replica in the row.
     pub(super) links: Vec<(Identity, bool)>,
     pub(super) is_parked: bool,
     pub(super) is_in_doubt: bool,
@@ -78,7 +78,7 @@ pub(super) struct ModelStorage {
     pub(super) events: Vec<Event>,
 }
 
-/// A storage at a time.
+/// A storage together with the current time.
 pub(super) struct At<'a>(pub(super) &'a ModelStorage, pub(super) u32);
 
 impl Storage for At<'_> {

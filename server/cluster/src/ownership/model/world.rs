@@ -22,7 +22,7 @@ use crate::{
 /// A set of nodes, one bit each.
 pub(super) type Nodes = u8;
 
-/// When a timer fires, every wait is over.
+/// The elapsed time that a timer reports: long enough to exceed every timeout.
 const FOR_EVER_MS: u32 = u32::MAX;
 
 fn identity(node: usize) -> Identity {
@@ -42,7 +42,7 @@ pub(super) struct Node {
     pub(super) slot: Slot,
     pub(super) row: Row,
     pub(super) storage: ModelStorage,
-    /// The nodes that it takes for alive.
+    /// The nodes that this node considers alive.
     sees: Nodes,
     witnesses: Witnesses,
 }
@@ -63,18 +63,18 @@ pub(super) struct Write {
     pub(super) value: Value,
     executor: usize,
     at: SlotPosition,
-    /// The claim under which it was executed.
+    /// The claim under which the write was executed.
     firm: u64,
-    /// The nodes that may go on without it if all that have it crash: the other holders, and nodes that no quorum has
-    /// declared to be behind.
+    /// The nodes that may serve the slot without this write if all nodes with the write crash: the other holders, and
+    /// nodes that no quorum has declared to be behind.
     heirs: Nodes,
-    /// The nodes that have frozen while they saw the executor, which took them for dead.
+    /// The nodes that were frozen during the write: they still saw the executor alive, while it considered them dead.
     pub(super) sleepers: Nodes,
-    /// The executor, and the replica that has confirmed it.
+    /// The nodes that have the write: the executor, and the replica that has acknowledged it.
     witnesses: Nodes,
-    /// How many writes had been executed when its client got the reply.
+    /// How many writes had been executed when this write's client got the reply.
     pub(super) acknowledged: Option<u8>,
-    /// Whether the exceptions of *no lie* apply to it.
+    /// Whether the exceptions of *no lie* apply to the write.
     pub(super) is_excused: bool,
 }
 
@@ -162,7 +162,7 @@ impl World {
         self.nodes[node].sees.count_ones() as usize >= self.quorum()
     }
 
-    /// The placement: the first nodes that are alive, and do not leave unless all do.
+    /// The placement: the first live nodes. Leaving nodes are skipped, unless all nodes are leaving.
     fn planned(&self, config: &Config, node: usize) -> Vec<Identity> {
         let sees = self.nodes[node].sees;
         let sees = if sees & !self.leaving == 0 { sees } else { sees & !self.leaving };
@@ -216,7 +216,7 @@ impl World {
         }
         assert!(node.row.is_sound() && (node.row == before || supersedes(&node.row, &before)), "{before:?} {node:?}");
         if is_timer && before.owner != node.row.owner {
-            // It has gone on without the holders that did not answer in time.
+            // Holders that did not answer in time have become learners, and count as faulty.
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
         }
         for output in outputs {
@@ -315,7 +315,8 @@ impl World {
             Move::Deliver(link) => self.deliver(config, link),
             Move::Notice(at, other) => {
                 self.nodes[at].sees ^= 1 << other;
-                // Its own stream ends. Replies to the other's stream are repeated when that connects again.
+                // The node's stream to a dead peer ends. Replies to the peer's stream stay, because a real node repeats
+                // them after a reconnect.
                 if let Some(queue) =
                     self.links.get_mut(&(false, at, other)).filter(|_| !has(self.nodes[at].sees, other))
                 {
@@ -420,7 +421,7 @@ impl World {
         self.send_records(executor, sent);
     }
 
-    /// Ends a node. What it has sent may still arrive.
+    /// Crashes a node. Its messages in flight may still arrive.
     pub(super) fn crash(&mut self, node: usize) {
         self.crashed |= 1 << node;
         self.links.retain(|(_, _, to), _| *to != node);
@@ -428,7 +429,7 @@ impl World {
         for write in self.writes.iter_mut().filter(|write| write.witnesses & !self.crashed == 0) {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
             let may_go_on = |node: usize| has(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
-            // A node that was frozen knows that it lacks something.
+            // No excuse if all survivors were frozen during the write: they know that their data may be outdated.
             write.is_excused |= (!is_known || left().any(may_go_on)) && !left().all(|node| has(write.sleepers, node));
         }
     }
@@ -458,7 +459,7 @@ impl World {
         storage.is_serving() && !(slot.lacks_proof() && witnesses.are_awaited(&self.others(at)))
     }
 
-    /// Whether a node that leaves is needed no more.
+    /// Whether the slot no longer needs this leaving node.
     fn may_depart(&self, at: usize) -> bool {
         let Node { slot, row, .. } = &self.nodes[at];
         has(self.leaving, at) && !slot.is_open() && !row.names(&identity(at))
