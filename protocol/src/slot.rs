@@ -15,7 +15,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc & (SLOTS - 1)
 }
 
-/// The databases that each live whole in one slot, so that a command may use any of their keys.
+/// The databases whose keys all share one slot, so that a command may combine any of their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "links", derive(serde::Serialize, serde::Deserialize))]
 pub struct WholeDatabases(u16);
@@ -55,7 +55,7 @@ impl Default for WholeDatabases {
     }
 }
 
-/// A database, as far as the slots of its keys depend on it. The default is database 0.
+/// A database, with the information needed to compute the slots of its keys. The default is database 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Database {
     whole: WholeDatabases,
@@ -63,14 +63,14 @@ pub struct Database {
 }
 
 impl Database {
-    /// The slot of one of its keys.
+    /// The slot of a key in this database.
     #[inline]
     #[must_use]
     pub fn slot_of(self, key: &[u8]) -> u16 {
         self.slot.unwrap_or_else(|| slot_of(key))
     }
 
-    /// The slot of all its keys. `None`: they are spread over all slots.
+    /// The single slot of a whole database. `None`: the keys are spread over all slots.
     #[inline]
     #[must_use]
     pub const fn whole_slot(self) -> Option<u16> {

@@ -1,4 +1,4 @@
-//! Change lists: what two nodes exchange after they have held a slot apart from each other.
+//! Change lists, which two nodes exchange to reconcile their data of a slot after a partition or a freeze.
 //!
 //! ```text
 //!                  ┌── SET a ── DEL b ──►  one node
@@ -6,8 +6,8 @@
 //!                  └── SET b ── INCR c ─►  the other
 //! ```
 //!
-//! Each node lists the hashes of the keys that it has changed lately. The two histories show where the nodes parted.
-//! The changes after that point say which keys the winner must delete, and which the loser must fetch.
+//! Each node lists the hashes of the keys that it has changed lately. The two histories show where the nodes' data
+//! diverged. The changes after that point say which keys the winner must delete, and which the loser must fetch.
 
 use std::collections::HashMap;
 
@@ -51,16 +51,16 @@ impl History {
 /// The kind of a change to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
-    /// It expired or was evicted.
+    /// The key expired or was evicted.
     Lapse,
-    /// A client changed it in a way that makes no other value wrong: an increment, a push, a longer TTL.
+    /// A client changed the key in a way that makes no other value wrong: an increment, a push, a longer TTL.
     Touch,
-    /// A client wanted its value gone, and stored no other: it shortened the TTL, or deleted or changed a missing key.
-    /// This entry alone does not mean that the data has changed.
+    /// A client wanted the key's value gone, and stored no other: it shortened the TTL, or deleted or changed a missing
+    /// key. This entry alone does not mean that the data has changed.
     Absent,
-    /// A client replaced or deleted a part of it, such as a field.
+    /// A client replaced or deleted a part of the key, such as a field.
     Edit,
-    /// A client replaced or deleted all of it.
+    /// A client replaced or deleted the whole key.
     Replace,
     /// Any key of the database may have been replaced or deleted: by FLUSHDB, or by changes that did not fit the list.
     Flush,
@@ -81,8 +81,8 @@ pub struct Change {
     pub hash: u64,
     /// The number of the change's first effect.
     pub seq: u64,
-    /// How long ago it was made. Ages need no synchronised clocks. The time on the way makes the sender's changes seem
-    /// later, which at worst deletes a key that could have stayed.
+    /// How long ago the change was made. Ages need no synchronised clocks. Network delay makes the sender's changes
+    /// seem more recent, which at worst deletes a key that could have stayed.
     pub age_ms: u32,
     /// The key's database.
     pub db: u8,
@@ -97,7 +97,7 @@ pub struct ChangeList {
     pub history: History,
     /// The data's position.
     pub at: SlotPosition,
-    /// The list has the keys of all effects after this one.
+    /// The list is complete for all effects after this sequence number.
     pub complete_from: u64,
     /// The changes, oldest first.
     pub changes: Vec<Change>,
@@ -160,7 +160,7 @@ impl ChangeList {
 pub struct Outdated {
     /// The age of the loser's latest change, by database and hash. No hash: a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
-    /// The same for the changes that outdate a key of any type.
+    /// As `theirs`, but only the changes that outdate a key of any type.
     of_any_type: HashMap<(u8, Option<u64>), u32>,
     /// The age of the winner's latest replacement.
     mine: HashMap<(u8, Option<u64>), u32>,
@@ -196,7 +196,8 @@ impl Outdated {
 mod tests {
     use super::*;
 
-    /// A list whose epochs begin at these counts. The changes are of (hash, effect, age, kind).
+    /// Builds a change list. `starts` has each epoch with its first sequence number; a change is (hash, effect, age,
+    /// kind).
     fn list(starts: &[(u64, u64)], seq: u64, changes: &[(u64, u64, u32, Kind)]) -> ChangeList {
         let mut history = History::default();
         starts.iter().for_each(|&(epoch, seq)| history.begin(SlotPosition { epoch, seq }));

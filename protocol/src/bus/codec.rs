@@ -26,7 +26,7 @@ pub enum CodecError {
     /// The message is longer than [`MESSAGE_LEN_MAX`].
     #[error("a message of {len} bytes is too long: the limit is {MESSAGE_LEN_MAX}")]
     TooLong {
-        /// Its length in bytes.
+        /// The message's length in bytes.
         len: usize,
     },
     /// Bytes follow the message.

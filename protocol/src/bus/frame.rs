@@ -85,7 +85,7 @@ impl Header {
     /// Checks the payload against the checksum.
     ///
     /// # Errors
-    /// They do not match.
+    /// The checksum does not match the payload.
     pub fn check<'a>(&self, payload: &'a [u8]) -> Result<Frame<'a>, FrameError> {
         if checksum(self.kind, self.flags, payload) != self.checksum {
             return Err(FrameError::BadChecksum { kind: self.kind });

@@ -53,11 +53,11 @@ pub struct WriteId {
 impl WriteId {
     const COUNT_BITS: u32 = 56;
 
-    /// The number for the first of `counts`. The numbers of the others follow it.
+    /// Returns the `number` of the first request in `counts`. The following requests have consecutive numbers.
     ///
-    /// The origin retries no request with a count below `settled`. The number says so in its window: a window of `w`
-    /// means that all requests are settled which are at least 2^w counts older. So owners and replicas learn
-    /// what they may forget without a message. A plain count has no window. It settles nothing, and nothing settles it.
+    /// Requests with a count below `settled` are never retried. The number's highest byte, the window `w`, encodes
+    /// this: every request that is at least 2^w counts older is settled. So owners and replicas learn without an extra
+    /// message which replies they may forget. A number without a window settles no request, and is never settled.
     pub fn numbered(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start

@@ -48,7 +48,7 @@ impl Records {
     /// Encrypts up to [`PAYLOAD_LEN_MAX`] bytes as one record in `out`, and returns the record's length.
     ///
     /// # Errors
-    /// `payload` is longer than that, or `out` is shorter than [`RECORD_LEN_MAX`].
+    /// `payload` is longer than `PAYLOAD_LEN_MAX`, or `out` is shorter than [`RECORD_LEN_MAX`].
     pub fn seal(&mut self, payload: &[u8], out: &mut [u8]) -> Result<usize, BadRecord> {
         let (head, sealed) = out.split_first_chunk_mut::<HEAD_LEN>().ok_or(BadRecord)?;
         let len = self.noise.write_message(payload, sealed).map_err(|_| BadRecord)?;
@@ -63,7 +63,7 @@ impl Records {
     /// is as long as the record.
     ///
     /// # Errors
-    /// It is not the next record that the other side has sent, or the payload does not fit.
+    /// `record` is not the next record that the other side has sent, or the payload does not fit.
     pub fn open(&mut self, record: &[u8], out: &mut [u8]) -> Result<usize, BadRecord> {
         let sealed = record.get(HEAD_LEN..).ok_or(BadRecord)?;
         let len = self.noise.read_message(sealed, out).map_err(|_| BadRecord)?;

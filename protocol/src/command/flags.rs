@@ -48,19 +48,20 @@ bitflags! {
         const NO_ASYNC_LOADING = 1 << 19;
         /// A read to which the shield can give a lease.
         const SHIELDED = 1 << 23;
-        /// Executing it a second time leaves the same data, and its second reply does not mislead the client, as that
-        /// of SETNX, SADD or ZREM would. Options may change this: see
+        /// Safe to execute twice: the data ends up the same, and the second reply does not mislead the client (unlike
+        /// the second reply of SETNX, SADD or ZREM). Options may change this: see
         /// [`CommandSpec::is_idempotent_call`](super::CommandSpec::is_idempotent_call).
         const IDEMPOTENT = 1 << 24;
         /// Reads or counts keys that its arguments do not name. A transaction that contains it locks all shards.
         const WHOLE_KEYSPACE = 1 << 25;
         /// For tests. Runs only if the node's settings allow it.
         const PROTECTED = 1 << 26;
-        /// Runs other commands: scripts and functions. Such a command counts as a write, which Redis does not say of it.
+        /// Runs other commands: scripts and functions. Such a command counts as a write, unlike in Redis.
         const RUNS_COMMANDS = 1 << 27;
-        /// Some of its subcommands write. Such a command counts as a write, which Redis does not say of it.
+        /// Some of its subcommands write. Such a command counts as a write, unlike in Redis.
         const CONTAINS_WRITES = 1 << 28;
-        /// For operators, or removes all keys at once, or has such a subcommand. The audit log lists its calls.
+        /// The audit log records its calls: the command, or one of its subcommands, is administrative or removes all
+        /// keys.
         const AUDITED = 1 << 29;
     }
 }
@@ -142,7 +143,7 @@ bitflags! {
         const ADMIN = 1 << 13;
         /// Commands of constant or logarithmic time.
         const FAST = 1 << 14;
-        /// All others.
+        /// All commands that are not `FAST`.
         const SLOW = 1 << 15;
         /// Commands that may wait.
         const BLOCKING = 1 << 16;

@@ -27,7 +27,7 @@ bitflags! {
         const NOT_KEY = 1 << 8;
         /// The spec may not find all keys.
         const INCOMPLETE = 1 << 9;
-        /// The options decide which of these apply.
+        /// The command's options decide which of the access flags apply.
         const VARIABLE_FLAGS = 1 << 10;
     }
 }
@@ -73,7 +73,7 @@ pub struct KeySpec {
     pub access: KeyAccess,
     /// Where the keys begin.
     pub begin: BeginSearch,
-    /// How many there are, and their distance.
+    /// How to find the further keys: their number and distance.
     pub find: FindKeys,
 }
 
@@ -163,7 +163,7 @@ impl KeySpec {
         Self { find: FindKeys::Count { count_at: 0, first: 1, step: 2 }, ..Self::counted(count_at, access) }
     }
 
-    /// The first half of the arguments after a word. The other half belongs to them.
+    /// The first half of the arguments after a word. The second half has one value for each key, like the ids of XREAD.
     pub(crate) const fn halved(word: &'static str, start_from: i16, access: &[KeyAccess]) -> Self {
         let begin = BeginSearch::Keyword { word, start_from };
         Self { access: KeyAccess::all_of(access), begin, find: FindKeys::Range { last: -1, step: 1, limit: 2 } }
@@ -186,7 +186,7 @@ impl KeySpec {
 pub struct KeyAt {
     /// The argument's index. The command's name has index 0.
     pub index: usize,
-    /// The command's access to it.
+    /// The command's access to the key.
     pub access: KeyAccess,
 }
 
@@ -392,7 +392,7 @@ fn geo_destination<'a>(argc: usize, arg: &impl Fn(usize) -> &'a [u8]) -> Option<
     destination
 }
 
-/// Where two of the options of XREAD and XREADGROUP are.
+/// The argument indexes of the BLOCK and STREAMS options of XREAD and XREADGROUP.
 #[derive(Debug, Default)]
 pub(super) struct ReadOptions {
     /// The time to wait, after `BLOCK`.

@@ -2,7 +2,7 @@
 
 use super::{COUNT, spec::CommandSpec};
 
-/// Places in the hash table: a power of two. Most of them stay empty.
+/// The number of buckets in the hash table: a power of two. Most of them stay empty.
 const PLACES: usize = 1024;
 const _: () = assert!(COUNT * 3 < PLACES && COUNT < VACANT as usize);
 const VACANT: u16 = u16::MAX;

@@ -12,11 +12,11 @@ pub enum ChannelArgs {
     /// None, or only channels that the client stops listening to.
     #[default]
     None,
-    /// The first one.
+    /// The first argument.
     First,
-    /// All of them.
+    /// All arguments.
     All,
-    /// All of them, and they are patterns.
+    /// All arguments, as channel patterns.
     Patterns,
 }
 
@@ -35,14 +35,14 @@ impl ChannelArgs {
 /// Which databases a command uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DatabaseArgs {
-    /// The selected one, if it uses any.
+    /// The selected database, if the command uses any.
     #[default]
     Selected,
-    /// Those at these arguments, and the selected one if the command has keys.
+    /// The databases at these argument indexes, and the selected database if the command has keys.
     At(&'static [usize]),
-    /// The selected one, and the one after the word `DB`, if it is among the options.
+    /// The selected database, and the database of the `DB` option if there is one.
     Option,
-    /// All.
+    /// All databases.
     All,
 }
 

@@ -12,46 +12,46 @@ pub struct CommandSpec {
     pub name: &'static str,
     /// The exact number of arguments, including the name (both words of a subcommand). If negative: the least number.
     pub arity: i16,
-    /// Its flags.
+    /// The command's flags.
     pub flags: Flags,
-    /// Where its keys are.
+    /// Where the command's keys are.
     pub keys: &'static [KeySpec],
-    /// Which function finds its keys if `keys` is not sufficient.
+    /// Which function finds the command's keys if `keys` is not sufficient.
     pub finder: KeyFinder,
-    /// Index of the argument that is its first key, or 0 if there is no key to route by. The argument may be missing if
-    /// a count of zero keys was given.
+    /// Index of the argument that is the command's first key, or 0 if there is no key to route by. The argument may be
+    /// missing if a count of zero keys was given.
     pub first_key: i16,
-    /// Whether [`first_key`](Self::first_key) is always its only key.
+    /// Whether [`first_key`](Self::first_key) is always the command's only key.
     pub single_key: bool,
-    /// Its keys in the format of Redis before version 7.
+    /// The command's keys in the format of Redis before version 7.
     pub legacy_keys: LegacyKeys,
-    /// Which of its arguments says how long it may wait.
+    /// Which of the command's arguments says how long it may wait.
     pub timeout: Timeout,
-    /// Which of its arguments must not appear in logs.
+    /// Which of the command's arguments must not appear in logs.
     pub secrets: SecretArgs,
-    /// Which of its arguments are channels.
+    /// Which of the command's arguments are channels.
     pub channels: ChannelArgs,
-    /// Which databases it uses.
+    /// Which databases the command uses.
     pub databases: DatabaseArgs,
-    /// Where it runs in a cluster.
+    /// Where the command runs in a cluster.
     pub spread: Spread,
-    /// Its effect on the connection.
+    /// The command's effect on the connection.
     pub connection: ConnectionEffect,
-    /// Its group.
+    /// The command's group.
     pub group: Group,
-    /// Its ACL categories.
+    /// The command's ACL categories.
     pub acl: AclCategories,
-    /// The version of Redis that introduced it.
+    /// The version of Redis that introduced the command.
     pub since: &'static str,
-    /// Its description, in one sentence.
+    /// The command's description, in one sentence.
     pub summary: &'static str,
-    /// Its arguments after the name, such as `key [NX | XX] <score member>…`.
+    /// The command's arguments after the name, such as `key [NX | XX] <score member>…`.
     pub syntax: &'static str,
-    /// Its complexity.
+    /// The command's complexity.
     pub complexity: &'static str,
-    /// If it is deprecated: since which version, and what replaces it.
+    /// If the command is deprecated: since which version, and what replaces it.
     pub deprecated: Option<Deprecation>,
-    /// Its subcommands.
+    /// The command's subcommands.
     pub subcommands: &'static [CommandSpec],
     /// Hints for clients that spread commands over a cluster.
     pub tips: &'static [&'static str],
@@ -84,11 +84,11 @@ impl LegacyKeys {
 /// The arguments of a command that are passwords, or that name users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretArgs {
-    /// There are none.
+    /// No argument is secret.
     None,
-    /// All from this index on.
+    /// All arguments from this index on.
     From(u8),
-    /// The two after the option AUTH.
+    /// The two arguments after the option AUTH.
     AfterAuth,
     /// The values of those settings that are secret.
     Settings,
@@ -187,7 +187,7 @@ impl CommandSpec {
         self
     }
 
-    /// Says that the command runs others. Stands behind [`flags`](Self::flags).
+    /// Marks a command that runs other commands. Call it after [`flags`](Self::flags).
     pub(crate) const fn runs_commands(mut self) -> Self {
         self.flags = self.flags.union(Flags::RUNS_COMMANDS);
         if !self.flags.contains(Flags::READONLY) {
@@ -202,7 +202,7 @@ impl CommandSpec {
         self
     }
 
-    /// Says that some of its subcommands write. Stands behind [`flags`](Self::flags).
+    /// Marks a command with subcommands that write. Call it after [`flags`](Self::flags).
     pub(crate) const fn contains_writes(mut self) -> Self {
         self.flags = self.flags.union(Flags::CONTAINS_WRITES).union(Flags::WRITE);
         self
@@ -229,18 +229,18 @@ impl CommandSpec {
     /// Sets the databases, if they are not just the selected one. Call it after [`keys`](Self::keys).
     pub(crate) const fn databases(mut self, databases: DatabaseArgs) -> Self {
         self.databases = databases;
-        // The same name may have another slot in the other database.
+        // The same key name may have another slot in the other database.
         self.single_key = false;
         self
     }
 
-    /// Sets where it runs in a cluster.
+    /// Sets where the command runs in a cluster.
     pub(crate) const fn spread(mut self, spread: Spread) -> Self {
         self.spread = spread;
         self
     }
 
-    /// Sets its effect on the connection.
+    /// Sets the command's effect on the connection.
     pub(crate) const fn connection(mut self, connection: ConnectionEffect) -> Self {
         self.connection = connection;
         self
@@ -310,7 +310,7 @@ impl CommandSpec {
         matches!(self.spread, Spread::AllSlots(Merge::Flushed) | Spread::AllNodes(Merge::Replicas | Merge::Report))
     }
 
-    /// Whether equal calls at the same moment may share one reply: it reads one key, and draws nothing.
+    /// Whether concurrent identical calls may share one reply: the command reads one key, and its result is not random.
     #[inline]
     #[must_use]
     pub fn is_mergeable(&self) -> bool {
@@ -325,7 +325,7 @@ impl CommandSpec {
         matches!(self.spread, Spread::AllNodes(Merge::Replicas))
     }
 
-    /// Whether the command takes keys with their values up to its end, and the last value of the call is missing.
+    /// Whether the command ends in key-value pairs, and a call with `argc` arguments lacks the last value.
     #[must_use]
     pub const fn lacks_last_value(&self, argc: usize) -> bool {
         matches!(self.legacy_keys, LegacyKeys { first: 1, last: -1, step: 2 }) && argc.is_multiple_of(2)

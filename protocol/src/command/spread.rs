@@ -3,24 +3,24 @@
 /// How a command is spread over slots and nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Spread {
-    /// It runs at the owner of its keys, which must be in one slot. Without keys it runs on the entry node.
+    /// The command runs at the owner of its keys, which must be in one slot. Without keys it runs on the entry node.
     #[default]
     OneSlot,
-    /// It handles each key independently, so it runs as one part per slot. All of its arguments are keys, or keys with
-    /// their values.
+    /// The command handles each key independently, so it runs as one part per slot. All of its arguments are keys, or
+    /// keys with their values.
     Split(Merge),
-    /// As `Split`, but its arguments are a count, that many keys with their values, and options that every part gets.
-    /// With a condition among the options, its keys must be in one slot.
+    /// As `Split`, but the command's arguments are a count, that many keys with their values, and options that every
+    /// part gets. With a condition among the options, its keys must be in one slot.
     SplitCounted(Merge),
-    /// It waits until one of its keys has an element, and takes that. Its last argument is the timeout.
+    /// The command waits until one of its keys has an element, and pops the element. Its last argument is the timeout.
     FirstReady,
-    /// It concerns the nodes themselves, so it runs on the entry node and on every owner.
+    /// The command concerns the nodes themselves, so it runs on the entry node and on every owner.
     AllNodes(Merge),
-    /// It concerns all keys, so it runs once for each slot, at the slot's owner.
+    /// The command concerns all keys, so it runs once for each slot, at the slot's owner.
     AllSlots(Merge),
-    /// It runs at the owner of the slot in its cursor, the first argument.
+    /// The command runs at the owner of the slot in its cursor, the first argument.
     Cursor,
-    /// It runs only on a node that is alone.
+    /// The command runs only on a node that is alone.
     Never,
 }
 
@@ -61,30 +61,30 @@ pub enum Merge {
 /// The effect of a command on its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConnectionEffect {
-    /// None. Callers that share a connection may send it.
+    /// No effect, so callers that share a connection may send the command.
     #[default]
     None,
-    /// It checks that the connection is alive.
+    /// The command checks that the connection is alive.
     Probes,
-    /// It opens or discards a transaction.
+    /// The command opens or discards a transaction.
     Queues,
-    /// It executes the open transaction.
+    /// The command executes the open transaction.
     Executes,
-    /// It watches keys.
+    /// The command watches keys.
     Watches,
-    /// It ends the watch.
+    /// The command ends the watch.
     Unwatches,
-    /// It selects the database in its first argument.
+    /// The command selects the database in its first argument.
     Selects,
-    /// It changes the subscriptions.
+    /// The command changes the subscriptions.
     Subscribes,
-    /// It makes the connection receive all commands.
+    /// The command makes the connection receive all commands.
     Monitors,
-    /// It sets the user or the protocol.
+    /// The command sets the user or the protocol.
     LogsIn,
-    /// It changes which replies and invalidations the connection gets.
+    /// The command changes which replies and invalidations the connection gets.
     Configures,
-    /// It removes all state, and may close the connection.
+    /// The command removes all state, and may close the connection.
     Resets,
 }
 

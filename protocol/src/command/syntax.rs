@@ -29,13 +29,13 @@ const TYPES: [(&str, &str); 5] = [
 /// An argument of a command, or several that belong together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
-    /// The fixed word with which it begins.
+    /// The fixed word with which the argument begins.
     pub token: Option<&'static str>,
-    /// The rest of it.
+    /// The part of the argument after the token.
     pub kind: ArgumentKind,
-    /// Whether it may be left out.
+    /// Whether the argument may be left out.
     pub is_optional: bool,
-    /// Whether it may be repeated.
+    /// Whether the argument may be repeated.
     pub is_multiple: bool,
     /// Whether each repetition begins with the token.
     pub repeats_token: bool,
@@ -44,13 +44,13 @@ pub struct Argument {
 /// The part of an [`Argument`] after its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ArgumentKind {
-    /// Nothing.
+    /// Nothing follows the token.
     Token,
     /// A value with this name.
     Value(&'static str),
-    /// One of these.
+    /// One of these alternatives.
     OneOf(Vec<Argument>),
-    /// All of these.
+    /// All of these arguments, in order.
     Block(Vec<Argument>),
 }
 
@@ -59,7 +59,7 @@ impl Argument {
         Self { token: None, kind, is_optional: false, is_multiple: false, repeats_token: false }
     }
 
-    /// Its name. A group is named after its parts.
+    /// The argument's name. A group is named after its parts.
     #[must_use]
     pub fn name(&self) -> String {
         match (&self.kind, self.token) {
@@ -69,7 +69,7 @@ impl Argument {
         }
     }
 
-    /// Its type, in the words of COMMAND DOCS.
+    /// The argument's type, in the words of COMMAND DOCS.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         match self.kind {

@@ -26,7 +26,7 @@ pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub struct ReplyReader {
     decoder: ReplyDecoder,
-    /// The start of a line or a string. Bound: the decoder's limits.
+    /// The bytes of an incomplete line or string. Bound: the decoder's limits.
     partial: Vec<u8>,
 }
 
@@ -56,7 +56,7 @@ impl ReplyReader {
     /// Waits for the next reply or push message. After a timeout, the next call continues the same reply.
     ///
     /// # Errors
-    /// Those of the stream, `UnexpectedEof` at its end, and `InvalidData` for a malformed reply.
+    /// The stream's I/O errors, `UnexpectedEof` at its end, and `InvalidData` for a malformed reply.
     pub fn read(&mut self, stream: &mut impl BufRead) -> io::Result<Value> {
         loop {
             let decoded = match stream.fill_buf() {

@@ -24,7 +24,7 @@ pub fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
     }
 }
 
-/// Whether C's `isspace` accepts it.
+/// Whether C's `isspace` accepts the byte.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }

@@ -45,12 +45,12 @@ pub struct ReplyWriter<'a> {
     buf: &'a mut Vec<u8>,
     version: RespVersion,
     len_max: usize,
-    /// Asked once, when the buffer reaches `len_max`.
+    /// A higher limit, which is computed once, when the buffer reaches `len_max`.
     higher: Option<&'a dyn ReplyLimit>,
     is_cut: bool,
 }
 
-/// A limit for replies that is too dear to compute for each of them.
+/// A limit on the length of replies that is too expensive to compute for every reply.
 pub trait ReplyLimit: std::fmt::Debug {
     /// The largest length of the buffer, in bytes.
     fn len_max(&self) -> usize;
@@ -79,7 +79,7 @@ impl<'a> ReplyWriter<'a> {
         Self { len_max, higher, ..self }
     }
 
-    /// Whether the buffer and `len` further bytes are within the limit. If not, the reply counts as cut.
+    /// Whether the buffer and `len` further bytes are within the limit. If not, the reply counts as truncated.
     #[inline]
     pub fn has_room_for(&mut self, len: usize) -> bool {
         self.buf.len().saturating_add(len) <= self.len_max || self.raise_limit(len)

@@ -48,8 +48,8 @@ pub mod kind {
     pub const TRACK: u8 = 0x16;
     /// The replication positions of slots after the writes of a [`FORWARD`] frame. Sent before its [`REPLY`].
     pub const WRITTEN: u8 = 0x17;
-    /// The request of a [`FORWARD`] frame, which is blocked at the peer, in the form in which another node must run it:
-    /// arguments that depend on the time of their first execution are replaced by their values.
+    /// A new form of a [`FORWARD`] frame's blocked request, for a retry at another node. Arguments that depend on the
+    /// time of the first execution are replaced by their values.
     pub const REWRITTEN: u8 = 0x18;
     /// The [`Preface`](super::Preface) of the next [`FORWARD`] frame.
     pub const PREFACE: u8 = 0x19;
@@ -163,8 +163,8 @@ impl<'a> Reader<'a> {
 /// An INVALIDATE frame: which cached keys are stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invalidation<'a> {
-    /// None yet: the reply to TRACK. The peer receives every change from here on, and must treat what it cached before
-    /// as stale.
+    /// The reply to TRACK; it names no key. The peer receives every change from here on, and must treat what it cached
+    /// before as stale.
     Begun,
     /// All keys.
     All,
@@ -173,7 +173,7 @@ pub enum Invalidation<'a> {
     /// One key, changed by a client that does not want invalidations for its own writes (NOLOOP). The client is named
     /// by the origin that numbers its requests, and its id there.
     KeyBy((u64, u64), &'a [u8]),
-    /// None: a client, named as above, has read this key and may cache it.
+    /// Not an invalidation: a client, identified as in `KeyBy`, has read this key and may cache it.
     ReadBy((u64, u64), &'a [u8]),
 }
 
@@ -236,7 +236,7 @@ pub enum ChannelKind {
 /// A message for the peer's subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Publish<'a> {
-    /// The subscribers that it is for.
+    /// The subscribers that the message is for.
     pub kind: ChannelKind,
     /// The channel.
     pub channel: &'a [u8],

@@ -1,10 +1,10 @@
-//! PREFACE and TURN frames. Release 0.1 skips both, so a sender must work without their effects.
+//! PREFACE and TURN frames. Release 0.1 ignores both, so a sender must not depend on them.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::{ForwardError, Reader};
 
-/// Facts about remote requests that most requests do not need.
+/// Optional metadata of a FORWARD frame, which most requests do not need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preface {
     /// For a command that was blocked at an earlier owner: its rank among the waiting clients. 0: it is new.

@@ -12,13 +12,14 @@ const GROUP_HEAD_LEN: usize = 1 + 1 + 2 + 4 + 8 + 8 + 4;
 /// Whether a read can wait for a value that another client is loading, and how.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Patience {
-    /// It cannot.
+    /// The read cannot wait.
     #[default]
     None = 0,
-    /// It is blocked at the owner until the value arrives. It is its client's only request, and alone in its frame.
+    /// The read is blocked at the owner until the value arrives. It is its client's only request, and alone in its
+    /// frame.
     Blocks = 1,
-    /// It is one of several reads. The owner replies with [`Status::Pending`](super::Status::Pending), and the entry node
-    /// sends it again.
+    /// The client has several reads. The owner replies with [`Status::Pending`](super::Status::Pending), and the entry
+    /// node sends it again.
     Retries = 2,
 }
 
@@ -47,9 +48,10 @@ pub struct Manner {
     pub age_ms: u32,
     /// The client whose state at the peer the requests use, or 0.
     pub client: u64,
-    /// If `client` is 0: the client that reads, or 0. It has no state at the peer.
+    /// If `client` is 0: the id of the reading client, which has no state at the peer. Otherwise, or without a
+    /// reader, 0.
     pub reader: u64,
-    /// Whether the reader can wait.
+    /// Whether the reader can wait for a value that another client is loading.
     pub patience: Patience,
     /// The id of the client's user, whose permissions apply to the commands of scripts. 0: the default user, which may do
     /// everything.
@@ -64,12 +66,12 @@ mod flag {
     pub(super) const WATCHED: u8 = 1 << 4;
     pub(super) const READS_REPLICA: u8 = 1 << 5;
     pub(super) const NOLOOP: u8 = 1 << 6;
-    /// The client has no state. Its field is four times its id, plus its patience.
+    /// The client has no state at the peer. The client field then holds `reader * 4 + patience`.
     pub(super) const READER: u8 = 1 << 7;
 
     /// The group begins with the id of a user. This bit is in the byte of the database, whose number needs only four bits.
     pub(super) const USER: u8 = 1 << 7;
-    /// This bit is there, too.
+    /// The flag for `is_tracked`. Like `USER`, it is in the byte of the database.
     pub(super) const TRACKED: u8 = 1 << 6;
 }
 
@@ -162,7 +164,7 @@ pub struct Forward<'a> {
 /// Requests that are executed in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group<'a> {
-    /// How they are executed.
+    /// How the requests are executed.
     pub manner: Manner,
     /// The number of replies: one per request, or one for a transaction.
     pub count: u16,

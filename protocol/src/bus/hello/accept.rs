@@ -60,7 +60,8 @@ impl Accepter {
         let mut said = [0; HELLO_LEN_MAX];
         let mut read = self.noise.read_message(frame.payload, &mut said);
         if let (Err(_), Some(key)) = (&read, self.second_key) {
-            // The greeting does not depend on the key, and a failed read leaves the state as it was.
+            // Retry with the second key. That is safe: the greeting does not depend on the key, and a failed read
+            // leaves the Noise state unchanged.
             self.noise.set_psk(PSK_PLACE.into(), key.bytes())?;
             read = self.noise.read_message(frame.payload, &mut said);
             self.local.key = key;
@@ -89,13 +90,13 @@ impl Accepted {
     /// Checks that both nodes are in the same cluster, if the connection's purpose requires it.
     ///
     /// # Errors
-    /// They are not.
+    /// The nodes are not in the same cluster.
     pub fn check(&self) -> Result<(), Refusal> {
         check_clusters(self.local.cluster, self.peer.cluster, self.peer.purpose)
     }
 
-    /// Admits the peer. Send the returned bytes. After them the connection belongs to its purpose, and is encrypted by
-    /// the returned [`Records`] if there are any.
+    /// Admits the peer. Send the returned bytes. After them the connection carries the protocol of its `Purpose`, and
+    /// is encrypted by the returned [`Records`] if there are any.
     ///
     /// # Errors
     /// Encryption failed, which is not expected.

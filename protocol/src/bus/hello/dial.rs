@@ -74,8 +74,8 @@ impl Dialer {
 }
 
 impl Asking {
-    /// Handles the answer. The connection then belongs to its purpose, and is encrypted by the returned [`Records`] if
-    /// there are any.
+    /// Handles the answer. The connection then carries the protocol of its `Purpose`, and is encrypted by the returned
+    /// [`Records`] if there are any.
     ///
     /// # Errors
     /// One side refuses the other.

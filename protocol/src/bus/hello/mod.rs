@@ -9,8 +9,8 @@
 //! Parts in braces are encrypted. The cryptography is Noise's pattern NNpsk2 with the accepter as its initiator.
 //! Its pre-shared key is derived from the cluster's secret ([`ClusterKey`]). This gives three properties:
 //! - Each side proves to the other that it knows the secret. A proof cannot be replayed, and no message can be changed.
-//! - The dialer proves it first. Connecting to a node, or listening on the network, yields nothing by which secrets can
-//!   be tried.
+//! - The dialer proves it first. Connecting to a node, or listening on the network, yields nothing for an offline
+//!   attack on the secret.
 //! - The connection's keys come from ephemeral keys. A secret that leaks later does not decrypt recorded traffic.
 //!
 //! A cluster without a secret stays on one machine. Its handshake is the same, and what follows is not encrypted.
@@ -50,7 +50,7 @@ pub const VERSIONS: (u16, u16) = (1, 2);
 /// The longest payload of a handshake frame.
 pub const HELLO_LEN_MAX: usize = 10 * 1024;
 
-/// Hello and Answer are this much longer than they need to be, which is more than a jumbo frame carries.
+/// The bytes of padding in Hello and Answer: enough to fill a jumbo frame, so that a wrong MTU fails the handshake.
 const PADDING_LEN: usize = 9000;
 
 /// The longest name of a cluster, a node or a zone, in bytes.
@@ -101,22 +101,22 @@ pub enum Purpose {
 /// This node, as it introduces itself in a handshake.
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// Its identity.
+    /// The node's identity.
     pub identity: Identity,
-    /// The cluster that it is a member of, if any.
+    /// The cluster that the node is a member of, if any.
     pub cluster: Option<ClusterId>,
-    /// The cluster versions that it accepts: those of [`VERSIONS`] that are not below its cluster's.
+    /// The cluster versions that the node accepts: the part of [`VERSIONS`] from its cluster's current version on.
     pub versions: (u16, u16),
-    /// The key that proves its membership.
+    /// The key that proves the node's membership.
     pub key: ClusterKey,
 }
 
 /// The node at the other end. It has proven that it knows the cluster's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its identity.
+    /// The peer's identity.
     pub identity: Identity,
-    /// The cluster that it is a member of, if any.
+    /// The cluster that the peer is a member of, if any.
     pub cluster: Option<ClusterId>,
     /// The highest cluster version that both sides speak.
     pub version: u16,

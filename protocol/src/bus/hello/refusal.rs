@@ -28,7 +28,7 @@ pub enum Refusal {
     NoCommonVersion {
         /// The oldest and the newest version of the side that has connected.
         dialer: (u16, u16),
-        /// Those of the other side.
+        /// The oldest and the newest version of the accepting side.
         accepter: (u16, u16),
     },
     /// The clusters have different ids.

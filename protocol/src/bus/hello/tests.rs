@@ -64,7 +64,7 @@ fn members_exchange_identity_and_purpose() {
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
 
-/// The dialer is written out as cluster version 1 has it, so this test must never change.
+/// The dialer's side is hard-coded as in cluster version 1, so this test must never change.
 #[test]
 fn dialer_of_version_1_is_understood() {
     let (accepter, greeting) = Accepter::start(local(2, Some(9), "s")).unwrap();

@@ -56,7 +56,7 @@ pub enum Ack {
         share: u32,
         /// Whether the replica has no room for further writes. It repeats the request while this holds.
         is_full: bool,
-        /// Whether it has to compress first, so that the filling of new replicas is to pause.
+        /// Whether the replica's compression is behind, so that the owner should pause copying slots.
         is_behind: bool,
     },
 }

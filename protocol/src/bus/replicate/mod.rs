@@ -4,7 +4,7 @@
 //! frame  = position u64 | record …                  positions count a stream's frames from 1, without gaps
 //! record = len u32 (of what follows) | kind u8 | fields
 //! ```
-//! All numbers are little endian. A record that is larger than a frame should be travels in [`Record::Part`]s, one a
+//! All numbers are little endian. A record that is too large for a frame is split into [`Record::Part`]s, one per
 //! frame. No length is trusted: decoded values are views into the received bytes.
 
 mod ack;

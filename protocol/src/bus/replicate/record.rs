@@ -122,8 +122,8 @@ pub struct KeyRecord<'a> {
     pub db: u8,
     /// When the key expires (Unix time in ms).
     pub deadline_ms: Option<u64>,
-    /// Its access time or frequency for eviction, in 24 bits. Above them what the owner's shield knows of the value.
-    /// The two highest bits describe a collection's encoding. Release 0.1 ignores them.
+    /// The low 24 bits are the key's access time or frequency, for eviction. The next bits are the value's state in the
+    /// owner's shield. The two highest bits describe a collection's encoding; release 0.1 ignores these two.
     pub access: u32,
     /// The key.
     pub key: &'a [u8],
@@ -140,17 +140,17 @@ pub struct Fill<'a> {
     pub at: SlotPosition,
     /// The epochs of the owner's data.
     pub history: History,
-    /// `None`: all keys follow, and the receiver drops what it holds of the slot.
+    /// Set for a partial copy. `None`: all keys follow, and the receiver drops what it holds of the slot.
     pub rejoin: Option<Rejoin<'a>>,
 }
 
 /// A copy for a node that has most of the keys already.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejoin<'a> {
-    /// The position that the receiver has reported. With any other it refuses.
+    /// The position that the receiver has reported. The receiver refuses the copy if its position has changed since.
     pub from: SlotPosition,
-    /// The keys that the receiver drops, and that follow if the owner has them: their databases, and the high halves of
-    /// their hashes.
+    /// The keys that may differ, each as its database and the high half of its hash. The receiver drops them, and the
+    /// owner then sends the ones that it has.
     pub keys: Vec<(u8, u32)>,
     /// The slot's row, encoded.
     pub row: &'a [u8],
@@ -188,7 +188,7 @@ pub enum Record<'a> {
         slot: u16,
         /// The new owner's epoch.
         epoch: u64,
-        /// The new owner's position before. A replica with another position is out of sync.
+        /// The new owner's position before this epoch. A replica with another position is out of sync.
         before: SlotPosition,
     },
     /// The node is no longer to be a replica of the slot.
@@ -207,7 +207,7 @@ pub enum Record<'a> {
         /// The digest.
         digest: u128,
     },
-    /// Sent when nothing else is: the owner is alive.
+    /// Sent on an idle stream, to show that the owner is alive.
     Heartbeat {
         /// The owner's time (Unix time in ms).
         now_ms: u64,
@@ -220,7 +220,7 @@ pub enum Record<'a> {
         bytes: &'a [u8],
     },
     /// Entries of the owner's change list that the replica may lack: those from before it was filled, and deletions of
-    /// missing keys. If it becomes the owner, and then meets a rival, it has to report them.
+    /// missing keys. The replica needs them if it becomes the owner and then has a dispute with a rival owner.
     Changes {
         /// The slot.
         slot: u16,
@@ -507,7 +507,7 @@ pub fn put_caught_up(buf: &mut Vec<u8>, slot: u16) {
     put(buf, kind::CAUGHT_UP, |buf| buf.extend_from_slice(&slot.to_le_bytes()));
 }
 
-/// Appends those changes that outdate other values. Appends nothing if there are none.
+/// Appends the changes that make a key's earlier value wrong. Appends nothing if there are none.
 pub fn put_changes(buf: &mut Vec<u8>, slot: u16, epoch: u64, changes: &[Change]) {
     let mut outdating = changes.iter().filter(|change| change.kind.outdates()).peekable();
     if outdating.peek().is_none() {

@@ -18,7 +18,7 @@ const fn runner(name: &'static str, since: &'static str) -> CommandSpec {
         .runs_commands()
 }
 
-/// The same, which may only read.
+/// As `runner`, for a read-only script or function.
 const fn reader(name: &'static str) -> CommandSpec {
     command(name, -3, "7.0.0")
         .flags(&[F::NOSCRIPT, F::SKIP_MONITOR, F::NO_MANDATORY_KEYS, F::STALE, F::READONLY])

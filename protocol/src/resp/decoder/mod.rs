@@ -1,7 +1,7 @@
 //! The decoder of replies, for clients. It is incremental, and everything that it holds is bounded.
 //!
-//! It consumes the elements of a reply as they arrive, so a long reply needs no buffer for all of its bytes. Open
-//! aggregates are on an explicit stack, so no input causes recursion.
+//! The decoder consumes the elements of a reply as they arrive, so a long reply needs no buffer for all of its bytes.
+//! Open aggregates are on an explicit stack, so no input causes recursion.
 
 use super::{number, value::Value};
 use bytes::Bytes;
@@ -58,7 +58,7 @@ pub enum DecodeError {
     /// Aggregates are nested deeper than [`ReplyLimits::depth_max`].
     #[error("reply is nested too deeply")]
     TooDeep,
-    /// The whole is longer than [`ReplyLimits::reply_len_max`].
+    /// The whole reply is longer than [`ReplyLimits::reply_len_max`].
     #[error("reply is too long")]
     ReplyTooLong,
     /// A number, a boolean, a null or a verbatim string is malformed.
@@ -356,7 +356,7 @@ fn parse_length(line: &[u8]) -> Result<usize, DecodeError> {
     usize::try_from(length).map_err(|_| DecodeError::InvalidLength)
 }
 
-/// The protocol's description allows a `+` here.
+/// Parses an integer reply. The RESP specification allows a leading `+`.
 fn parse_integer(line: &[u8]) -> Result<i64, DecodeError> {
     let digits = match line {
         [b'+', digits @ ..] if !digits.starts_with(b"-") => digits,

@@ -1,8 +1,8 @@
 //! The parser of requests: arrays of bulk strings (`*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`) and inline lines (`GET k\r\n`).
 //!
-//! It returns byte ranges of the caller's buffer instead of copies. It reads each byte of a request once, even if the
-//! request arrives in many reads. It allocates only for inline requests, and for requests that the end of the buffer
-//! cuts.
+//! The parser returns byte ranges of the caller's buffer instead of copies. It reads each byte of a request once, even
+//! if the request arrives in many reads. It allocates only for inline requests, and for requests that have not arrived
+//! completely.
 
 use super::{inline, number};
 
@@ -28,7 +28,7 @@ impl ArgRange {
 const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 const UNAUTHENTICATED_BULK_LEN_MAX: usize = 16 * 1024;
 
-/// If the list of a cut request's arguments grew beyond this length, its memory is released after the request.
+/// If the list of an incomplete request's arguments grew beyond this length, its memory is released after the request.
 const PARTIAL_CAPACITY_KEPT: usize = 1024;
 
 /// Limits on what a client may send.
@@ -157,14 +157,14 @@ pub enum Step {
     Incomplete,
 }
 
-/// An argument that the end of the buffer cuts.
+/// An argument that has arrived only in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenBulk {
-    /// Its index among the request's arguments.
+    /// The argument's index in the request.
     pub index: usize,
-    /// Where its bytes begin, relative to the request's start.
+    /// Where the argument's bytes begin, relative to the request's start.
     pub start: usize,
-    /// Its whole length in bytes.
+    /// The argument's whole length in bytes.
     pub len: usize,
 }
 
@@ -172,9 +172,9 @@ pub struct OpenBulk {
 #[derive(Debug, Default)]
 pub struct RequestParser {
     limits: RequestLimits,
-    /// How far the cut request has been parsed.
+    /// How far the incomplete request has been parsed.
     place: Cursor,
-    /// The arguments of the cut request so far, as offsets from the request's start.
+    /// The arguments of the incomplete request so far, as offsets from the request's start.
     partial: Vec<ArgRange>,
     bytes_wanted: usize,
 }
@@ -184,7 +184,7 @@ pub struct RequestParser {
 struct Cursor {
     /// The number of consumed bytes. 0: nothing is known about the request yet.
     pos: usize,
-    /// Up to where there is no line end.
+    /// The offset up to which the search for a line end has found none.
     scanned: usize,
     args_left: usize,
     /// The length of the argument at `pos`, if its header has been parsed.
@@ -203,8 +203,8 @@ impl RequestParser {
         self.limits = limits;
     }
 
-    /// Forgets a cut request: the next call starts at a request's first byte. For a caller that parsed ahead, and then
-    /// did not consume what it had parsed.
+    /// Forgets an incomplete request: the next call starts at a request's first byte. For a caller that parsed ahead,
+    /// and then did not consume what it had parsed.
     pub fn restart(&mut self) {
         self.place = Cursor::default();
         self.partial.clear();
@@ -218,14 +218,14 @@ impl RequestParser {
         self.bytes_wanted
     }
 
-    /// The argument at which the request is cut, if its length is known.
+    /// The argument that has arrived only in part, if its length is known.
     #[must_use]
     pub fn open_bulk(&self) -> Option<OpenBulk> {
         self.place.bulk_len.map(|len| OpenBulk { index: self.partial.len(), start: self.place.pos, len })
     }
 
-    /// Removes the parsed part of a cut request from `buf`, which begins with that request. [`next`](Self::next) then
-    /// still finds the request's end, but not its arguments.
+    /// Removes the parsed part of an incomplete request from `buf`, which begins with that request.
+    /// [`next`](Self::next) then still finds the request's end, but not its arguments.
     pub fn discard(&mut self, buf: &mut Vec<u8>) {
         let Cursor { pos: pos @ 1.., bulk_len, args_left, .. } = self.place else { return };
         let of_bulk = bulk_len.unwrap_or(0).min(buf.len().saturating_sub(pos));
@@ -402,7 +402,7 @@ impl RequestParser {
     }
 
     /// Offset of the first `wanted` at or after `pos`, if it has arrived. The limit applies to the line's length and
-    /// not to the part that has arrived, so that the result does not depend on how the stream was cut.
+    /// not to the part that has arrived, so that the result does not depend on how the stream was split into reads.
     fn find_line_end(
         &mut self,
         rest: &[u8],
