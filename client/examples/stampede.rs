@@ -1,6 +1,5 @@
-//! A web service before a simulated slow table. Measures how many queries the table gets when cached values expire, for
-//! three ways of caching: a simple cache, a cache with random TTLs, and all protections of
-//! a [`Table`].
+//! A web service in front of a simulated slow table. Measures how many queries the table gets when cached values
+//! expire, for three ways of caching: a simple cache, a cache with random TTLs, and all protections of a [`Table`].
 //!
 //! ```text
 //! cargo run --release -p rondache-client --example stampede [-- --nodes host:port,…]
@@ -139,7 +138,7 @@ impl Origin {
 }
 
 impl Service {
-    /// Caches in the way that most services use.
+    /// Plain cache-aside: GET, and after a miss query the table and SET.
     async fn look_aside(&self, key: String, id: u32, ttl: Duration) -> Result<Option<String>, Error> {
         if let Some(name) = self.client.get::<Option<String>>(key.as_str()).await? {
             return Ok(Some(name));

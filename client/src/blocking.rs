@@ -60,7 +60,7 @@ impl Inner {
             let outcome = tokio::select! {
                 biased;
                 outcome = conn.request(Payload::One(cmd), deadline) => outcome,
-                // The node may have sent an element already.
+                // The node may already have popped an element for this command.
                 () = closed(self.watch_state()) => {
                     return Err(ClientError::MaybeExecuted { node: link.name(), reason: LinkError::ShutDown });
                 }

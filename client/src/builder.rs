@@ -88,8 +88,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the number of the database. Default 0, which is spread over all nodes. In a cluster any other must be one of
-    /// its `whole-databases` (by default 8 to 15), where a command may use any keys.
+    /// Sets the number of the database. Default 0, which is spread over all nodes. In a cluster any other database must
+    /// be one of the `whole-databases` (by default 8 to 15), where a command may use any keys.
     pub fn db(mut self, db: u32) -> Self {
         self.config.link.db = db;
         self

@@ -185,7 +185,7 @@ async fn wait_and_send(
             Err(busy @ Refusal::Busy(_)) => refusal = busy,
             outcome => return outcome,
         }
-        // Another waiting task may have been faster.
+        // Another waiting task may have taken the free room first. Yield before the next try.
         tokio::task::yield_now().await;
     }
 }

@@ -75,7 +75,7 @@ impl Inner {
     /// command.
     fn execute_locally(&self, cmd: &Cmd) -> Option<Value> {
         let local = self.config.local.as_ref()?;
-        // An executor has database 0 selected.
+        // The local executor serves only database 0.
         if self.is_closed() || self.config.link.db != 0 {
             return None;
         }
@@ -289,8 +289,9 @@ impl Inner {
     }
 }
 
-/// Returns for each command without a reply when it may be sent again. The later commands of its slot may have run. So
-/// a read before a write is not sent again, and a write only if all later ones can follow it.
+/// Returns the retry rule for each unanswered command. Later commands of the same slot may already have run, and a
+/// retry must not reorder them. So a read is not resent if a write follows it, and a write is resent only if all later
+/// writes can be resent, too.
 fn resends(entries: &[Queued<'_>], unanswered: &[usize]) -> HashMap<usize, Resend> {
     let mut strictest_later = HashMap::new();
     let resend = |place: &usize| {

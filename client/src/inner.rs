@@ -65,7 +65,7 @@ const RETRY_BUDGET: BudgetConfig = BudgetConfig { share: 0.2, burst: 10_000 };
 impl Inner {
     /// Creates a client that has not connected yet.
     pub(crate) fn new(mut config: Config) -> Self {
-        // Clones of a builder make separate clients.
+        // Clients that are built from clones of one builder must not share the pinned cluster id.
         config.link.cluster_id = Arc::default();
         let refresher = Arc::<Refresher>::default();
         config.link.observers.push(refresher.clone());

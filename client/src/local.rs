@@ -1,7 +1,7 @@
 //! Executes commands on a node in the same process, without the network.
 
-/// A node in this process. `rondache_server`'s `RunningNode::local` returns one that fits. This crate does not depend
-/// on the server.
+/// A node in this process. `rondache_server`'s `RunningNode::local` returns a suitable executor. This crate does not
+/// depend on the server.
 ///
 /// Closures with the same arguments implement this trait too:
 ///

@@ -1,4 +1,4 @@
-//! Connections that one caller has for itself: for a blocking command, or while it watches keys.
+//! Connections that one caller uses exclusively: for a blocking command, or while it watches keys.
 
 use std::{
     sync::{
@@ -37,7 +37,8 @@ pub(crate) struct Loan {
 
 impl BlockingPool {
     pub(crate) fn new(config: &Config) -> Self {
-        // These connections are silent while a command blocks. Observers follow only the shared connections.
+        // Disable the silence timeout, because nothing arrives while a command blocks. Observers follow only the shared
+        // connections.
         let link = LinkConfig { silence_max: FOREVER, observers: Vec::new(), ..config.link.clone() };
         Self {
             idle: Mutex::default(),

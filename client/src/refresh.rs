@@ -249,7 +249,7 @@ fn assemble(inner: &Inner, learnt: Learnt, node: Arc<Link>) -> Topology {
                      allow +rondache|slots, or +cluster|slots on other servers"
                 );
             }
-            // Only the id shows that another seed has the same keys.
+            // Fall back to other seeds only if the cluster id is known. Without it they might be unrelated servers.
             let has_id = !inner.config.link.cluster_id.lock().is_empty();
             let others = inner.config.seeds.iter().filter(|seed| has_id && **seed != node.addr);
             return Topology::single(node.clone(), others.map(|seed| inner.registry.link(seed)).collect());

@@ -1,4 +1,5 @@
-//! Optimistic changes: they depend on the present value, and are executed only if it has not changed meanwhile.
+//! Optimistic locking: a change that depends on the current value is executed only if that value has not changed
+//! meanwhile.
 
 use std::time::Instant;
 
@@ -58,7 +59,7 @@ impl Client {
         };
         loop {
             let (_, loan) = self.inner.call_alone(&cmd, Resend::Always, Some(slot), started, deadline).await?;
-            // A new connection does not watch the keys.
+            // Pin the connection: after a reconnect the keys would no longer be watched.
             if loan.conn().is_some_and(Conn::pin) {
                 return Ok(Watch { client: self.clone(), loan, slot });
             }

@@ -48,8 +48,8 @@ impl<V, C> TableBuilder<V, C> {
         self
     }
 
-    /// Sets the version of the value's meaning. Default 0. A table uses only values of its own version, and an
-    /// invalidation reaches all versions. A key holds up to four.
+    /// Sets the version of the value's format or meaning. Default 0. A table reads only values of its own version, but
+    /// an invalidation removes all versions. A key holds up to four versions.
     pub fn version(mut self, version: u16) -> Self {
         self.settings.version = version;
         self
@@ -73,7 +73,7 @@ impl<V, C> TableBuilder<V, C> {
         self
     }
 
-    /// Sets after how long a loader is cancelled. Default 10 s. [`Table::with_deadline`] limits a call instead.
+    /// Sets the time after which a loader is cancelled. Default 10 s. [`Table::with_deadline`] limits a call instead.
     pub fn load_timeout(mut self, timeout: Duration) -> Self {
         self.settings.load_timeout = finite(timeout);
         self
@@ -86,9 +86,9 @@ impl<V, C> TableBuilder<V, C> {
 }
 
 impl<V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<V, C> {
-    /// Completes the table with a function that loads one value. It runs in a task of its own.
+    /// Completes the table with a function that loads one value. The function runs in its own task.
     ///
-    /// Different keys must have different texts ([`Display`]). Use `Option` as the value if a key may not exist.
+    /// Different keys must format as different strings ([`Display`]). Use `Option` as the value if a key may not exist.
     pub fn loader<K, E, F>(self, load: impl Fn(K) -> F + Send + Sync + 'static) -> Table<K, V, E>
     where
         K: Display + Clone + Send + Sync + 'static,

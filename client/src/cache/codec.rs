@@ -131,7 +131,8 @@ impl Codec<String> for Raw {
     }
 }
 
-/// Encodes the `Option` of a batch loader in a byte of its own. Most codecs would decode `Some(())` as `None`.
+/// Wraps a codec, and encodes a batch loader's `Option` in a separate byte, because most codecs would decode `Some(())`
+/// as `None`.
 pub(super) struct Optional<C>(std::marker::PhantomData<C>);
 
 impl<T, C: Codec<T>> Codec<Option<T>> for Optional<C> {
@@ -162,7 +163,7 @@ mod tests {
     use serde::Deserialize;
     use std::{collections::BTreeMap, net::IpAddr};
 
-    /// A type as services use it for JSON, with attributes that a format without field names does not support.
+    /// A typical JSON type of a service, with serde attributes that need a format with field names.
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Page {
         #[serde(skip_serializing_if = "Option::is_none")]

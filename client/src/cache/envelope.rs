@@ -1,4 +1,5 @@
-//! The stored form of a key: one envelope for each version of the service that has loaded it, the newest first.
+//! The stored form of a key: one *envelope* (an encoded value with its metadata) for each table version that has loaded
+//! the key, the newest first.
 //!
 //! ```text
 //! key       0xc7 'T'   envelope …   checksum (4 bytes, of all before it)
@@ -20,9 +21,9 @@ pub(super) const VERSIONS_MAX: usize = 4;
 pub(super) struct Life {
     /// The end of the TTL.
     pub(super) fresh_until_ms: u64,
-    /// Until then the value is returned while a new one is loaded.
+    /// Until this time the stale value is returned while a new one is loaded.
     pub(super) stale_until_ms: u64,
-    /// Until then the value is returned if a load fails.
+    /// Until this time the stale value is returned if a load fails.
     pub(super) kept_until_ms: u64,
 }
 
@@ -59,7 +60,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
     finite(duration).as_millis() as u64
 }
 
-/// An encoded value.
+/// An encoded value with its version and expiry times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) codec: u8,
@@ -87,7 +88,7 @@ impl Envelope {
         bytes.into()
     }
 
-    /// Returns no envelope if another program has written the key.
+    /// Decodes the envelopes of a stored key. Returns none if another program has written the key.
     pub(super) fn decode_all(stored: &Bytes) -> impl Iterator<Item = Self> + use<> {
         let mut rest = match stored.split_last_chunk() {
             Some((body, sum)) if body.starts_with(MAGIC) && u32::from_le_bytes(*sum) == xxh3_64(body) as u32 => {

@@ -5,7 +5,7 @@ use std::{error::Error, sync::Arc, time::Duration};
 /// The error of a loader, unless the table names another type.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Why a table has returned no value. A failure of the nodes is no reason: the value is then loaded.
+/// Why a table has returned no value. A failure of the cache nodes is not an error: the table then calls the loader.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TableError<E = BoxError> {
@@ -18,7 +18,7 @@ pub enum TableError<E = BoxError> {
     /// The call's deadline or the loader's timeout has passed.
     #[error("there was no value within {0:?}")]
     TimedOut(Duration),
-    /// Too many loads run and wait. Reject this request, or raise the limits of the cache.
+    /// The queue of loads is full. Reject this request, or raise the limits of the cache.
     #[error("too many loads run and wait: see `loads_max` and `load_queue_max`")]
     Shed,
 }

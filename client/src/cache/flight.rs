@@ -1,8 +1,9 @@
 //! Single flight: the callers of one process that miss a key share one load.
 //!
-//! A load may have read the origin before a change, and a caller may have begun after that change. So each value names
-//! the last moment at which it was certainly not invalidated, and a caller accepts it only if the call began earlier.
-//! That moment is the start of the loader, or the start of a FETCH that found the value, or of a FILL that succeeded.
+//! A load may have read the origin before a change, and a caller may have begun after that change. So each result
+//! carries the last moment at which its value was known to be valid. A caller accepts the value only if its call began
+//! before that moment. That moment is the start of the loader, or the start of a FETCH that found the value, or of a
+//! FILL that succeeded.
 
 use std::{
     collections::HashMap,
@@ -18,7 +19,8 @@ use tokio::sync::watch;
 
 use super::{envelope::Life, error::TableError};
 
-/// A point in the order of this process's events. Two readings of a clock could be equal.
+/// A logical timestamp that orders the events of this process. It is a counter, because two clock readings could be
+/// equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment(u64);
 
@@ -29,7 +31,7 @@ impl Moment {
     }
 }
 
-/// A decoded value.
+/// A decoded value with its expiry times.
 #[derive(Clone)]
 pub(super) struct Dated<V> {
     pub(super) value: V,
@@ -38,7 +40,8 @@ pub(super) struct Dated<V> {
 
 /// The state of a flight, which its callers watch.
 pub(super) struct Progress<V, E> {
-    /// Present before the flight is over, for a caller whose deadline passes during the FILL.
+    /// The result of the load. It is published before the FILL ends, so that a caller whose deadline passes during the
+    /// FILL still gets it.
     pub(super) result: Option<Result<Dated<V>, TableError<E>>>,
     pub(super) valid_at: Moment,
     pub(super) is_over: bool,
@@ -46,10 +49,11 @@ pub(super) struct Progress<V, E> {
 
 type ByName<V, E> = Mutex<HashMap<Bytes, Weak<Flight<V, E>>>>;
 
-/// The flights of a table that callers can join.
+/// A table's running loads by key, which further callers can join.
 pub(super) struct Flights<V, E>(Arc<ByName<V, E>>);
 
-/// The load of one key. Only the tasks that work on it own it, so it ends with them, also if their runtime ends.
+/// The shared load of one key. Only its tasks hold strong references, so the flight ends when they do, even if their
+/// runtime shuts down.
 pub(super) struct Flight<V, E> {
     flights: Arc<ByName<V, E>>,
     pub(super) name: Bytes,
@@ -80,7 +84,7 @@ impl<V, E> Flights<V, E> {
         Arc::new(Flight { flights: Arc::clone(&self.0), name: name.clone(), progress, is_claimed: false.into() })
     }
 
-    /// Lets later callers begin a new flight, because the key is invalidated.
+    /// Detaches the flight of an invalidated key, so that later callers start a new load.
     pub(super) fn detach(&self, name: &[u8]) {
         self.0.lock().remove(name);
     }

@@ -1,4 +1,4 @@
-//! The limit on concurrent loads, and loads inside other loads.
+//! The limit on concurrent loads, and the handling of nested loads.
 //!
 //! A loader may read tables. Such an inner load may borrow the permit of the outer one, which is waiting anyway.
 //! Otherwise loads that hold all permits could wait for each other forever.
@@ -18,19 +18,19 @@ tokio::task_local! {
 /// The permission to run one loader.
 pub(super) struct Permit {
     _held: Option<OwnedSemaphorePermit>,
-    /// Identifies the cache. Each cache has its own limit, for its own origin.
+    /// The cache's semaphore, which identifies the cache. Each cache has its own limit, for its own origin.
     limit: Arc<Semaphore>,
     /// Lends this permit to one inner load at a time.
     loan: Arc<Semaphore>,
     /// Identifies the table.
     table: usize,
     outer: Option<Arc<Self>>,
-    /// The loaded value must not outlive the values that it was made from.
+    /// The earliest expiry of the cached values that this loader has read. Its result must not outlive them.
     pub(super) life_max: Mutex<Life>,
 }
 
 impl Permit {
-    /// Returns the permit of the caller, if that is a loader. A task that a loader has spawned has none.
+    /// Returns the permit of the current task, if the task runs a loader. A task that a loader has spawned has none.
     #[inline]
     pub(super) fn of_caller() -> Option<Arc<Self>> {
         OUTER.try_with(Arc::clone).ok()
@@ -40,7 +40,7 @@ impl Permit {
         OUTER.scope(self, loader)
     }
 
-    /// Counts the loaders of a table among this one and those around it.
+    /// Counts how many of the nested loaders, including this one, belong to `table`.
     pub(super) fn depth_in(&self, table: usize) -> usize {
         std::iter::successors(Some(self), |permit| permit.outer.as_deref())
             .filter(|permit| permit.table == table)
@@ -56,7 +56,7 @@ impl Permit {
 pub(super) struct LoadLimit {
     pub(super) loads_max: usize,
     permits: Arc<Semaphore>,
-    /// One for each load that runs or waits.
+    /// Bounds the queue: each running or waiting load holds one permit.
     places: Arc<Semaphore>,
 }
 
@@ -94,7 +94,7 @@ impl LoadLimit {
         })
     }
 
-    /// Returns the innermost permit around the caller that belongs to this limit.
+    /// Returns the permit that a nested load may borrow: that of the innermost enclosing loader of the same cache.
     pub(super) fn lender<'a>(&self, outer: Option<&'a Arc<Permit>>) -> Option<&'a Arc<Permit>> {
         std::iter::successors(outer, |permit| permit.outer.as_ref())
             .find(|permit| Arc::ptr_eq(&permit.limit, &self.permits))

@@ -1,4 +1,5 @@
-//! The state of a table, and the tasks that load its values. No caller's deadline or cancellation reaches them.
+//! The state of a table, and the tasks that load its values. These tasks keep running if a caller times out or is
+//! cancelled.
 //!
 //! ```text
 //!   ┌─► permit ─► FETCH ─┬─ a value ─────────────────────────────────────────► the callers
@@ -6,7 +7,8 @@
 //!   │                    ├─ a failure ─► loader ─► keep it here for a second ► the callers
 //!   └────── pause ◄──────┴─ another process is loading
 //! ```
-//! The permit comes first, so that no process holds a token while it waits in a queue.
+//! A task gets its permit before it asks for the lease token, so that no process holds a lease while it waits in its
+//! queue.
 
 use std::{
     pin::Pin,
@@ -37,13 +39,16 @@ use crate::{join::join_in_turns, metrics::cache::TableMetrics};
 
 /// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
 const JITTER: f64 = 0.1;
-/// A process never takes a load over that another one began less than this time ago. The nodes' `LEASE` may be shorter.
+/// The shortest time that a process waits for another process's load before it takes the lease over. The nodes' `LEASE`
+/// may be shorter.
 const LEASE_MIN: Duration = Duration::from_secs(5);
-/// The longest pause before a process asks again for a value that another one is loading.
+/// The longest interval between two polls for a value that another process is loading.
 const POLL_MAX: Duration = Duration::from_millis(50);
-/// How long a value that could not be stored is kept. No other process can invalidate it.
+/// How long this process keeps a value that it could not store in the nodes. The time is short, because no other
+/// process can invalidate that value.
 const UNSTORED_FOR: Duration = Duration::from_secs(1);
-/// The bound of a table's values that could not be stored, by their encoded lengths and [`ENTRY_BYTES`] for each.
+/// The memory limit for a table's values that could not be stored. Each value counts as its encoded length plus
+/// [`ENTRY_BYTES`].
 const UNSTORED_BYTES_MAX: u64 = 16 << 20;
 const ENTRY_BYTES: usize = 512;
 const FAILED_KEYS_MAX: u64 = 10_000;
@@ -55,7 +60,7 @@ pub(super) type Loader<K, V, E> =
     Box<dyn Fn(Vec<K>) -> Pin<Box<dyn Future<Output = Result<Vec<V>, E>> + Send>> + Send + Sync>;
 type TtlOf<V> = Box<dyn Fn(&V) -> Duration + Send + Sync>;
 
-/// The builder's methods describe these.
+/// The settings of a table. The methods of `TableBuilder` describe the fields.
 pub(super) struct Settings<V> {
     pub(super) name: String,
     pub(super) ttl: Duration,
@@ -69,7 +74,7 @@ pub(super) struct Settings<V> {
 }
 
 impl<V> Settings<V> {
-    /// Returns the life of a value whose TTL is shortened by the share `jitter`.
+    /// Returns the expiry times of a value whose TTL is shortened by the share `jitter`.
     pub(super) fn life(&self, ttl: Duration, jitter: f64, now_ms: u64) -> Life {
         let fresh_until_ms = now_ms + millis(finite(ttl).mul_f64(1.0 - jitter));
         let stale_until_ms = fresh_until_ms + millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
@@ -78,14 +83,14 @@ impl<V> Settings<V> {
     }
 }
 
-/// A copy of a stored value.
+/// A decoded value in local memory.
 pub(super) struct LocalValue<V> {
     pub(super) value: V,
     pub(super) until: Instant,
     pub(super) tracked: Tracked,
 }
 
-/// A value that could not be stored.
+/// A loaded value that could not be stored in the nodes, and is kept briefly in this process.
 pub(super) struct Unstored<V> {
     pub(super) dated: Dated<V>,
     pub(super) until: Instant,
@@ -96,7 +101,7 @@ pub(super) struct Unstored<V> {
 pub(super) struct Core<K, V, E> {
     pub(super) cache: Arc<Shared>,
     pub(super) settings: Settings<V>,
-    /// The beginning of each stored key.
+    /// The prefix of the table's keys in the store.
     pub(super) prefix: String,
     pub(super) metrics: Arc<TableMetrics>,
     pub(super) flights: Flights<V, E>,
@@ -111,17 +116,17 @@ pub(super) struct Core<K, V, E> {
     has_warned: OnceLock<()>,
 }
 
-/// A key that a task has to get.
+/// A key whose value a task has to fetch or load.
 pub(super) struct Job<K, V, E> {
     pub(super) key: K,
     pub(super) flight: Arc<Flight<V, E>>,
-    /// The bytes that the last read has found. They are due, or of no use to this table.
+    /// The bytes that the last read found. They are due for a refresh, or this table cannot use them.
     pub(super) stored: Option<Bytes>,
-    /// Whether it waits for the holder of the lease. Otherwise it loads without one.
+    /// Whether the job waits while another client holds the lease. If not, it loads without a lease.
     pub(super) may_wait: bool,
 }
 
-/// The right to store a key, with the envelopes of other versions that stay in it.
+/// The token for storing a key, and the envelopes of other table versions that the write must preserve.
 type Lease = Result<(Token, Vec<Envelope>), Failure>;
 
 enum Next {
@@ -156,23 +161,23 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         core
     }
 
-    /// Returns the newest value in a key that this table can use.
+    /// Decodes the newest envelope of a stored key that this table can use.
     pub(super) fn open(&self, stored: &Bytes) -> Option<(Dated<V>, Envelope)> {
         Envelope::decode_all(stored).find_map(|envelope| {
             let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
             let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
-            // The writer may have had a longer TTL.
+            // Apply this table's TTL: the process that wrote the value may use a longer one.
             let life = envelope.life.capped(self.settings.life(self.settings.ttl, 0.0, envelope.loaded_at_ms));
             Some((Dated { value, life }, envelope))
         })
     }
 
-    /// Starts the tasks for these jobs. `outer` is the permit of the caller, if that is a loader.
+    /// Starts the tasks for these jobs. `outer` is the permit of the caller, if the caller is itself a loader.
     pub(super) fn start(self: &Arc<Self>, mut jobs: Vec<Job<K, V, E>>, outer: Option<&Arc<Permit>>) {
         while !jobs.is_empty() {
             let jobs = jobs.split_off(if self.settings.loads_batches { 0 } else { jobs.len() - 1 });
             let place = self.cache.limit.place();
-            // Inner loads are never shed. The running loaders bound their number.
+            // Nested loads are never shed, because the number of running loaders already bounds them.
             if place.is_none() && self.cache.limit.lender(outer).is_none() {
                 self.metrics.counters.shed.add(jobs.len() as u64);
                 jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), Moment::now()));
@@ -207,14 +212,15 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             } else if round == 0 {
                 self.metrics.counters.lease_waits.add(jobs.len() as u64);
             }
-            // Half of the pause is random, so that no process always comes first.
+            // Half of the pause is random, so that the same process does not always poll first.
             sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
             pause = POLL_MAX.min(2 * pause);
         }
         while loads.join_next().await.is_some() {}
     }
 
-    /// Asks for a key's value or token. A flight can have several tasks, and the first one with a permit does that.
+    /// Asks the store for the key's value or lease token. If a flight has several tasks, only the first one to get a
+    /// permit asks.
     async fn claim(&self, job: &mut Job<K, V, E>) -> Next {
         if job.flight.is_claimed.swap(true, SeqCst) {
             return if job.flight.progress.borrow().is_over { Next::Done } else { Next::Wait };
@@ -231,7 +237,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             job.flight.publish(Ok(dated), asked_at);
             job.flight.end();
             match &token {
-                // A rule of the shield finds the value due or in doubt. That holds for the other versions, too.
+                // An unrequested token means that a shield rule considers the key due or in doubt. Reload it, and drop
+                // the other versions, which are just as old.
                 Some(token) if !renews => {
                     job.flight = self.flights.private(&name);
                     return Next::Load(Ok((token.clone(), Vec::new())));
@@ -249,7 +256,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             job.flight.is_claimed.store(false, SeqCst);
             return Next::Wait;
         };
-        // The token proves that the other versions are not invalidated either. They must not live longer by this write.
+        // Keep the other versions: an invalidation would void the token. Cap their expiry at the key's TTL, so that
+        // this write does not extend it.
         let cap = Life::until(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
         let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
@@ -263,7 +271,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let keys: Vec<K> = leased.iter().map(|(job, _)| job.key.clone()).collect();
         let (count, began, began_at) = (keys.len(), Instant::now(), Moment::now());
         self.metrics.counters.loads.add(count as u64);
-        // A task of its own catches the panics of the loader and the codec.
+        // Spawn a task, so that a panic in the loader or the codec becomes an error.
         let task = tokio::spawn(Arc::clone(&self).call_loader(keys, permit).in_current_span());
         let loaded = match timeout(self.settings.load_timeout, AbortOnDropHandle::new(task)).await {
             Ok(Ok(loaded)) => loaded.map_err(|error| TableError::Load(Arc::new(error))),
@@ -293,7 +301,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let seal = |value: V| {
             let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
             let life = settings.life(ttl, JITTER * fastrand::f64(), loaded_at_ms).capped(*permit.life_max.lock());
-            // A value that cannot be decoded again would be loaded for every call.
+            // Check that the value decodes. Otherwise it would be stored, and still be reloaded on every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload
                 && self.has_warned.set(()).is_ok()
@@ -345,12 +353,13 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         flight.end();
     }
 
-    /// Returns `Ok` also if the token is void.
+    /// Stores a loaded value. Returns `Ok` even if the store rejects the token because the key has changed.
     async fn fill(&self, flight: &Flight<V, E>, lease: &Lease, own: Option<Envelope>) -> Result<(), Failure> {
         let (store, (token, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
         let envelopes = [&[own.ok_or(Failure::Refused)?], &others[..]].concat();
         let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
-        // Without a lease, at least the invalidations of this process must win.
+        // Valkey and Redis have no leases. At least do not store a value that this process has invalidated during the
+        // load.
         let is_outdated = || *token == Token::Unchecked && !flight.is_open();
         let (sent_at, ttl_ms) = (Moment::now(), end_ms.saturating_sub(store.now_ms()).max(1));
         if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {
@@ -373,7 +382,7 @@ impl<K, V: Send + Sync + 'static, E: Send + Sync> Listener for Core<K, V, E> {
 
     fn invalidated(&self, name: &[u8]) {
         if name.starts_with(self.prefix.as_bytes()) {
-            // In this order, because an open flight may keep its value at any time.
+            // Detach first: an open flight could put its value into `unstored` after the `forget`.
             self.flights.detach(name);
             self.unstored.forget(name);
             self.changed(name);

@@ -1,7 +1,7 @@
 //! Decoded values in the memory of this process.
 //!
-//! A value and the report of its change can arrive in any order. So a reader notes the key's generation first, each
-//! change increases it, and the value is kept only if the generation is still the same.
+//! A value and its invalidation can arrive in any order. So a reader notes the key's generation before it reads, each
+//! invalidation increments the generation, and the value is kept only if the generation is unchanged.
 
 use std::{
     hash::{BuildHasher, Hasher},
@@ -13,7 +13,7 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Keys share this many generations. A change of one key during the read of another costs only a further read.
+/// The number of generation counters, which keys share by hash. A collision costs only an extra read.
 const GENERATIONS: usize = 256;
 
 pub(super) struct LocalMemory<T> {

@@ -117,7 +117,8 @@ impl CacheBuilder {
         Self { prefix: prefix.into(), ..self }
     }
 
-    /// Sets how many loaders run at the same time, at least 1. Default 64. Choose this process's share of the origin.
+    /// Sets how many loaders run at the same time, at least 1. Default 64. Choose this process's share of the
+    /// concurrent queries that the origin can handle.
     pub fn loads_max(self, loads_max: usize) -> Self {
         Self { loads_max, ..self }
     }
@@ -127,8 +128,8 @@ impl CacheBuilder {
         Self { load_queue_max, ..self }
     }
 
-    /// Sets how long a node may take to reply. After that its keys are loaded without it, until it replies in time
-    /// again. Default 500 ms. Keep it below the deadlines of your calls.
+    /// Sets how long a node may take to reply. After a timeout, the node's keys are loaded directly from the origin
+    /// until the node replies in time again. Default 500 ms. Keep it below the deadlines of your calls.
     pub fn read_timeout(self, read_timeout: Duration) -> Self {
         Self { read_timeout, ..self }
     }

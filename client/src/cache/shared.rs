@@ -26,9 +26,9 @@ pub(super) struct Shared {
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
-    /// Each late invalidation holds a clone.
+    /// Counts the late invalidations (see `deliver`): each holds a clone of this `Arc`.
     late: Arc<()>,
-    /// Closed when the last invalidation in the line is done.
+    /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
     last_in_line: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
@@ -47,7 +47,7 @@ impl Shared {
         }
     }
 
-    /// Deletes keys in a task, which outlives the caller. After a failure it goes on trying for `patience`.
+    /// Deletes keys in a task that outlives the caller. After a failure the task retries for up to `patience`.
     pub(super) async fn invalidate(self: Arc<Self>, names: Vec<Bytes>, patience: Duration) -> Result<(), ClientError> {
         names.iter().for_each(|name| self.tables.each(|table| table.invalidated(name)));
         let (caller, first_result) = oneshot::channel();
@@ -55,9 +55,9 @@ impl Shared {
         first_result.await.unwrap_or(Err(ClientError::Closed))
     }
 
-    /// An invalidation is *late* if its caller goes on before it has succeeded. The caller's next one may be of a value
-    /// that is made from this one, and that value could be made again from the old one. So invalidations form a line
-    /// while one is late, and each is repeated after those before it.
+    /// Deletes the keys, with retries. An invalidation is *late* if its caller continues before it has succeeded. The
+    /// caller may next invalidate a derived value, which a reader could rebuild from the old value that is still
+    /// cached. So while any invalidation is late, new ones are queued, and each is repeated after its predecessors.
     async fn deliver(&self, names: Vec<Bytes>, mut caller: oneshot::Sender<Result<(), ClientError>>, until: Instant) {
         let is_any_late = || Arc::strong_count(&self.late) > 1;
         let (was_any_late, mut left) = (is_any_late(), names.clone());
@@ -87,7 +87,7 @@ impl Shared {
         }
     }
 
-    /// Leaves in `names` the keys that may still exist.
+    /// Deletes the keys once. Keys whose deletion failed stay in `names`.
     async fn delete(&self, names: &mut Vec<Bytes>) -> Result<(), ClientError> {
         let results = join_in_turns(names.iter(), |name| self.store.delete(name)).await;
         // A read during the deletion may have put the old value into local memory again.

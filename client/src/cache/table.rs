@@ -28,12 +28,13 @@ use super::{
 };
 use crate::{ClientError, join::join_in_turns, metrics::TableSnapshot};
 
-/// How often a waiting caller reads the key again. Another process may have been faster than the flight.
+/// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
 /// Local memory reads a value again after this time, so that the nodes see that the key is in use.
 const LOCAL_FOR_MAX: Duration = Duration::from_secs(60);
 
-/// A batch loader that reads its own table more deeply has met a cycle. It waits for itself until its timeout.
+/// The deepest nesting of a batch loader that reads its own table. Deeper nesting is treated as a cycle: the load waits
+/// for itself, and times out.
 const RECURSION_MAX: usize = 16;
 /// After a failed load, an expired value is returned for this time without another attempt.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -50,7 +51,8 @@ pub struct Table<K, V, E = BoxError> {
 struct Call {
     began_at: Moment,
     until: Instant,
-    /// Present if the caller is a loader. It would store an old value for a whole TTL, so it gets none from local memory.
+    /// The caller's permit, if the caller is itself a loader. Loaders bypass local memory, because a result built from
+    /// a stale value would be cached for a whole TTL.
     outer: Option<Arc<Permit>>,
 }
 
@@ -59,7 +61,7 @@ struct Wanted<K, V, E> {
     key: K,
     name: Bytes,
     found: Option<Dated<V>>,
-    /// The value that is returned instead of an error.
+    /// An expired value to fall back on if the load fails.
     expired: Option<Dated<V>>,
     /// The stored bytes, if they have to be replaced.
     due: Option<Bytes>,
@@ -73,12 +75,13 @@ where
     E: Send + Sync + 'static,
 {
     pub(super) fn new(core: Arc<Core<K, V, E>>) -> Self {
-        // A call takes two loads if the key changes during the first.
+        // Allow for two loads: a call loads again if the key changes during the first load.
         Self { deadline: Duration::from_secs(20).max(2 * core.settings.load_timeout), core }
     }
 
-    /// Returns the same table with another limit for the whole of each call. A load goes on for the other callers when
-    /// the limit has passed. Default: 20 s, or twice the [`load_timeout`](super::TableBuilder::load_timeout) if longer.
+    /// Returns the same table with another deadline for each call. When a call's deadline passes, its load continues
+    /// for the other callers. Default: 20 s, or twice the [`load_timeout`](super::TableBuilder::load_timeout) if
+    /// longer.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { core: Arc::clone(&self.core), deadline: finite(deadline) }
@@ -175,11 +178,12 @@ where
         let Core { cache, settings, metrics, .. } = &*self.core;
         metrics.counters.hits.add(hits.len() as u64);
         metrics.counters.misses.add(misses.len() as u64);
-        // One large call must not fill the queue of loads.
+        // Load in chunks, so that one large call cannot fill the queue of loads.
         let turn_len = if settings.loads_batches { usize::MAX } else { cache.limit.loads_max };
         self.refresh(&hits, turn_len);
         for (nth, turn) in misses.chunks_mut(turn_len).enumerate() {
-            // The first turn begins even after the deadline. Otherwise callers in a hurry might never cause a load.
+            // Start the first chunk even after the deadline. Otherwise callers with short deadlines might never trigger
+            // a load.
             if nth == 0 || Instant::now() < call.until {
                 self.wait_for(turn, &call).await?;
             } else {
@@ -207,7 +211,8 @@ where
         match wanted.due.as_ref().map(|stored| self.core.open(stored)) {
             Some(Some((dated, envelope))) if !dated.life.is_due(envelope.load_ms, now_ms) => {
                 if let Some((local, tracked)) = local.as_ref().zip(tracked) {
-                    // Half of the rest: the reads get denser towards the end of the TTL, and one of them refreshes it.
+                    // Keep the local copy for half of the remaining TTL. So the store is read more often near expiry,
+                    // and one of these reads triggers the refresh.
                     let until = Instant::now()
                         + LOCAL_FOR_MAX.min(Duration::from_millis((dated.life.fresh_until_ms - now_ms) / 2));
                     let entry = LocalValue { value: dated.value.clone(), until, tracked };
@@ -229,7 +234,7 @@ where
         }
     }
 
-    /// Decides whether a value that is due is returned at once, or only instead of an error.
+    /// Decides whether a value that is due is returned at once, or only if its reload fails.
     fn use_aging(&self, wanted: &mut Wanted<K, V, E>, dated: Dated<V>, call: &Call, now_ms: u64) {
         let (life, since_failure) =
             (dated.life, self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed()));
@@ -237,7 +242,7 @@ where
             return;
         }
         if now_ms >= if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
-            // While the loads of a key fail, no caller waits for the next one.
+            // Wait for a reload only if no load has failed recently. Otherwise return the expired value at once.
             if since_failure > 2 * FAILURE_PAUSE + self.core.settings.load_timeout {
                 wanted.expired = Some(dated);
                 return;
@@ -258,7 +263,7 @@ where
         self.core.start(jobs.collect(), None);
     }
 
-    /// Gives each key a value.
+    /// Starts or joins the loads of the missed keys, and waits until each key has a value.
     async fn wait_for(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) -> Result<(), TableError<E>> {
         loop {
             self.join_flights(misses, call);
@@ -277,7 +282,8 @@ where
     }
 
     fn join_flights(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) {
-        // A batch that reads its own table may need a key of that very batch, or of one that waits for it.
+        // A batch loader that reads its own table must not wait for other loads: it could deadlock on a key of its own
+        // batch, or of a batch that waits for it.
         let depth = call.outer.as_ref().map_or(0, |outer| outer.depth_in(Arc::as_ptr(&self.core).addr()));
         let may_wait = !(self.core.settings.loads_batches && (1..RECURSION_MAX).contains(&depth));
         let (flights, mut jobs) = (&self.core.flights, Vec::new());
@@ -286,7 +292,8 @@ where
                 if may_wait { flights.join(&wanted.name) } else { (flights.private(&wanted.name), true) };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
-            // A loader adds a task with its own permit. The flight's first task may wait for that very permit.
+            // A nested call adds a task even to an existing flight, and lends it its permit. The flight's first task
+            // may be queued for the permit that this caller holds.
             if is_new || self.core.cache.limit.lender(call.outer.as_ref()).is_some() {
                 jobs.push(Job { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }

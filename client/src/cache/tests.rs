@@ -33,7 +33,8 @@ impl Origin {
         if self.is_down.load(SeqCst) { Err(Down) } else { Ok(version) }
     }
 
-    /// Tables of one name share only the store, as those of different processes do.
+    /// Builds a table whose loader reads this origin. Tables with the same name share only the store, like tables in
+    /// different processes.
     fn behind(self: &Arc<Self>, table: TableBuilder<u64>, time: Duration) -> Versions {
         let origin = self.clone();
         table.loader(move |_| origin.clone().query(time))

@@ -29,7 +29,7 @@ commands! {
     /// Appends an entry with the present time as its id, and returns the id.
     xadd(key: impl ToArg, fields: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> String =
         Cmd::new("XADD").arg(key).arg("*").pairs(fields);
-    /// Like [`xadd`], but with an id. It must be higher than all before.
+    /// Like [`xadd`], but with an id. The id must be higher than all earlier ids of the stream.
     xadd_at(key: impl ToArg, id: impl ToArg, fields: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> String =
         Cmd::new("XADD").arg(key).arg(id).pairs(fields);
     /// Like [`xadd`], and removes the first entries if there are clearly more than `len`.
@@ -65,13 +65,14 @@ commands! {
     /// Removes a consumer group, and returns whether it existed.
     xgroup_destroy(key: impl ToArg, group: impl ToArg) -> bool =
         Cmd::new("XGROUP").arg("DESTROY").arg(key).arg(group);
-    /// Lets a consumer group read on after another id.
+    /// Sets the id after which a consumer group continues to read.
     xgroup_set_id(key: impl ToArg, group: impl ToArg, id: impl ToArg) -> () =
         Cmd::new("XGROUP").arg("SETID").arg(key).arg(group).arg(id);
     /// Creates a consumer, and returns whether it is new. Reading creates consumers, too.
     xgroup_create_consumer(key: impl ToArg, group: impl ToArg, consumer: impl ToArg) -> bool =
         Cmd::new("XGROUP").arg("CREATECONSUMER").arg(key).arg(group).arg(consumer);
-    /// Removes a consumer, and returns how many entries were pending for it. No other consumer gets these.
+    /// Removes a consumer, and returns how many entries were pending for it. These entries are not delivered to another
+    /// consumer.
     xgroup_delete_consumer(key: impl ToArg, group: impl ToArg, consumer: impl ToArg) -> u64 =
         Cmd::new("XGROUP").arg("DELCONSUMER").arg(key).arg(group).arg(consumer);
     /// Returns entries to a consumer of a group, up to `count` of each stream. `streams_after` are keys with ids: `>` for

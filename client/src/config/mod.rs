@@ -16,7 +16,7 @@ use crate::{
 use observer::ConnectionObserver;
 use seed::Seed;
 
-/// Returns a user's name and password.
+/// A callback that returns a user's name and password.
 type Credentials = dyn Fn() -> Pin<Box<dyn Future<Output = Result<(String, String), LinkError>> + Send>> + Send + Sync;
 
 /// The behaviour of a call when a limit of its connection is reached.
@@ -34,7 +34,7 @@ pub enum WhenBusy {
 #[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) seeds: Vec<Seed>,
-    /// Whether the seeds use TLS, if some are URLs.
+    /// Whether the seed URLs ask for TLS. `None`: no seed is a URL.
     pub(crate) seeds_tls: Option<bool>,
     pub(crate) link: LinkConfig,
     pub(crate) deadline: Duration,

@@ -40,7 +40,7 @@ pub(crate) async fn connect(addr: &Seed, link: &LinkConfig) -> Result<Connected,
 async fn connect_untimed(addr: &Seed, link: &LinkConfig) -> Result<Connected, LinkError> {
     let greeting = greeting(link).await?;
     let stream = TcpStream::connect((&*addr.host, addr.port)).await?;
-    // The client collects requests itself, so the operating system must not delay them.
+    // Disable Nagle's algorithm: the client batches requests itself.
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]
     if link.tls {
@@ -111,8 +111,9 @@ async fn greeting(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkError> {
         // Only for CLIENT LIST. Servers that do not know these commands return an error.
         (info("LIB-NAME", "rondache-client"), false),
         (info("LIB-VER", env!("CARGO_PKG_VERSION")), false),
-        // Requests a push message when slots move. Other servers return an error, and only send redirections.
-        // Many callers share the connection, so no read must wait for another client's load.
+        // Requests a push message when slots move. Other servers return an error, and only send redirections. `shared`
+        // says that many callers use the connection, so the node must not block a read to wait for another client's
+        // load.
         (Cmd::new("CLIENT").arg("CAPA").arg("topology").arg("shared"), false),
     ];
     if link.db != 0 {

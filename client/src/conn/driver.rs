@@ -375,7 +375,7 @@ impl<'a, S: Stream> Pump<'a, S> {
         if self.closed {
             return Err(LinkError::ShutDown);
         }
-        // After the write, which has updated the earliest deadline.
+        // Run the timers after the write, because the write updates the earliest deadline.
         self.tick(cx)
     }
 }

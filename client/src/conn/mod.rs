@@ -105,8 +105,8 @@ impl Conn {
         matches!(&self.queue().status, Status::Down { until, .. } if Instant::now() < *until)
     }
 
-    /// Keeps a lost connection from being replaced, because the node has state for this one. Returns whether the
-    /// connection is established. [`unpin`](Self::unpin) ends this.
+    /// Disables reconnecting, because the node holds state for this connection, such as watched keys. Returns whether
+    /// the connection is established. [`unpin`](Self::unpin) ends this.
     pub(crate) fn pin(&self) -> bool {
         let mut queue = self.queue();
         queue.is_pinned = matches!(queue.status, Status::Up);
@@ -148,7 +148,7 @@ impl Conn {
                 Status::Idle | Status::Down { .. } if queue.is_pinned => return false,
                 Status::Idle => {}
                 Status::Down { until, .. } if Instant::now() >= *until => {}
-                // Another task has already started it.
+                // Another task has already started to connect.
                 Status::Connecting | Status::Up => return true,
                 Status::Down { .. } | Status::Closed => return false,
             }

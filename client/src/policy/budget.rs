@@ -27,7 +27,7 @@ impl BudgetConfig {
 
 /// A token bucket. Regular requests fill it, and additional requests take from it.
 ///
-/// It is usually full. Then regular requests only read it, so that threads do not compete for the cache line.
+/// The bucket is usually full. Then regular requests only read it, so that threads do not compete for the cache line.
 #[derive(Debug)]
 pub(crate) struct ShareBudget {
     balance_milli: AtomicU64,

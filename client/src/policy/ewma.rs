@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 /// An exponentially weighted moving average. The weight of a sample halves with each half-life, independent of the
 /// number of samples.
 ///
-/// It follows an increase at once and a decrease slowly ("peak" EWMA), so that the client avoids a node as soon as it
-/// becomes slow.
+/// The average follows an increase at once and a decrease slowly ("peak" EWMA), so that the client avoids a node as
+/// soon as it becomes slow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ewma {
     half_life_s: f64,

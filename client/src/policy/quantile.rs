@@ -77,8 +77,8 @@ fn bucket_of(us: u64) -> usize {
     bucket.min(BUCKETS - 1)
 }
 
-/// Returns the greatest value of a bucket, so that a quantile is rather too high: a late hedge costs less than an early
-/// one.
+/// Returns the greatest value of a bucket, so that a quantile errs on the high side: a late hedge costs less than an
+/// early one.
 fn upper_end_us(bucket: usize) -> u64 {
     let (power, within) = (bucket / STEPS, (bucket % STEPS) as u64);
     if power == 0 {

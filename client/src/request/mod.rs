@@ -37,7 +37,8 @@ pub struct Cmd {
 #[cfg_attr(not(feature = "cache"), allow(dead_code))]
 pub(crate) enum Purpose {
     Application,
-    /// A table. The owner must execute the command. If it runs late or twice, that costs a miss at most.
+    /// A command of a cache table. The owner must execute the command. If it runs late or twice, that costs a miss at
+    /// most.
     Table,
     /// As `Table`. The reply waits for a replica, so reads must not queue behind it.
     Invalidation,
@@ -47,7 +48,8 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resend {
     Never,
-    /// The write is idempotent. But the first attempt could arrive after the call has returned, and undo a later write.
+    /// Only if the node is gone. The write is idempotent, but on a live node the first attempt could arrive after the
+    /// call has returned, and undo a later write.
     IfNodeIsGone,
     Always,
 }

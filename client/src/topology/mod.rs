@@ -34,7 +34,7 @@ use crate::policy::{Admission, BreakerConfig, CircuitBreaker, NodeLoad};
 pub(crate) struct Link {
     pub(crate) addr: Seed,
     conns: Box<[Conn]>,
-    /// For requests that would delay others: long ones, and invalidations. Established only if there is one.
+    /// For requests that would delay others: long ones, and invalidations. Established on first use.
     side_conn: Conn,
     next: AtomicUsize,
     /// Whether a slot table has ever named this address.

@@ -19,7 +19,7 @@ const LINKS_MAX: usize = 1024;
 pub(crate) struct Registry {
     links: Mutex<HashMap<Seed, Arc<Link>>>,
     link_config: Arc<LinkConfig>,
-    /// Without observers, because they follow only the shared connections.
+    /// The settings of side connections. They have no observers, because observers follow only the shared connections.
     side_link_config: Arc<LinkConfig>,
     connections: usize,
     hedge_quantile: f64,

@@ -79,7 +79,7 @@ async fn a_watch_does_not_survive_its_connection() {
     client.set("k", 1).await.expect("SET");
     let watch = client.watch("k").await.expect("WATCH");
     client.cmd(Cmd::new("CLIENT").arg("KILL").arg("SKIPME").arg("yes")).await.expect("CLIENT KILL");
-    // The owner's connection was killed, too, and a write on it would not be sent again.
+    // Use a new client: the first client's shared connection was killed, too, and a write on it would not be retried.
     node.client().await.set("k", 5).await.expect("SET");
     // On a new connection the transaction would be executed, although the key has changed.
     assert!(!matches!(watch.transaction(cmd::incr("k")).await, Ok(Some(_))));

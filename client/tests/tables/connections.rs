@@ -1,4 +1,5 @@
-//! What tables rely on: no write runs later than its caller was told, and none runs in another cluster.
+//! Guarantees that tables rely on: no write runs after its caller has got the result, and no write runs in another
+//! cluster.
 
 use std::sync::Arc;
 

@@ -36,7 +36,8 @@ async fn run(client: &Client, line: &str) {
     client.cmd(cmd).await.unwrap_or_else(|error| panic!("{line}: {error}"));
 }
 
-/// A busy machine does not look like a failed node to this process.
+/// Creates a cache that stands for one process. Its timeouts are long, so that a busy machine is not mistaken for a
+/// failed node.
 async fn process(client: ClientBuilder) -> Cache {
     Cache::builder().read_timeout(PATIENCE).build(client.deadline(PATIENCE).build().await.expect("the node replies"))
 }
@@ -82,7 +83,7 @@ async fn versions_of_a_service_share_a_key_and_its_invalidations() {
     run(&admin, "SET user:7 nonsense").await;
     let old = counting(process(node.builder()).await.table("user", TTL));
     let new = counting(process(node.builder()).await.table("user", TTL).version(1));
-    // Its author has forgotten to change the version.
+    // This table has another value type, but its author forgot to change the version.
     let text: Table<u64, String> =
         process(node.builder()).await.table("user", TTL).loader(|_| async { Ok("Ada".into()) });
     for (loads, writer) in [(1, &old), (2, &new), (3, &old)] {

@@ -1,4 +1,4 @@
-//! A proxy in front of a node, which delays and loses what passes.
+//! A proxy in front of a node, which delays and drops traffic.
 
 use std::{sync::Arc, time::Duration};
 
@@ -48,7 +48,7 @@ impl Proxy {
         *self.judge.lock() = Box::new(judge);
     }
 
-    /// The user cannot read the slot table, so the client stays with the proxy.
+    /// A client builder whose user may not read the slot table, so that the client cannot bypass the proxy.
     pub(super) fn builder(&self) -> ClientBuilder {
         Client::builder().seed(&self.address).username("app").password("secret")
     }

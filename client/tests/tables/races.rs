@@ -44,7 +44,7 @@ impl World {
     }
 
     fn fate(&self, bytes: &str) -> Fate {
-        // A failed login would be an outage, in which each process serves its own values.
+        // Never disturb a login: its failure would count as an outage, in which each process serves its own values.
         let is_login = ["HELLO", "proto", "NOPERM"].iter().any(|word| bytes.contains(word));
         let fate = match self.below(200) {
             _ if is_login => return Fate::Pass,

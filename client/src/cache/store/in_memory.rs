@@ -1,4 +1,4 @@
-//! A store without nodes.
+//! An in-memory store for unit tests, which needs no nodes.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -17,7 +17,7 @@ pub(crate) struct InMemory {
 struct Key {
     value: Option<Bytes>,
     until_ms: u64,
-    /// The tokens that were given since the last write, and when.
+    /// The lease tokens issued since the last write, each with its time of issue.
     leases: Vec<(Token, Instant)>,
 }
 

@@ -29,7 +29,7 @@ pub(super) enum Store {
 }
 
 impl Store {
-    /// Returns the time for the life of values.
+    /// Returns the current time on the clock by which values expire.
     pub(super) fn now_ms(&self) -> u64 {
         match self {
             Self::Remote(_) => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
@@ -49,8 +49,8 @@ impl Store {
         }
     }
 
-    /// Reads a key, and asks for its token if it is missing or due, or if `renews` is set. The lease of another process
-    /// is over after `lease`.
+    /// Reads a key, and asks for its token if it is missing or due, or if `renews` is set. Another process's lease is
+    /// taken over once it is older than `lease`.
     pub(super) async fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Result<Fetched, Failure> {
         match self {
             Self::Remote(remote) => remote.fetch(name, renews, lease).await,

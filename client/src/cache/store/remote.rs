@@ -80,7 +80,8 @@ impl Remote {
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: &[u8], ttl_ms: u64) -> Result<bool, Failure> {
         let fill = match token {
             Token::Lease(token) => command("FILL", name, Purpose::Table).arg(token),
-            // A late SET could bring an old value back, so it is resent only like any other write.
+            // A delayed SET could bring an old value back, so it follows the stricter retry rules of application
+            // writes.
             Token::Unchecked => command("SET", name, Purpose::Application),
         };
         self.guarded(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await
@@ -100,7 +101,7 @@ impl Remote {
         match self.client.query::<i64>(command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
             Ok(1) => Ok(()),
             Err(error) if !matches!(error.code(), Some("ERR" | "NOPERM")) => Err(error),
-            // Valkey, Redis, or a node of version 0.1.
+            // Fall back to DEL: Valkey, Redis and nodes of version 0.1 do not support `RELEASE … ALL`.
             _ => self.client.cmd(command("DEL", name, Purpose::Invalidation)).await.map(drop),
         }
     }

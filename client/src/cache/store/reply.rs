@@ -2,17 +2,18 @@
 
 use bytes::Bytes;
 
-/// The right to load a key.
+/// A lease token: the right to load a key and store its value.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Token {
     Lease(Bytes),
-    /// Valkey and Redis have no leases. There every process loads, and stores with SET.
+    /// No real lease, because Valkey and Redis have none. Every process loads, and stores with SET.
     Unchecked,
 }
 
 pub(crate) struct Fetched {
     pub(crate) value: Option<Bytes>,
-    /// The rest of the key's TTL, if it is known. Without a value and a token: for how long no token is given.
+    /// The key's remaining TTL, if known. If there is neither a value nor a token: how long the node will issue no
+    /// token.
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) token: Option<Token>,
 }

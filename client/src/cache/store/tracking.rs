@@ -1,6 +1,7 @@
-//! Reads whose next change the owner reports (`CLIENT TRACKING`). Local memory keeps only such values.
+//! Reads with `CLIENT TRACKING`: the owner reports the key's next change. Local memory keeps only values that were read
+//! this way.
 //!
-//! They have a connection of their own to each owner, so that other reads cost the nodes no memory.
+//! Tracked reads use a separate connection to each owner, so that the nodes spend no memory on tracking other reads.
 //!
 //! | event | what happens to the values of that connection |
 //! |---|---|
@@ -30,14 +31,14 @@ use crate::{
 };
 
 const STALENESS_MAX: Duration = Duration::from_secs(1);
-/// Short enough that one late reply does not put the values in doubt.
+/// Well below `STALENESS_MAX`, so that one late reply to a PING does not disable local memory.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A table, as the receiver of news about the keys of all tables.
+/// A table as a receiver of invalidations. It gets the keys of all tables, and picks its own by their prefix.
 pub(crate) trait Listener: Send + Sync {
-    /// The stored value has changed.
+    /// Called when the stored value has changed.
     fn changed(&self, name: &[u8]);
-    /// This process knows that the origin has changed.
+    /// Called when this process invalidates the key, because the origin has changed.
     fn invalidated(&self, name: &[u8]);
 }
 
@@ -56,13 +57,14 @@ impl Listeners {
     }
 }
 
-/// The reports of one owner.
+/// The state of the invalidation messages from one owner.
 struct Reports {
     listeners: Arc<Listeners>,
     began: Instant,
-    /// Grows whenever reports may be missing. That drops all values without visiting them.
+    /// Incremented whenever invalidations may have been missed. This invalidates all local values from the owner
+    /// without visiting them.
     gaps: AtomicU64,
-    /// All reports until this time after `began` have arrived.
+    /// All invalidations up to this time, in ms since `began`, have arrived.
     complete_ms: AtomicU64,
 }
 
@@ -115,7 +117,8 @@ struct Feed {
 }
 
 impl Feed {
-    /// Replies and reports arrive in order. So any reply proves that the reports before its request have arrived.
+    /// Sends a request. Replies and invalidations arrive in order, so the reply proves that all invalidations from
+    /// before the request have arrived.
     async fn request(&self, cmd: &Cmd) -> Result<Outcome, Refusal> {
         let sent_ms = self.reports.began.elapsed().as_millis() as u64;
         let outcome = self.conn.request(Payload::One(cmd), std::time::Instant::now() + STALENESS_MAX).await?;
@@ -125,7 +128,7 @@ impl Feed {
         Ok(outcome)
     }
 
-    /// Tests the connection until the owner loses a slot, whose changes it may not report.
+    /// Sends periodic PINGs. Ends when the owner loses a slot, because it may no longer report that slot's changes.
     async fn watch(self: Arc<Self>, inner: Arc<Inner>, mut before: Arc<Topology>) {
         let owns =
             |topology: &Topology, slot| topology.owner(slot).is_some_and(|owner| Arc::ptr_eq(owner, &self.owner));
@@ -148,7 +151,7 @@ impl Feed {
 
 #[derive(Default)]
 pub(super) struct Tracker {
-    /// Each feed with the task that watches it.
+    /// Each tracking connection with the task that watches it.
     feeds: Mutex<Vec<(Arc<Feed>, AbortOnDropHandle<()>)>>,
     has_warned: OnceLock<()>,
 }

@@ -210,7 +210,8 @@ impl Queue {
         self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last(before, at))
     }
 
-    /// Takes the request from `at` on out of the output again, if it equals the one from `before` on.
+    /// Merges the last request, which begins at `at`, with the previous one at `before` if they are equal. The
+    /// duplicate is removed from the output.
     fn merge_last(&mut self, before: Option<usize>, at: usize) {
         let Some(before) = before.filter(|&before| self.out.get(before..at) == self.out.get(at..)) else {
             self.mergeable_at = Some(at);
@@ -225,7 +226,8 @@ impl Queue {
         }
     }
 
-    /// Gives a reply to the requests that were merged with its own, or queues them again.
+    /// Shares a reply with the GETs that were merged into its request. After a null reply these GETs are queued again
+    /// instead.
     fn serve_merged(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
         while self.in_flight.front().is_some_and(|pending| pending.merged.is_some())
             && let Some(Pending { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()

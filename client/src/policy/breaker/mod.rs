@@ -7,7 +7,8 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// The number of parts of the window for the error rate. Old requests leave the window part by part.
+/// The number of time buckets in the sliding window of the error rate. Old requests leave the window one bucket at a
+/// time.
 const PARTS: usize = 10;
 
 /// When a breaker opens and closes.
@@ -15,9 +16,9 @@ const PARTS: usize = 10;
 pub(crate) struct BreakerConfig {
     /// The breaker opens after this many failures in a row.
     pub(crate) consecutive_failures: u32,
-    /// The breaker also opens if this share of the requests in the window has failed …
+    /// The breaker also opens if this share of the requests in the window has failed.
     pub(crate) error_rate: f64,
-    /// … and the window contains at least this many requests.
+    /// `error_rate` applies only if the window contains at least this many requests.
     pub(crate) requests_min: u32,
     /// The length of the window for the error rate.
     pub(crate) window: Duration,
@@ -221,7 +222,7 @@ impl CircuitBreaker {
         let factor = 1u32.checked_shl(inner.times_opened).unwrap_or(u32::MAX);
         let open_for =
             self.config.open_first.checked_mul(factor).unwrap_or(Duration::MAX).min(self.config.open_longest);
-        // From three quarters of the time to all of it, so that clients do not return at the same moment.
+        // Jitter of up to a quarter, so that clients do not all probe the node at the same moment.
         let open_for = open_for.mul_f64(0.75 + 0.25 * rng.f64());
         inner.times_opened = inner.times_opened.saturating_add(1);
         inner.consecutive_failures = 0;
