@@ -1,11 +1,11 @@
-//! A call of a command, as the permissions see it, and why it is denied.
+//! A command call as the input of a permission check, and the reasons for denying it.
 
 use std::borrow::Cow;
 
 use rondache_protocol::command::{self, CommandSpec, DatabaseArgs};
 use rondache_request::{args::Args, table, table::LastCommand};
 
-/// Of longer keys and channels only the beginning is shown, in bytes.
+/// Denied keys and channels are truncated to this many bytes when they are shown.
 const OBJECT_LEN_MAX: usize = 1024;
 
 /// A call of a command.
@@ -15,7 +15,7 @@ pub struct Call<'a> {
     index: u16,
     /// The entry of the subcommand, or of the command if it has none.
     pub(crate) spec: &'static CommandSpec,
-    /// The index of its counter.
+    /// The index of the command's or subcommand's counter, which is also its bit in a `CommandSet`. Not a hash slot.
     pub(crate) slot: u16,
     pub(crate) args: &'a Args<'a>,
     /// The selected database.
@@ -61,8 +61,9 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Why a call is denied. Of several reasons the greatest one is reported: that of the permissions which come closest to
-/// allowing the call. The numbers are indexes of arguments; 0 stands for the selected database or for all databases.
+/// Why a call is denied. If several selectors deny it, the greatest variant is reported, because its selector came
+/// closest to allowing the call. The numbers are indexes of arguments; 0 stands for the selected database or for all
+/// databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
     /// The user may not use a database.
@@ -112,7 +113,7 @@ impl Denial {
         }
     }
 
-    /// The reason with the object, for ACL DRYRUN.
+    /// The reason including the denied key, channel or database, for ACL DRYRUN.
     #[must_use]
     pub fn details(self, user: &str, call: &Call<'_>) -> String {
         let object = self.object(call);

@@ -1,18 +1,20 @@
-//! Slows down clients that guess passwords: the more logins of an address have failed, the longer the next failure takes
-//! to be reported. A right password is never delayed, so a bad neighbour behind the same address does no harm.
+//! Slows down clients that guess passwords: the more logins of an address have failed, the longer the next failure
+//! takes to be reported. A right password is never delayed, so an attacker cannot slow down other clients at the same
+//! address.
 
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv6Addr},
 };
 
-/// Failures without a delay, for people who mistype a password, and for clients that start with an old one.
+/// The number of failures that are not delayed, for people who mistype a password, and for clients that start with an
+/// old one.
 const FREE: u32 = 10;
-/// The delay of the first failure after that. Each further one doubles it …
+/// The delay of the first delayed failure. Each further failure doubles the delay.
 const DELAY_MIN_MS: u64 = 10;
-/// … up to this.
+/// The longest delay.
 const DELAY_MAX_MS: u64 = 2000;
-/// After this time without a failure, an address starts again.
+/// After this time without a failure, an address's count is reset.
 const FORGOTTEN_AFTER_MS: u64 = 60_000;
 /// The largest number of addresses that are remembered.
 const ADDRESSES_MAX: usize = 4096;
@@ -33,7 +35,7 @@ impl FailedLogins {
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {
             self.by_address.retain(|_, (_, at_ms)| is_recent(*at_ms));
             if self.by_address.len() >= ADDRESSES_MAX {
-                // So many addresses at once are one attacker.
+                // The table is full of recent failures. Assume one attacker with many addresses.
                 return DELAY_MAX_MS;
             }
         }
@@ -47,7 +49,7 @@ impl FailedLogins {
     }
 }
 
-/// The part of an address that its owner cannot choose: of an IPv6 address, the first half.
+/// The part of an address by which failures are counted: the /64 prefix for IPv6, because a host can choose the rest.
 fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

@@ -8,7 +8,7 @@ use crate::{
     users::{Users, valid_name},
 };
 
-/// Reads all users. Without a line about the default user, that one stays as it is in `before`.
+/// Reads all users. If the file does not mention the default user, it is copied from `before`.
 ///
 /// # Errors
 /// The file cannot be read, or has wrong lines. The text names all of them, in Valkey's words.
@@ -56,7 +56,7 @@ fn read_line<'a>(
     valid_name(name.as_bytes())
         .map_err(|_| format!("'{path}:{number}: username '{name}' contains invalid characters. "))?;
     let user = rules::read(name, rules, all_channels).map_err(|error| match error {
-        // Only this rule cannot contain a password.
+        // Quote the rule only for an unknown command. Any other rule might contain a password.
         RulesError::Rule { rule, error: error @ RuleError::UnknownCommand } => {
             format!("{path}:{number}: Error in applying operation '{rule}': {error}. ")
         }

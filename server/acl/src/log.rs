@@ -20,13 +20,13 @@ const SEARCHED: usize = 10;
 pub enum Reason {
     /// A failed login.
     Auth,
-    /// A command.
+    /// A denied command.
     Command,
-    /// A key.
+    /// A denied key.
     Key,
-    /// A channel.
+    /// A denied channel.
     Channel,
-    /// A database.
+    /// A denied database.
     Database,
     /// A certificate that names no user.
     Certificate,
@@ -50,7 +50,7 @@ impl Reason {
         }
     }
 
-    /// The name of the number of events in INFO.
+    /// The name of this reason's counter in INFO.
     #[must_use]
     pub const fn counter(self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ impl From<Denial> for Reason {
 /// Where a command was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
-    /// The client called it.
+    /// The client called the command directly.
     TopLevel,
     /// In a transaction.
     Multi,
@@ -98,12 +98,12 @@ impl Context {
     }
 }
 
-/// The kind of thing that was denied.
+/// A denied access or a failed login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Why.
+    /// Why the access was denied.
     pub reason: Reason,
-    /// Where.
+    /// Where the command was called: directly, in a transaction or in a script.
     pub context: Context,
     /// The command, key, channel or database.
     pub object: String,
@@ -111,20 +111,20 @@ pub struct Event {
     pub user: String,
 }
 
-/// Equal events within a minute.
+/// One entry of the log, which groups equal events within a minute.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
     /// Counts up from 0 since the start of the node.
     pub id: u64,
     /// The number of events.
     pub count: u64,
-    /// Their common part.
+    /// The event that was repeated.
     pub event: Event,
-    /// The client of the last one, as in CLIENT LIST.
+    /// The client of the last event, as in CLIENT LIST.
     pub client: String,
-    /// When the first one happened (Unix time in ms).
+    /// When the first event happened (Unix time in ms).
     pub created_ms: u64,
-    /// When the last one happened.
+    /// When the last event happened.
     pub updated_ms: u64,
 }
 
@@ -139,7 +139,7 @@ pub struct AccessLog {
 #[derive(Debug, Default)]
 struct Inner {
     next_id: u64,
-    /// The latest first.
+    /// The entries, newest first.
     entries: VecDeque<LogEntry>,
 }
 
@@ -180,7 +180,7 @@ impl AccessLog {
         Reason::ALL.into_iter().map(|reason| (reason, self.counts[reason as usize].load(Relaxed)))
     }
 
-    /// Sets these numbers back to zero (`CONFIG RESETSTAT`).
+    /// Resets the counts of events (`CONFIG RESETSTAT`).
     pub fn reset_counts(&self) {
         self.counts.iter().for_each(|count| count.store(0, Relaxed));
     }

@@ -18,9 +18,9 @@ bitflags! {
     /// The rights of a user to keys.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct Rights: u8 {
-        /// See their data.
+        /// May read the keys' values.
         const READ = 1;
-        /// Change or remove them.
+        /// May change or remove the keys.
         const WRITE = 1 << 1;
     }
 }
@@ -75,7 +75,7 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    /// No commands, no keys, no channels except by default, and all databases.
+    /// A selector that allows no commands and no keys, all databases, and channels only if `all_channels` is set.
     pub(crate) fn new(all_channels: bool) -> Self {
         Self {
             commands: CommandSet::NONE,
@@ -90,7 +90,7 @@ impl Selector {
         }
     }
 
-    /// Whether it allows everything.
+    /// Whether the selector allows everything.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.commands == CommandSet::ALL && self.all_keys && self.all_channels && self.databases == Databases::All
     }
@@ -98,7 +98,7 @@ impl Selector {
     /// Checks a call.
     ///
     /// # Errors
-    /// Why it is denied.
+    /// Why the call is denied.
     #[inline]
     pub(crate) fn check(&self, call: &Call<'_>) -> Result<(), Denial> {
         if let Databases::Only(allowed) = &self.databases {
@@ -116,7 +116,7 @@ impl Selector {
         Ok(())
     }
 
-    /// A short way for the usual call, with one key. `false`: [`Selector::check`] must decide.
+    /// The fast path for a call with one key. `false`: [`Selector::check`] must decide.
     #[inline(always)]
     pub(crate) fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
@@ -251,7 +251,7 @@ fn check_databases(allowed: &[u32], call: &Call<'_>) -> Result<(), Denial> {
     denied.map_or(Ok(()), |index| Err(Denial::Database(index)))
 }
 
-/// A glob pattern. Most end in their only star, and are compared as prefixes, which is much faster.
+/// A glob pattern. Most patterns have the form `prefix*`, and are matched as prefixes, which is much faster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     text: Box<str>,
@@ -280,7 +280,7 @@ impl Pattern {
         &self.text
     }
 
-    /// Whether it matches every text.
+    /// Whether the pattern matches every text.
     pub(crate) fn is_any(&self) -> bool {
         &*self.text == "*"
     }
@@ -296,7 +296,8 @@ impl Pattern {
     }
 }
 
-/// Enough for twice as many commands and subcommands as there are. A test checks that.
+/// The number of 64-bit words in a `CommandSet`: room for twice the existing commands and subcommands. A test checks
+/// that.
 const WORDS: usize = 16;
 
 /// A set of commands and subcommands. Each has one bit, at the index of its counter: see
@@ -328,9 +329,9 @@ impl CommandSet {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Named {
     pub(crate) slot: u16,
-    /// The slots of its subcommands.
+    /// The bit indexes of the command's subcommands in a `CommandSet`.
     pub(crate) subcommands: Range<u16>,
-    /// Whether it is itself a subcommand.
+    /// Whether the rule names a subcommand.
     pub(crate) is_subcommand: bool,
 }
 
@@ -349,7 +350,7 @@ impl Named {
         }
     }
 
-    /// Its own slot and those of its subcommands.
+    /// The bit indexes of the command and of its subcommands.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + use<> {
         std::iter::once(self.slot).chain(self.subcommands.clone())
     }
@@ -360,7 +361,7 @@ pub fn category(name: &str) -> Option<AclCategories> {
     AclCategories::from_name(&name.to_ascii_uppercase())
 }
 
-/// The commands and subcommands of a category. A command with subcommands brings all of them, as in Redis.
+/// The commands and subcommands of a category. A command with subcommands includes all of them, as in Redis.
 pub(crate) fn slots_of(category: AclCategories) -> impl Iterator<Item = u16> {
     (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
         let own = spec.acl.contains(category);

@@ -33,8 +33,8 @@ pub struct User {
 }
 
 impl User {
-    /// A new user, which may do nothing. With `all_channels` it may use all channels, as `acl-pubsub-default` can have
-    /// it.
+    /// A new user, which may do nothing. With `all_channels` it may use all channels; `acl-pubsub-default` decides
+    /// that.
     #[must_use]
     pub fn new(name: &str, all_channels: bool) -> Self {
         Self {
@@ -90,7 +90,7 @@ impl User {
     /// Whether a client can log in with this password.
     #[must_use]
     pub fn accepts(&self, password: &PasswordHash) -> bool {
-        // All are compared, so that the time does not depend on which one fits.
+        // Compare all hashes, so that the timing does not reveal which password matched.
         let fits = self.passwords.iter().fold(false, |fits, known| fits | known.is(password));
         self.is_on && (self.accepts_any || fits)
     }
@@ -98,7 +98,7 @@ impl User {
     /// Checks a call.
     ///
     /// # Errors
-    /// Why it is denied.
+    /// Why the call is denied.
     #[inline]
     pub fn check(&self, call: &Call<'_>) -> Result<(), Denial> {
         match self.root.check(call) {
@@ -107,7 +107,7 @@ impl User {
         }
     }
 
-    /// A short way for the usual call, with one key. `false`: [`User::check`] must decide.
+    /// The fast path for a call with one key. `false`: [`User::check`] must decide.
     #[inline(always)]
     pub fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         self.root.allows_plainly(index, spec, args)
@@ -167,7 +167,7 @@ impl PasswordHash {
         Some(Self(hash))
     }
 
-    /// Whether both are the same. Takes the same time for any two hashes.
+    /// Compares two hashes in constant time.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         constant_time_eq_32(&self.0, &other.0)

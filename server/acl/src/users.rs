@@ -21,7 +21,7 @@ pub(crate) const NAME_LEN_MAX: usize = 128;
 /// share them.
 pub(crate) const RULES_LEN_MAX: usize = 64 * 1024;
 
-/// The longest descriptions of all users together, in bytes.
+/// The largest total length of all users' descriptions, in bytes.
 pub(crate) const ALL_RULES_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Why users cannot be changed.
@@ -39,7 +39,7 @@ pub enum UsersError {
     /// A list names a user twice.
     #[error("Duplicate user found. A user can only be defined once in config files")]
     Duplicate,
-    /// One of the limits of this module.
+    /// The users would exceed a limit on their number or on the length of their rules.
     #[error("too many users, or too many rules")]
     TooMany,
 }
@@ -48,7 +48,7 @@ pub enum UsersError {
 #[derive(Clone, Debug)]
 pub struct Users {
     by_name: BTreeMap<Arc<str>, Arc<User>>,
-    /// Also in the map.
+    /// The default user, which is also in `by_name`.
     default: Arc<User>,
     /// The length of all descriptions together.
     rules_len: usize,
@@ -70,7 +70,7 @@ impl Users {
         Self { by_name: BTreeMap::from([(default.name.clone(), default.clone())]), default, rules_len, version: 0 }
     }
 
-    /// Grows with every change.
+    /// A counter that grows with every change of the users.
     #[inline]
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -155,7 +155,7 @@ impl Users {
     /// Removes a user. Returns `false` if there is none.
     ///
     /// # Errors
-    /// It is the default user.
+    /// `name` is the default user, which cannot be removed.
     pub fn remove(&mut self, name: &str) -> Result<bool, UsersError> {
         if name == DEFAULT_USER {
             return Err(UsersError::Default);
@@ -182,7 +182,7 @@ impl Users {
 /// Checks a user's name.
 ///
 /// # Errors
-/// It is empty or too long, contains blanks, or is not text.
+/// The name is empty or too long, contains blanks, or is not text.
 pub fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
     let is_valid = |name: &&str| !name.is_empty() && name.len() <= NAME_LEN_MAX && is_one_word(name);
     std::str::from_utf8(name).ok().filter(is_valid).ok_or(UsersError::Name)
@@ -190,8 +190,8 @@ pub fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
 
 /// The parameters `requirepass` and `user`, which describe the same users in two ways.
 impl Users {
-    /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty: it has none, or needs a
-    /// description of its own.
+    /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty if the user has no password,
+    /// or has rules that `requirepass` cannot express.
     #[must_use]
     pub fn password_text(&self) -> String {
         match self.default.passwords.as_slice() {
@@ -200,7 +200,7 @@ impl Users {
         }
     }
 
-    /// Whether this is the only password of the default user.
+    /// Whether `text` is the only password of the default user.
     #[must_use]
     pub fn has_password(&self, text: &str) -> bool {
         self.default.passwords == [PasswordHash::of(text.as_bytes())]

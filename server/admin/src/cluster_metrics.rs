@@ -90,7 +90,7 @@ fn share(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
     out.gauge("cluster_slots_copied", "Slots that the node replicates.", me.slots_copied)?;
     let known = |of: fn(&rondache_node::peers::status::MemberStatus) -> Option<f64>| {
-        // Members may share a name, and a series must be unique.
+        // Members may share a name, but each time series needs unique labels.
         status
             .members
             .iter()

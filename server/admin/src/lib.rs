@@ -37,7 +37,7 @@ use tokio_rustls::TlsAcceptor;
 
 pub use self::console::history::History;
 
-/// Each connection has some 40 KB, which count against `maxmemory`.
+/// The largest number of admin connections. Each takes about 40 KB, which count against `maxmemory`.
 const CONNECTIONS_MAX: usize = 32;
 /// The largest header of a request, in bytes. Bodies are not read.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
@@ -77,7 +77,7 @@ pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Ar
                         _ = gives_way => {}
                     }
                 });
-                // Lets the displaced connection close its file.
+                // Yield, so that a connection that was evicted to make room can close its socket.
                 tokio::task::yield_now().await;
             }
             Err(error) => {
@@ -173,7 +173,7 @@ async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     }
 }
 
-/// "Healthy" is about the whole cluster: a node may be stopped now.
+/// "Healthy" describes the whole cluster, and means that it is safe to stop a node now.
 async fn healthy(State(node): State<Arc<Node>>) -> (StatusCode, String) {
     match node.cluster_status().trouble() {
         None => (StatusCode::OK, "healthy\n".to_owned()),

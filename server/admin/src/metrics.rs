@@ -160,7 +160,8 @@ fn shield(out: &mut Out, node: &Node) -> fmt::Result {
     Ok(())
 }
 
-/// These are of the whole cluster. Families are left out, because their names need a login.
+/// Writes the predictions for the whole cluster. Key families are left out, because only logged-in users may see their
+/// names.
 fn predictions(out: &mut Out, node: &Node, status: &ClusterStatus) -> fmt::Result {
     let pulses = status.pulses(Pulse { observed: node.observe(), ..Pulse::default() });
     let advice = Advice::predict(node.shape(), &Vec::from_iter(pulses.iter().map(|pulse| pulse.observed)));

@@ -1,4 +1,4 @@
-//! `rondache advise`: shows what other sizes of the cluster would bring, and which keys are worth their memory.
+//! `rondache advise`: predicts the hit ratio at other cluster sizes, and shows which keys are worth their memory.
 
 use std::{
     fmt::{self, Write as _},
@@ -13,7 +13,7 @@ use crate::{
     render::{bar, columns, duration},
 };
 
-/// The largest number of families in the text. The JSON has more.
+/// The largest number of key families in the text output. The JSON output has more.
 const FAMILIES_MAX: usize = 12;
 
 /// Prints the advice, as text or as one line of JSON.
@@ -23,7 +23,7 @@ const FAMILIES_MAX: usize = 12;
 pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
     let advice: Advice = Client::find(target)?.0.json("ADVISE")?;
     let text = if is_json { serde_json::to_string(&advice).map(|json| json + "\n").ok() } else { text(&advice).ok() };
-    // If the output is closed, nobody is left to tell.
+    // Ignore a closed output: there is nowhere to report the error.
     let _ = io::stdout().write_all(text.unwrap_or_default().as_bytes());
     Ok(())
 }

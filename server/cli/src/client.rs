@@ -30,9 +30,9 @@ use crate::{DEMO_PORT, Target, TargetTls};
 
 /// The timeout for connecting and for each reply.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The timeout of the socket. A call that has more patience tries again.
+/// The socket's timeout. Calls with a longer timeout retry in a loop.
 const BRIEF: Duration = Duration::from_millis(50);
-/// The bytes that are read at once.
+/// The number of bytes per read from the socket.
 const READ_LEN: usize = 64 * 1024;
 /// The longest line outside of replies.
 const LINE_LEN_MAX: usize = 1024;
@@ -40,7 +40,7 @@ const LINE_LEN_MAX: usize = 1024;
 const PASSWORD_REMEDY: &str =
     " Give a node's password by --password-file or --password, and another server's in its URL";
 
-/// Whether the same request may succeed later, after this error.
+/// Whether an error reply is transient, so that the same request may succeed later.
 pub(crate) fn is_passing(error: &[u8]) -> bool {
     let codes = ["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY ", "NOREPLICAS", "MASTERDOWN", "NOMASTERLINK"];
     codes.iter().any(|code| error.starts_with(code.as_bytes()))
@@ -94,7 +94,7 @@ pub enum ClientError {
     NotANode {
         /// The node.
         node: String,
-        /// The difference.
+        /// How the reply differs from the expected one.
         problem: String,
     },
     /// The node is still looking for its cluster.
@@ -134,7 +134,7 @@ pub struct Client {
     stream: Box<dyn Stream>,
     decoder: ReplyDecoder,
     unread: BytesMut,
-    /// The bytes that the decoder has taken of the next value.
+    /// How many bytes of the next value the decoder has consumed.
     value_len: u64,
     patience: Duration,
 }
@@ -199,7 +199,7 @@ impl Client {
         }
     }
 
-    /// Sets how long the other side may be silent.
+    /// Sets how long to wait for the server before a call times out.
     pub(crate) fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
@@ -283,7 +283,7 @@ impl Client {
         }
     }
 
-    /// Takes back bytes that were read by [`Read`].
+    /// Returns bytes that were read through [`Read`] to the front of the input buffer.
     pub(crate) fn put_back(&mut self, bytes: &[u8]) {
         self.unread = BytesMut::from(&[bytes, &self.unread].concat()[..]);
     }

@@ -27,10 +27,10 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 /// Why the check has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DoctorError {
-    /// The first node cannot be asked.
+    /// The first node cannot be reached, or refuses.
     #[error("{0}{hint}", hint = if .0.is_passing() { "; a node that is looking for its cluster logs why" } else { "" })]
     Unreachable(#[from] ClientError),
-    /// So many problems were printed.
+    /// The check found and printed this many problems.
     #[error("problems found: {0}")]
     Problems(usize),
 }
@@ -98,7 +98,7 @@ fn of_member(
         return problems;
     }
     let mut target = target.clone();
-    // The certificate need not name the member's address.
+    // Verify the certificate against the first node's host name, because it may not list the member's address.
     let first_node = std::mem::replace(&mut target.node, addrs.main.to_string());
     if let (Some(tls), Some((host, _))) = (&mut target.tls, first_node.rsplit_once(':')) {
         tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());

@@ -51,7 +51,7 @@ pub enum Invocation {
     Status(StatusOptions),
     /// Check a cluster, and print its problems.
     Doctor(Target),
-    /// Show what other sizes would bring. `true`: as JSON.
+    /// Show predictions for other cluster sizes. `true`: as JSON.
     Advise(Target, bool),
     /// Tell a node to leave, or change its weight.
     Order(Order),
@@ -66,11 +66,11 @@ pub enum Invocation {
 /// The node that a tool connects to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// `HOST:PORT` of its main port, or the path of its Unix socket.
+    /// `HOST:PORT` of the node's main port, or the path of its Unix socket.
     pub node: String,
     /// Whether no node was named. Tools that change nothing then also look for a demo.
     pub(crate) is_default: bool,
-    /// Its password, if it has one.
+    /// The node's password, if it has one.
     pub password: Option<String>,
     /// The user that the password belongs to. `None`: the default user.
     pub user: Option<String>,

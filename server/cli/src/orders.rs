@@ -28,9 +28,9 @@ pub enum Order {
     Forget {
         /// The node that is asked.
         target: Target,
-        /// Their names, addresses or ids.
+        /// The members' names, addresses or ids.
         members: Vec<String>,
-        /// Whether the node does it without a quorum, too.
+        /// Whether the node forgets the members even without a quorum.
         is_forced: bool,
     },
     /// Set the node's weight. Without a value, print it.
@@ -129,6 +129,6 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
 }
 
 fn say(line: &str) {
-    // If the output is closed, the command still stands.
+    // Ignore a closed output: the command has taken effect anyway.
     let _ = writeln!(io::stdout(), "{line}");
 }

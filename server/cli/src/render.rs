@@ -102,7 +102,7 @@ fn members(status: &ClusterStatus) -> String {
         + &columns(["", "MEMBER", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"], contents)
 }
 
-/// A table, and an empty line.
+/// Formats a table with aligned columns, followed by an empty line.
 pub(crate) fn columns<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
     let rows = Vec::from_iter([heads.map(str::to_owned)].into_iter().chain(rows));
     // Columns that are empty in every row are left out.

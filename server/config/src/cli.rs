@@ -42,7 +42,7 @@ const COMMON: [(&str, &str, &str); 5] = [
     ("maxmemory", "SIZE", "The memory for keys, such as 2gb"),
 ];
 
-/// The commands that take settings.
+/// The subcommand that runs a node.
 const SERVE: &str = "serve";
 /// The subcommand that only checks the settings.
 pub const CHECK: &str = "check";
@@ -87,7 +87,7 @@ fn flags() -> Vec<Arg> {
     std::iter::once(config).chain(sections.map(|(heading, parameter)| flag(heading, parameter, &defaults))).collect()
 }
 
-/// A text of the documentation for a terminal: code is quoted, and a link becomes its text.
+/// Converts Markdown for a terminal: code is quoted, and a link becomes its text.
 fn without_markdown(text: &str) -> String {
     let mut plain = text.replace('`', "'");
     while let Some((before, rest)) = plain.split_once("](") {
@@ -98,7 +98,7 @@ fn without_markdown(text: &str) -> String {
 }
 
 fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Settings) -> Arg {
-    // These two defaults depend on where the text is made.
+    // Omit these two defaults: they depend on the machine that generates the help text.
     let default = if ["threads", "dir"].contains(&parameter.name) { String::new() } else { parameter.get(defaults) };
     let default = if default.is_empty() { default } else { format!("; default: {default}") };
     let action = if matches!(parameter.form, Form::Lines(_)) { ArgAction::Append } else { ArgAction::Set };

@@ -13,7 +13,8 @@ use rondache_store::replicate::recent::Retention;
 
 use crate::{secret_file::SecretFile, settings::Settings};
 
-/// The longest `request-deadline`. Owners remember writes for longer than that, so it limits their memory.
+/// The longest `request-deadline`. Owners keep the replies of writes for longer than the deadline, so this bound limits
+/// their memory.
 pub(crate) const REQUEST_DEADLINE_MAX_MS: u64 = 60_000;
 
 /// Within this time, in ms, an entry node detects the loss of an owner.
@@ -44,7 +45,7 @@ pub enum ReadFrom {
 /// The settings of a node as a member of a cluster.
 #[derive(Clone)]
 pub struct ClusterSettings {
-    /// The parameters that the configuration names, also if it gives them their default values.
+    /// The parameters that were set explicitly, even if to their default values.
     pub configured: Vec<&'static str>,
     /// `redirect-listen`; empty: the addresses of `listen` with port + 1000.
     pub redirect_listen: Vec<SocketAddr>,
@@ -56,16 +57,16 @@ pub struct ClusterSettings {
     pub admin_listen: Vec<SocketAddr>,
     /// `advertise`: host name or address by which others reach this node; empty: the first address of `listen`.
     pub advertise: String,
-    /// The main port in `advertise`. The node's other ports keep their distances from it …
+    /// The main port in `advertise`. The node's other advertised ports keep their offsets from it.
     pub advertised_port: Option<u16>,
-    /// … but for the bus port, if `advertise` has that, too.
+    /// The bus port in `advertise`, which overrides the usual offset.
     pub advertised_bus_port: Option<u16>,
     /// The IP address that other nodes and clients should use for this node, if the start has determined one: from
     /// `advertise`, or as other nodes see a node that listens on all interfaces.
     pub advertised_ip: Option<IpAddr>,
     /// `join`: the seeds, as `HOST:PORT` of their main ports. One that answers is sufficient.
     pub join: Vec<String>,
-    /// `expect-nodes`: a first start waits until it has found so many nodes, itself included.
+    /// `expect-nodes`: a first start waits until it has found this many nodes, itself included.
     pub nodes_expected: usize,
     /// `new-cluster`: whether the node forgets the cluster that it was in before.
     pub is_new: bool,
@@ -75,7 +76,7 @@ pub struct ClusterSettings {
     pub sentinel_port: u16,
     /// `sentinel-name`
     pub sentinel_name: String,
-    /// Whether the node saves its cluster's members in a file in `dir`. Only a node with its own process does.
+    /// Whether the node saves its cluster's members in a file in `dir`. An embedded node does not.
     pub is_saved: bool,
     /// `node-name`
     pub node_name: String,
@@ -180,7 +181,7 @@ impl ClusterSettings {
     /// Checks that a running node can go from the secrets of `before` to these without losing its cluster.
     ///
     /// # Errors
-    /// What to do instead.
+    /// The change would cut the node off. The text says what to do instead.
     pub fn check_secrets_after(&self, before: &Self) -> Result<(), &'static str> {
         let is_swap = self.secret == before.second_secret && self.second_secret == before.secret;
         if self.secret.is_empty() != before.secret.is_empty() {
@@ -205,7 +206,7 @@ impl Settings {
     /// datagrams. If there is a secret, the node must also prove that it knows it.
     ///
     /// # Errors
-    /// It may not. The refusal names the missing setting.
+    /// The node is not admitted. The refusal names the missing setting.
     pub fn admits_node(&self, peer: IpAddr) -> Result<(), Refusal> {
         if !self.cluster.secret.is_empty() {
             Ok(())

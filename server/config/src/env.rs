@@ -20,12 +20,12 @@ pub(crate) fn variable(name: &str) -> String {
     format!("{PREFIX}{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// The file that an environment names.
+/// The configuration file that `RONDACHE_CONFIG` names.
 pub fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
     read(variables.iter().cloned()).file
 }
 
-/// Reads the variables with the prefix.
+/// Reads the `RONDACHE_…` variables.
 pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
     let mut environment = Environment::default();
     for (variable, value) in variables {

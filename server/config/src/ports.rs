@@ -63,7 +63,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Where clients connect. A node has up to two of these: without TLS, and with it.
+/// A set of client ports. A node has up to two sets: one without TLS and one with TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientPorts {
     /// For any client and any key.

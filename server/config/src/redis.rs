@@ -20,7 +20,7 @@ use crate::{
 
 /// Files may include others up to this depth.
 const INCLUDES_MAX: usize = 16;
-/// Redis's own save points.
+/// Redis's default save points, as (seconds, changes).
 const POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)];
 /// A save point that only a shutdown reaches.
 const AT_SHUTDOWN: (u64, u64) = (u32::MAX as u64, 1);
@@ -45,7 +45,8 @@ pub(crate) fn is_conf(path: &Path) -> bool {
 }
 
 impl CommandLine {
-    /// `None`: the program has its own name, and is not given a redis.conf. `named`: the file in the environment.
+    /// Recognises a Redis-style command line. `None`: the program is not named `redis-server` or `valkey-server`, and
+    /// has no `.conf` file. `named` is the file in `RONDACHE_CONFIG`.
     pub fn of(args: &[OsString], named: Option<&Path>) -> Option<Self> {
         let mut words: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
         let program = Path::new(&words.drain(..1.min(words.len())).next()?).file_name()?.to_owned();
@@ -108,7 +109,7 @@ fn merge(Directive { name, words, origin }: Directive, given: &mut Vec<Given>) {
 /// Returns whether the directive sets a parameter.
 ///
 /// # Errors
-/// Without the directive, data or safety would be lost. The text has the remedy.
+/// The directive is unsupported, and ignoring it would lose data or security. The text names the remedy.
 fn translate(Directive { name, words, .. }: &Directive, redis: &mut AsRedis) -> Result<bool, String> {
     let value = words.join(" ").to_ascii_lowercase();
     let is_ignored = match (name.as_str(), words.as_slice()) {
@@ -144,7 +145,8 @@ fn translate(Directive { name, words, .. }: &Directive, redis: &mut AsRedis) -> 
                 return Err("wrong number of arguments".to_owned());
             }
             Some(parameter) => parameter.is_accepted_only() && parameter.set(&mut Settings::default(), &value).is_err(),
-            // Redis has some hundred directives, and new ones in each version. But a misspelt password must not be lost.
+            // Ignore unknown directives: Redis has hundreds, and adds more in each version. But reject likely typos, so
+            // that a misspelt `requirepass` does not leave the node open.
             None => match nearest(name, parameters::all().filter(|it| !it.is_accepted_only()).map(|it| it.name)) {
                 Some(near) if strsim::damerau_levenshtein(name, near) <= 2 => {
                     return Err(format!("unknown parameter (did you mean '{near}'?)"));
@@ -190,7 +192,7 @@ fn add(directive: Directive, base: &Path, depth: usize, directives: &mut Vec<Dir
         let problem = "the files include each other".to_owned();
         return Err(ConfigError::Refused { name: name.clone(), origin: origin.clone(), problem });
     }
-    // Redis enters `dir` as soon as it reads that line.
+    // Resolve includes against `dir`: Redis changes to that directory as soon as it reads the line.
     let dir = directives.iter().rfind(|earlier| earlier.name == "dir").map(|dir| dir.words.join(" "));
     let path = base.join(dir.unwrap_or_default()).join(words.join(" "));
     expand(&path).iter().try_for_each(|path| read_file(path, base, depth + 1, directives))
@@ -210,7 +212,8 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// A flag has the words up to the next one. The first is its value even if it begins with `--`, except after `--save`.
+/// Parses flags into directives. A flag takes all words up to the next flag. The first word is a value even if it
+/// begins with `--`, except after `--save`.
 fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
     let mut directives: Vec<Directive> = Vec::new();
     for arg in args {
@@ -239,8 +242,8 @@ fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
 
 /// Completes the settings once all values are applied.
 ///
-/// Redis opens one port, and firewalls rely on that. So the others are on loopback and have any free number, unless they
-/// are configured or the node is meant for a cluster.
+/// Redis opens one port, and firewalls rely on that. So the node's other ports listen on loopback with random numbers,
+/// unless they are configured or the node is meant for a cluster.
 pub(crate) fn finish(settings: &mut Settings) {
     let asks_to_save =
         |name| settings.accepted.get(name).is_some_and(|words| words.split(' ').any(|word| word == "save"));

@@ -80,7 +80,7 @@ fn rewritten(text: &str, settings: &Settings) -> Result<String, TomlError> {
     Ok(document.to_string())
 }
 
-/// Whether the value in force was read from a file of its own, so that it must not be written to this one.
+/// Whether the value in force was read from a secret file, so that it must not be written to the configuration file.
 fn is_in_secret_file(parameter: &Parameter, settings: &Settings) -> bool {
     match parameter.name {
         "requirepass" => {

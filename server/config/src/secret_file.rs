@@ -6,7 +6,7 @@ use std::{fmt, path::PathBuf};
 #[derive(Clone, Default)]
 pub struct SecretFile {
     path: String,
-    /// Stays right when the process changes to `dir`.
+    /// The absolute path, which stays valid after the process changes to `dir`.
     absolute_path: PathBuf,
     secret: String,
 }
@@ -27,7 +27,7 @@ impl SecretFile {
         Self { path: path.to_owned(), absolute_path, secret: String::new() }.read_again()
     }
 
-    /// The present content of the same file.
+    /// Reads the same file again.
     ///
     /// # Errors
     /// As [`SecretFile::read`].

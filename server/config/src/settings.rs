@@ -27,7 +27,7 @@ use crate::{cluster::ClusterSettings, secret_file::SecretFile, tls::TlsSettings}
 pub enum EvictionPolicy {
     /// Scan-resistant eviction over all keys (after S3-FIFO, SOSP 2023): the default.
     AllKeysS3Fifo,
-    /// The same, but only over keys with a TTL.
+    /// S3-FIFO over the keys with a TTL only.
     VolatileS3Fifo,
     /// Least recently used of all keys.
     AllKeysLru,
@@ -37,9 +37,9 @@ pub enum EvictionPolicy {
     AllKeysLfu,
     /// Least frequently used of the keys with a TTL.
     VolatileLfu,
-    /// Any key.
+    /// A random key.
     AllKeysRandom,
-    /// Any key with a TTL.
+    /// A random key with a TTL.
     VolatileRandom,
     /// The key with the nearest deadline.
     VolatileTtl,
@@ -83,9 +83,9 @@ impl EvictionPolicy {
 /// How many bytes of replies may wait for a client of some class before the client is closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
-    /// Closed at once beyond this many bytes; 0: no limit.
+    /// The client is disconnected at once beyond this many bytes; 0: no limit.
     pub hard_bytes: u64,
-    /// Closed if more bytes than this wait for `soft_s` seconds. 0: no limit.
+    /// The client is disconnected if more bytes than this wait for `soft_s` seconds. 0: no limit.
     pub soft_bytes: u64,
     /// See `soft_bytes`.
     pub soft_s: u64,
@@ -94,7 +94,7 @@ pub struct OutputLimit {
 /// `client-output-buffer-limit`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputLimits {
-    /// All other clients.
+    /// Ordinary clients.
     pub normal: OutputLimit,
     /// Replicas. Stored, but no client of Rondache has this class.
     pub replica: OutputLimit,
@@ -116,7 +116,7 @@ impl Default for OutputLimits {
 /// Which clients may use DEBUG, whose subcommands can harm the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DebugCommand {
-    /// None.
+    /// No client.
     #[default]
     No,
     /// Every client.
@@ -273,7 +273,7 @@ pub struct SnapshotSettings {
     pub restore_prefixes: Vec<String>,
 }
 
-/// How the program runs. An empty path is none.
+/// How the program runs. An empty path means no file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessSettings {
     /// `daemonize`
@@ -287,11 +287,11 @@ pub struct ProcessSettings {
 /// The extra settings of a node that was started as `redis-server`, as `valkey-server`, or with a redis.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AsRedis {
-    /// The format of its snapshots, if they have hashes with field deadlines.
+    /// The format of the node's snapshots, if they have hashes with field deadlines.
     pub format: rdb::Format,
     /// The directives that have no meaning here.
     pub ignored: Vec<String>,
-    /// `rename-command`: the index of each command, and its new name. Empty: it has none.
+    /// `rename-command`: the index of each command, and its new name. An empty name disables the command.
     pub renamed: Vec<(u16, String)>,
 }
 
@@ -324,7 +324,7 @@ impl Settings {
         }
     }
 
-    /// Whether the node stands in for one Redis, and was given nothing for a cluster.
+    /// Whether the node replaces a single Redis, and has neither seeds nor a cluster secret.
     pub fn is_closed_redis(&self) -> bool {
         self.as_redis.is_some() && self.cluster.join.is_empty() && self.cluster.secret.is_empty()
     }
@@ -349,7 +349,7 @@ impl Settings {
         Arc::make_mut(&mut self.users).set_password(password)
     }
 
-    /// The record that an access leaves, under the eviction policy in force.
+    /// What the store records for each access to a key, under the current eviction policy.
     #[must_use]
     pub fn access_policy(&self) -> AccessPolicy {
         if self.maxmemory_policy.is_lfu() {

@@ -16,7 +16,7 @@ const DAY_MS: u32 = 24 * 3600 * 1000;
 enum Unit {
     /// A duration in ms.
     Ms,
-    /// The same, or `auto`.
+    /// A duration in ms, or `auto`.
     MsOrAuto,
     Count,
 }
@@ -119,7 +119,7 @@ fn show(field: &Field, number: Option<u32>) -> String {
 /// Checks that a prefix was not meant as a pattern, which would match no key.
 ///
 /// # Errors
-/// It contains `*`.
+/// The prefix contains `*`.
 pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
     match prefix.iter().position(|byte| *byte == b'*') {
         Some(at) => Err(format!("a prefix is not a pattern: write \"{}\", without the *", prefix[..at].escape_ascii())),
@@ -130,7 +130,7 @@ pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
 /// Checks the length of a prefix.
 ///
 /// # Errors
-/// It is too long.
+/// The prefix is too long.
 pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     match prefix.len() > PREFIX_LEN_MAX {
         true => Err(format!("a prefix may have {PREFIX_LEN_MAX} bytes at most")),
@@ -149,7 +149,7 @@ pub fn check_version(rules: &Rules, version: u16) -> Result<(), &'static str> {
     }
 }
 
-/// Replaces the rules. Those whose prefix stays keep their counters.
+/// Replaces the rules. A rule keeps its counters if its prefix existed before.
 ///
 /// # Errors
 /// There are too many rules.
@@ -164,7 +164,7 @@ pub fn replaced(wanted: Vec<(Box<[u8]>, Options)>, before: &Rules) -> Result<Rul
 /// Parses rules.
 ///
 /// # Errors
-/// The mistake in the text.
+/// The text is invalid. The error says why.
 pub(crate) fn read_rules(text: &str, before: &Rules) -> Result<Rules, String> {
     let mut wanted: Vec<(Box<[u8]>, Options)> = Vec::new();
     let mut words = text.split_ascii_whitespace();
@@ -200,7 +200,8 @@ pub fn each_rule(rules: &Rules) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// The rules with one of [`each_rule`] set or deleted.
+/// Returns the rules with the rule for `prefix` set, or deleted if `options` is `None`. Both are in the notation of
+/// [`each_rule`].
 pub fn with_rule(rules: &Rules, prefix: &str, options: Option<&str>) -> Result<Rules, String> {
     let others = each_rule(rules).filter(|(other, _)| other != prefix).map(|(prefix, options)| prefix + &options);
     read_rules(&Vec::from_iter(others.chain(options.map(|options| format!("{prefix}{options}")))).join(" "), rules)

@@ -17,7 +17,7 @@ pub enum Origin {
     Environment,
     /// A line of the file.
     File {
-        /// Its path.
+        /// The file's path.
         path: PathBuf,
         /// The line number, from 1.
         line: usize,
@@ -40,15 +40,15 @@ pub enum ConfigError {
     Unknown {
         /// The name.
         name: String,
-        /// Its source.
+        /// Where the name was given.
         origin: Origin,
     },
-    /// A directive of Redis cannot be followed.
+    /// A Redis directive is unsupported or invalid.
     #[error("{}: {problem}", At(origin, name))]
     Refused {
-        /// Its name.
+        /// The directive's name.
         name: String,
-        /// Its source.
+        /// The directive's source.
         origin: Origin,
         /// The reason, and the remedy.
         problem: String,
@@ -59,7 +59,7 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
     File {
-        /// Its path.
+        /// The file's path.
         path: PathBuf,
         /// The cause.
         source: std::io::Error,
@@ -87,7 +87,7 @@ pub struct Unreadable {
     pub name: String,
     /// The value's source.
     pub(crate) origin: Origin,
-    /// The mistake.
+    /// Why the value is invalid.
     pub(crate) problem: String,
     /// The expected form.
     pub expected: String,
@@ -132,7 +132,8 @@ impl Settings {
         let (args, environment) = (Vec::from_iter(args), env::read(environment));
         let mut settings = Self::default();
         let sources = match redis::CommandLine::of(&args, environment.file.as_deref()) {
-            // The environment is that of an image, whose defaults must not outrank a `bind` in the file.
+            // With a Redis-style command line the file overrides the environment: a container image's default variables
+            // must not override the file's `bind`.
             Some(command_line) => vec![environment.given, command_line.read(base, &mut settings)?],
             None => {
                 let command_line = cli::read(args)?;
@@ -142,7 +143,7 @@ impl Settings {
             }
         };
         for mut given in sources {
-            // These are looked at before the node changes to `dir`.
+            // Resolve these paths against the start directory: they are used before the node changes to `dir`.
             let is_path = |name: &str| ["dir", "requirepass-file", "cluster-secret-file"].contains(&name);
             for Given { value, .. } in given.iter_mut().filter(|given| is_path(&given.name) && !given.value.is_empty())
             {
@@ -207,7 +208,8 @@ pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a s
     }
     let name = name.to_ascii_lowercase();
     let distance_max = (length / 3).clamp(1, 4);
-    // Every unknown command comes here. An edit adds one letter and removes one at most, which is much faster to check.
+    // A cheap filter before the edit distance, because this runs for every unknown command. Each edit adds at most one
+    // letter to a word's set of letters, and removes at most one.
     let letters_of = |word: &str| word.chars().fold(0_u64, |set, letter| set | 1 << (u32::from(letter) % 64));
     let letters = letters_of(&name);
     candidates
@@ -220,7 +222,7 @@ pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a s
         .map(|(_, candidate)| candidate)
 }
 
-/// The suggestion as the end of a sentence, or nothing.
+/// Returns a "did you mean" suffix for an error message, or an empty string.
 #[must_use]
 pub fn hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     nearest(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))

@@ -7,12 +7,12 @@ use crate::settings::Settings;
 /// Whether clients need a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// They are not asked for one.
+    /// Clients are not asked for a certificate.
     Ignored,
-    /// Without a valid one the connection is closed.
+    /// Without a valid certificate the connection is closed.
     #[default]
     Required,
-    /// A client may connect without one. An invalid one closes the connection.
+    /// A client may connect without a certificate. An invalid one closes the connection.
     Optional,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Debug for KeyPassword {
     }
 }
 
-/// The versions of TLS that clients may use. There is always one.
+/// The versions of TLS that clients may use. At least one is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsVersions {
     /// TLS 1.2

@@ -14,10 +14,10 @@ const NAMES: &str = "\
     vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
 
-/// The beginnings of the commands of the modules that these servers are shipped with.
+/// The command prefixes of the modules that ship with Redis and Valkey.
 const PREFIXES: &str = "bf. cf. cms. ft. _ft. json. search. tdigest. timeseries. topk. ts.";
 
-/// Whether `name`, which follows the `+` or `-` of a rule, is one of them.
+/// Whether `name`, which follows the `+` or `-` of a rule, is such a missing command or category.
 pub fn is_absent(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     // A command without subcommands may be followed by its first argument.

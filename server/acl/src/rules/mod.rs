@@ -3,8 +3,9 @@
 //! ```text
 //! on #2bb8… ~cache:* %R~user:* resetchannels &news db=0,1 -@all +@read (~* resetchannels -@all +ping)
 //! ```
-//! State, password hashes, keys, channels, databases, commands; then further sets of permissions, in parentheses. The
-//! rules are those of [Redis and Valkey](https://valkey.io/topics/acl/). [`describe`] writes them in this order.
+//! A description lists state, password hashes, keys, channels, databases and commands, and then further sets of
+//! permissions (selectors) in parentheses. The rules are those of [Redis and Valkey](https://valkey.io/topics/acl/).
+//! [`describe`] writes them in this order.
 
 pub mod absent;
 
@@ -42,7 +43,7 @@ pub enum RuleError {
     /// Not a SHA-256 hash.
     #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]
     NoHash,
-    /// `+config|get|port`
+    /// A rule restricts the first argument of a subcommand, such as `+config|get|port`.
     #[error("Allowing first-arg of a subcommand is not supported")]
     FirstArgOfSubcommand,
     /// A negative or too large number of a database.
@@ -53,15 +54,15 @@ pub enum RuleError {
 /// Why a list of rules cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RulesError {
-    /// A selector has no end.
+    /// A selector has no closing parenthesis.
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
     Unmatched(String),
     /// One rule is wrong.
     #[error("Error in ACL SETUSER modifier '{rule}': {error}")]
     Rule {
-        /// Its text. It may contain a password.
+        /// The rule's text, which may contain a password.
         rule: String,
-        /// The mistake.
+        /// Why the rule is invalid.
         error: RuleError,
     },
 }
@@ -79,7 +80,7 @@ pub fn change(user: &mut User, rules: &[&[u8]], all_channels: bool) -> Result<()
     Ok(())
 }
 
-/// Joins the words of each selector, whose blanks may have separated it.
+/// Rejoins each parenthesised selector that was split into several arguments at its spaces.
 fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
     let mut joined: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<&[u8]> = None;
@@ -127,7 +128,7 @@ fn apply(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleErr
                 }
                 "clearselectors" => user.selectors.clear(),
                 "reset" => *user = User::new(&user.name, all_channels),
-                // RESTORE always checks what it gets.
+                // Accepted without effect: RESTORE always validates its payload.
                 "sanitize-payload" | "skip-sanitize-payload" => {}
                 _ => apply_to(&mut user.root, rule)?,
             }
@@ -153,7 +154,7 @@ fn read_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError
     let rules = std::str::from_utf8(rules).map_err(|_| RuleError::Syntax)?;
     let mut selector = Selector::new(all_channels);
     for rule in rules.split_ascii_whitespace() {
-        // Such a rule would end the selector when its text is read again.
+        // A rule that ends in `)` would close the selector early when the user's description is parsed again.
         if rule.ends_with(')') {
             return Err(RuleError::Syntax);
         }
@@ -286,7 +287,7 @@ fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<()
     Ok(())
 }
 
-/// A user from its rules, separated by blanks.
+/// Creates a user from rules that are separated by spaces.
 ///
 /// # Errors
 /// As [`change`].
@@ -328,7 +329,7 @@ fn push(text: &mut String, part: fmt::Arguments<'_>) {
     let _ = text.write_fmt(part);
 }
 
-/// A selector's rules.
+/// Displays a selector as its rules.
 struct Shown<'a>(&'a Selector);
 
 impl fmt::Display for Shown<'_> {

@@ -159,7 +159,7 @@ proptest! {
         for selector in selectors {
             text += &format!(" ({} )", selector.join(" "));
         }
-        // Some rules are not allowed in selectors. The test is about the others.
+        // Some rules are not allowed in selectors. Skip these cases.
         if let Ok(user) = read("u", &text, all_channels) {
             let again = read("u", &describe(&user), !all_channels);
             prop_assert_eq!(again.as_ref(), Ok(&user), "{}", describe(&user));

@@ -12,7 +12,7 @@ use rondache_node::{
 };
 use serde::Serialize;
 
-/// With a point every five seconds, an hour.
+/// One hour of points, at one point every five seconds.
 const POINTS_MAX: usize = 720;
 const EVENTS_MAX: usize = 50;
 
@@ -22,7 +22,7 @@ pub(super) struct Point {
     at_ms: u64,
     requests: f32,
     hit_ratio: Option<f32>,
-    /// Those of the slowest member.
+    /// The latency percentiles are those of the slowest member.
     p50_us: Option<f32>,
     p99_us: Option<f32>,
     loads: f32,
@@ -36,18 +36,18 @@ pub(super) struct Event {
     text: String,
 }
 
-/// Only the admin thread takes these locks.
+/// The recorded chart points and events. Only the admin thread takes the locks.
 #[derive(Debug, Default)]
 pub struct History {
-    /// The oldest first.
+    /// The chart points, oldest first.
     pub(super) points: Mutex<VecDeque<Point>>,
-    /// The latest first.
+    /// The events, newest first.
     pub(super) events: Mutex<VecDeque<Event>>,
     seen: Mutex<Option<Arc<ClusterStatus>>>,
 }
 
 impl History {
-    /// Adds up the pulses of the live members.
+    /// Adds a chart point from the traffic reports (pulses) of the live members.
     pub fn add_point(&self, pulses: &[Pulse], at_ms: u64) {
         let rate = |of: fn(&Pulse) -> u64| {
             pulses.iter().map(|it| of(it) as f32 * 1000.0 / it.elapsed_ms.max(1) as f32).sum::<f32>()

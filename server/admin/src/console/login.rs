@@ -1,7 +1,8 @@
-//! The console's login, with the cluster's users. It is needed wherever clients need one.
+//! The console's login, with the cluster's users. The console requires a login whenever the client port does.
 //!
-//! A login gives a random token, which the page sends in a header. No cookie is set, so another site cannot use it. Each request
-//! checks the user again: a token ends with its password or its user. Scripts may send the password itself.
+//! A login gives a random token, which the page sends in a header. No cookie is set, so another site cannot use it.
+//! Each request checks the user again: a token becomes invalid when its password or its user is removed. Scripts may
+//! send the password itself.
 
 use std::{
     collections::VecDeque,
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 use super::{Console, Refusal};
 
 const TOKEN_LIFE: Duration = Duration::from_hours(12);
-/// A further login of a user ends its oldest one.
+/// The largest number of sessions per user. A further login ends the user's oldest session.
 const TOKENS_PER_USER_MAX: usize = 32;
 
 const NEEDS_LOGIN: Refusal = Refusal(StatusCode::UNAUTHORIZED, "Log in first.");
@@ -45,7 +46,7 @@ struct Login {
 /// The user of a request.
 pub(super) struct Visitor {
     pub(super) user: Arc<User>,
-    /// Otherwise it is the default user, which needs no password.
+    /// `false`: the request runs as the default user, which needs no password.
     pub(super) has_logged_in: bool,
 }
 
@@ -54,7 +55,7 @@ fn credential<'h>(headers: &'h HeaderMap, scheme: &str) -> Option<&'h str> {
     given.eq_ignore_ascii_case(scheme).then_some(credential)
 }
 
-/// Checks `user:password` in Base64 (RFC 7617). A wrong one has the same consequences as in AUTH.
+/// Checks `user:password` in Base64 (RFC 7617). A wrong password has the same consequences as in AUTH.
 async fn check_password(node: &Node, basic: &str, peer: SocketAddr) -> Result<(Arc<User>, PasswordHash), Refusal> {
     let mut buffer = vec![0; basic.len()];
     let mut parts = Base64::decode(basic, &mut buffer).map_err(|_| WRONG_PASSWORD)?.splitn(2, |byte| *byte == b':');

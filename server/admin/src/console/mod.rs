@@ -49,14 +49,14 @@ const FILES: &[(&str, &str, &str)] = &files! {
     "text/plain; charset=utf-8": "vendor/LICENSE";
 };
 
-/// The page may load and run only its own files, whatever a key's name contains.
+/// Security headers. The page may load and run only its own files, so a key's name cannot inject a script.
 const HEADERS: [(header::HeaderName, &str); 3] = [
     (header::CONTENT_SECURITY_POLICY, "default-src 'self'; frame-ancestors 'none'"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// The time between two looks for the members' answers.
+/// The polling interval while the members' answers are gathered.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
 /// The largest number of hot keys, and of slow commands.
 const LISTED_MAX: usize = 20;
@@ -105,14 +105,14 @@ async fn gather(node: &Node) -> Gathered {
     }
 }
 
-/// A clause as a sentence. One that begins with a member's name keeps that as it is.
+/// Capitalises a clause and adds a full stop. A member's name at the start keeps its case.
 fn as_sentence(clause: &str) -> String {
     let starts = [("this ", "This "), ("the ", "The "), ("slots ", "Slots "), ("replicas ", "Replicas ")];
     let capital = starts.iter().find_map(|(start, capital)| Some(format!("{capital}{}.", clause.strip_prefix(start)?)));
     capital.unwrap_or_else(|| format!("{clause}."))
 }
 
-/// Whether all that may be going on is a join or a leave.
+/// Whether the cluster has a quorum and no suspect or dead member, so that any trouble comes from a join or a leave.
 fn is_planned(status: &ClusterStatus) -> bool {
     let is_well = |member: &MemberStatus| !matches!(member.state, MemberState::Suspect | MemberState::Dead);
     status.has_majority && !status.is_searching() && status.members.iter().all(is_well)
@@ -150,11 +150,11 @@ fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
     }
 }
 
-/// The problems of `rondache doctor`, but for those of reaching the members' ports.
+/// The problems that `rondache doctor` reports, except its checks of the members' ports.
 fn problems_of(status: &ClusterStatus, gathered: &Gathered) -> Vec<Value> {
     let mut found =
         BTreeMap::<Problem, Vec<&str>>::from_iter(problems::of_cluster(status).into_iter().map(|it| (it, Vec::new())));
-    // The sentence of health says that, and it needs no remedy.
+    // A planned join or leave is not a problem, and the health summary already mentions it.
     let passing = status.trouble().filter(|_| is_planned(status));
     found.retain(|problem, _| Some(&problem.what) != passing.as_ref());
     for member in &gathered.members {
@@ -170,7 +170,8 @@ async fn overview(State(console): State<Arc<Console>>, visitor: Visitor) -> Json
     let (node, history) = (&console.node, &console.history);
     let gathered = gather(node).await;
     let mut status = node.cluster_status_with(node.count_keys().owned);
-    // A cache that evicts is meant to be full. The advice says whether it is too small.
+    // Hide the headroom if all members evict: such a cache is meant to be full. The advice says whether it is too
+    // small.
     status.headroom_bytes.take_if(|_| gathered.members.iter().all(|member| member.observed.evicts));
     let problems = problems_of(&status, &gathered);
     let (level, sentence) = health(&status, problems.len());

@@ -37,7 +37,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 
 /// The clocks of the servers may differ, so keys and fields that expire within this time may be absent.
 const SKEW_MS: u64 = 1000;
-/// The destination is asked whether it keeps up after this many bytes.
+/// After this many bytes, the copier checks whether the destination's compression keeps up.
 const PACED_BYTES: usize = 512 * 1024;
 const PACE_PAUSE: Duration = Duration::from_millis(5);
 
@@ -50,7 +50,7 @@ pub(super) struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Fails if a copy that is not complete has to end.
+    /// Fails if a signal has interrupted the transfer, or the copy of another source has failed.
     pub(super) fn check(&self) -> Result<()> {
         if self.is_stopped.load(Relaxed) { Err(TransferError::Interrupted) } else { self.check_others() }
     }
@@ -68,15 +68,15 @@ pub(super) struct Copier<'a> {
     pub(super) destination: Peer,
     /// The source's slots, if it is a master of a cluster.
     slots: Option<SlotBits>,
-    /// The format of the destination, unless it is a Rondache, which reads all.
+    /// The destination's RDB format. `None` for Rondache, which reads all formats.
     format: Option<Format>,
-    /// The keys that were counted as copied.
+    /// The number of keys that this copier has reported as copied.
     counted: u64,
     /// The bytes that were written since the destination was last asked whether it keeps up.
     unpaced_bytes: usize,
     /// The hashes of the keys that were written and not deleted by name since. Empty if the source is a file.
     written: HashSet<u128>,
-    /// The texts of the libraries that were written, each with its name.
+    /// The function libraries that were written, as a map from source code to name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The names of the streams that were written.
     pub(super) streams: BTreeSet<Bytes>,
@@ -123,7 +123,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Whether the destination has a database. If not, reports the key.
+    /// Whether the destination has database `db`. If not, reports the key as left out.
     fn has_database(&self, db: usize, key: &[u8]) -> bool {
         if db >= DATABASES {
             self.job.report.leave_out(&format!("they are in a database beyond {}", DATABASES - 1), key);
@@ -131,12 +131,14 @@ impl<'a> Copier<'a> {
         db < DATABASES
     }
 
-    /// Pauses while the destination has to compress, because it would evict keys otherwise. One node stands for all.
+    /// Pauses while the destination's compression is behind, because it would evict keys otherwise. Only the connected
+    /// node is checked.
     fn pace(&mut self, bytes: usize) {
         self.unpaced_bytes += bytes;
         if self.unpaced_bytes >= PACED_BYTES && !self.job.transfer.is_export {
             self.unpaced_bytes = 0;
-            // The user may lack the permission for INFO. A node is never behind for more than a few seconds.
+            // Ignore errors: the user may lack the permission for INFO. The loop needs no timeout, because compression
+            // is never behind for more than a few seconds.
             while self.destination.info("memory", "compression_behind").is_ok_and(|field| field.as_deref() == Some("1"))
             {
                 thread::sleep(PACE_PAUSE);
@@ -201,7 +203,8 @@ impl<'a> Copier<'a> {
         Ok(written)
     }
 
-    /// Called before a copy is deleted because the link was broken. The source may have started again without its keys.
+    /// Fails if the source is empty after a broken link. It may have restarted without its keys, and a resync would
+    /// then delete the only copy.
     pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
         if self.written.is_empty() || !self.source()?.databases()?.is_empty() {
             return Ok(());
@@ -212,7 +215,7 @@ impl<'a> Copier<'a> {
         )))
     }
 
-    /// `None`: all its fields have expired.
+    /// Converts a DUMP payload to the destination's format. `None`: it is a hash whose fields have all expired.
     fn converted(&self, payload: &Bytes) -> Option<Bytes> {
         let decoded = self.format.and_then(|format| Some((format, decode(payload)?)));
         decoded.map_or(Some(payload.clone()), |(format, it)| {
@@ -228,11 +231,11 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Writes the libraries, and deletes all others that it has written before.
+    /// Writes the function libraries, and deletes any other libraries that this copier wrote earlier.
     fn store_libraries(&mut self, texts: Vec<Vec<u8>>) -> Result<()> {
         for (_, name) in std::mem::take(&mut self.libraries).iter().filter(|(text, _)| !texts.contains(text)) {
             match self.destination.ask(&[b"FUNCTION", b"DELETE", name]) {
-                // The copier of another master was first.
+                // The copier of another master has already deleted the library.
                 Err(error) if error.to_string().contains("not found") => {}
                 reply => drop(reply?),
             }
@@ -243,7 +246,7 @@ impl<'a> Copier<'a> {
                 false => self.destination.ask(&[b"FUNCTION", b"LOAD", &text]),
             };
             let name = match loaded {
-                // Without its name this copier will never delete it.
+                // The destination already had this library. Record no name, so that this copier never deletes it.
                 Err(_) if self.destination.libraries()?.contains(&text) => Vec::new(),
                 loaded => loaded?.as_bytes().unwrap_or_default().to_vec(),
             };
@@ -272,7 +275,8 @@ impl<'a> Copier<'a> {
                 job.report.note(&format!("The module's data of the type '{name}' is left out."))
             }
             Record::Key { .. } => job.report.count_expired(),
-            // A replica passes its master's stream on unchanged, so it cannot begin with SELECT.
+            // If the source is a replica, it relays its master's stream without an initial SELECT. This field names the
+            // database instead.
             Record::Aux { name: b"repl-stream-db", value } => stream_db = String::from_utf8_lossy(value).parse().ok(),
             Record::Aux { .. } | Record::Size { .. } => {}
         };
@@ -303,7 +307,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Calls `visit` with all keys of the source. After large values it asks for few, because servers buffer the replies.
+    /// Calls `visit` with all keys of the source. Uses smaller batches after large values, because servers buffer the
+    /// replies.
     fn walk_values(&mut self, mut visit: impl FnMut(&mut Self, usize, &[Dumped]) -> Result<()>) -> Result<()> {
         let mut count = 1;
         self.walk(true, None, |this, db, mut keys| {
@@ -321,7 +326,7 @@ impl<'a> Copier<'a> {
         if is_source { self.source() } else { Ok(&mut self.destination) }
     }
 
-    /// Tells the report how many keys a step has.
+    /// Starts a step of the progress report, with the source's number of keys as its total.
     pub(super) fn begin(&mut self, step: &'static str) -> Result<()> {
         let keys = self.source()?.databases()?.iter().map(|(_, keys)| keys).sum();
         self.job.report.begin(step, keys);
@@ -338,7 +343,7 @@ impl<'a> Copier<'a> {
         self.copy_libraries()
     }
 
-    /// Deletes the keys that it has written, in one database or in all.
+    /// Deletes the keys that this copier has written, in one database or in all.
     pub(super) fn clear(&mut self, only: Option<usize>) -> Result<()> {
         if only.is_none() {
             self.job.report.uncount_copied(std::mem::take(&mut self.counted));
@@ -347,7 +352,7 @@ impl<'a> Copier<'a> {
             this.store(db, &Vec::from_iter(keys.into_iter().map(|key| Dumped { key, payload: None, deadline_ms: 0 })))
                 .map(drop)
         })?;
-        // The remaining keys had expired, or were evicted.
+        // Also forget the keys that the scan did not find: they have expired or were evicted.
         self.written.retain(|hash| only.is_some_and(|db| *hash as u32 != db as u32));
         Ok(())
     }
@@ -361,7 +366,7 @@ impl<'a> Copier<'a> {
     /// Compares the source with the destination. Without `--follow` the destination may also have keys of other clients.
     pub(super) fn compare_all(&mut self) -> Result<()> {
         let job = self.job;
-        // The signal that ends `--follow` is no interruption.
+        // With `--follow` a signal is the normal end, and must not abort the comparison.
         let check = || if job.transfer.follows { job.check_others() } else { job.check() };
         self.begin("verifying")?;
         self.walk_values(|this, db, dumped| check().and_then(|()| this.compare(db, dumped)))?;
@@ -369,7 +374,7 @@ impl<'a> Copier<'a> {
         self.walk(false, None, |this, db, mut keys| {
             check()?;
             keys.retain(|key| job.transfer.follows || this.has_written(db, key));
-            // The source may refuse to select any other database.
+            // Query only databases in which the source has keys. It may refuse to select any other.
             if databases.iter().any(|(used, _)| *used == db) {
                 keys = this.source()?.absent(db, keys)?;
             }

@@ -68,7 +68,7 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
         disk::rename(&temporary, path).map(|()| content.keys).map_err(|error| about(path, error))
     });
     if written.is_err() {
-        // The first error is the more useful one.
+        // Ignore a failed cleanup, so that the original error is reported.
         let _ = fs::remove_file(&temporary);
     }
     let keys = written?;

@@ -10,11 +10,11 @@ use rondache_store::rdb::Format;
 use super::{End, Transfer};
 use crate::{Target, TargetTls};
 
-/// Where systems keep their authorities.
+/// The usual paths of the operating system's CA bundle.
 const AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Both commands, without the arguments that name the node.
+/// The definitions of `import` and `export`, without the arguments that name the node.
 pub(crate) fn commands() -> [Command; 2] {
     let switch =
         |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
@@ -54,7 +54,7 @@ pub(crate) fn commands() -> [Command; 2] {
 }
 
 /// # Errors
-/// The URL is invalid. The text does not contain it, because it may have a password.
+/// The URL is invalid. The error does not quote the URL, which may contain a password.
 pub(crate) fn parse(is_export: bool, node: Target, matches: &ArgMatches) -> Result<Transfer, String> {
     let other = matches.get_one::<String>("other").map_or("", String::as_str);
     let other = match other.split_once("://") {
@@ -81,7 +81,7 @@ pub(crate) fn parse(is_export: bool, node: Target, matches: &ArgMatches) -> Resu
     })
 }
 
-/// `rest`: a URL without its scheme.
+/// Parses a server's URL. `rest` is the URL without its scheme.
 fn server(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<Target, String> {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = |name| text(name).map(PathBuf::from);
@@ -97,7 +97,8 @@ fn server(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<Target, St
     let tls = (uses_tls || text("server-cacert").is_some()).then(|| TargetTls {
         authorities: path("server-cacert").unwrap_or_else(system),
         identity: path("server-cert").zip(path("server-key")),
-        // The masters of a cluster announce addresses, and their certificates have this name.
+        // Verify all certificates against the URL's host name, because the masters of a cluster announce only IP
+        // addresses.
         name: text("server-sni")
             .or_else(|| Some(place.host.clone()).filter(|host| host.parse::<std::net::IpAddr>().is_err())),
     });

@@ -61,17 +61,17 @@ pub enum End {
 pub struct Transfer {
     /// A node of the cluster.
     pub node: Target,
-    /// The other end.
+    /// The source of an import, or the destination of an export.
     pub other: End,
     /// Whether the keys leave the cluster.
     pub is_export: bool,
-    /// `--follow`
+    /// `--follow`: keep copying the source's changes until a signal arrives.
     pub follows: bool,
-    /// `--verify`
+    /// `--verify`: also compare an exported file with the cluster.
     pub verifies: bool,
-    /// `--replace`
+    /// `--replace`: overwrite existing keys, or an existing file.
     pub replaces: bool,
-    /// `--scan`
+    /// `--scan`: read the source by SCAN, not as its replica.
     pub scans: bool,
     /// `--format`
     pub format: Option<Format>,
@@ -118,7 +118,8 @@ pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<
     job.report.finish(copied)
 }
 
-/// The default of `--node` is Redis's address, too. So a forgotten flag, or two swapped addresses, would write there.
+/// Checks that `--node` is a Rondache node. Its default is also Redis's default address, so a forgotten flag or swapped
+/// addresses would otherwise write to Redis.
 fn check_node(node: &Target) -> Result<()> {
     let problem = "is no Rondache node: --node names the Rondache side, and the URL the other server";
     let version = Peer::connect(node)?.info("server", "rondache_version")?;
@@ -133,7 +134,8 @@ fn open(path: &Path, report: &Report, step: &'static str) -> Result<impl io::Rea
 fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
     let mut copier = Copier::new(job, None, &job.transfer.node, None)?;
     let in_file = |error| if let TransferError::Rdb(error) = error { about(path, error) } else { error };
-    // The checksum is at the end, and no damaged value may reach the cluster.
+    // Read the whole file once before importing: its checksum is at the end, and no damaged value may reach the
+    // cluster.
     let mut whole = open(path, &job.report, "checking")?;
     let rest = file::read(&mut whole, &EncodingLimits::default(), |_| job.check()).map_err(in_file)?;
     if !rest.is_empty() || whole.read(&mut [0]).is_ok_and(|len| len > 0) {
@@ -196,7 +198,7 @@ fn copy_server(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     copier.compare_all()
 }
 
-/// The masters of a Redis Cluster, each with its slots. Any other server is its own only master.
+/// The masters of a Redis Cluster, each with its slots. For any other server, returns just that server.
 fn masters(source: &mut Peer, target: &Target) -> Result<Vec<(Target, Option<SlotBits>)>> {
     if !source.is_cluster() {
         return Ok(vec![(target.clone(), None)]);

@@ -1,4 +1,4 @@
-//! A server that keys are read from or written to. Its connection is made again if it breaks.
+//! A server that keys are read from or written to. A broken connection is reopened.
 
 use std::{
     collections::VecDeque,
@@ -18,22 +18,22 @@ use crate::{
     client::{Client, ClientError, Requests, is_passing},
 };
 
-/// How long a server may be away.
+/// How long requests are retried while a server is unavailable.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
-/// How long it may be silent.
+/// How long to wait for a server's reply.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 /// The time between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
-/// The keys that one SCAN asks for.
+/// The COUNT argument of SCAN.
 const SCAN_COUNT: &[u8] = b"256";
 
-/// A key as a server has it.
+/// A key with its serialized value and its deadline.
 #[derive(Clone, Debug)]
 pub(super) struct Dumped {
     pub(super) key: Bytes,
-    /// Its DUMP payload. `None`: it does not exist.
+    /// The key's DUMP payload. `None`: the key does not exist.
     pub(super) payload: Option<Bytes>,
-    /// Unix time in ms. 0: none.
+    /// When the key expires, as Unix time in ms. 0: never.
     pub(super) deadline_ms: u64,
 }
 
@@ -41,16 +41,16 @@ pub(super) struct Peer {
     pub(super) target: Target,
     /// The connection, and the database that it has selected.
     client: Option<(Client, usize)>,
-    /// Whether it knows PEXPIRETIME, which came with Redis 7.
+    /// Whether the server knows PEXPIRETIME, which came with Redis 7.
     knows_deadlines: bool,
     is_cluster: bool,
-    /// If it is a Rondache: the addresses of all members, the next one to try first.
+    /// If the server is a Rondache: the addresses of all members, the next one to try first.
     members: VecDeque<String>,
     cluster_id: String,
 }
 
 impl Peer {
-    /// Fails at once if the server is not there.
+    /// Connects, without retrying if the server is unreachable.
     pub(super) fn connect(target: &Target) -> Result<Self> {
         let mut client = Client::connect(target).map_err(with_remedy)?;
         // This is the first request, so it also shows whether the two sides agree on TLS.
@@ -70,12 +70,12 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Whether it follows the rules of Redis Cluster.
+    /// Whether the server follows the rules of Redis Cluster.
     pub(super) fn is_cluster(&self) -> bool {
         self.is_cluster
     }
 
-    /// How far a deadline that is read from it may be off.
+    /// The largest error of a deadline that is read from this server.
     pub(super) fn deadline_slack_ms(&self) -> u64 {
         if self.knows_deadlines { 0 } else { 1000 }
     }
@@ -93,7 +93,7 @@ impl Peer {
         .into()
     }
 
-    /// Any member of a Rondache cluster will do.
+    /// Reconnects. If a Rondache node is unreachable, tries another member of its cluster.
     fn connect_again(&mut self) -> std::result::Result<Client, ClientError> {
         Client::connect(&self.target).or_else(|error| {
             self.members.rotate_left(self.members.len().min(1));
@@ -119,7 +119,7 @@ impl Peer {
         Ok(replies)
     }
 
-    /// Sends requests that may run twice, until each has a reply that is no passing error.
+    /// Sends requests, and retries them after transient errors. The requests must be safe to run twice.
     pub(super) fn send(&mut self, db: usize, requests: &Requests) -> Result<Vec<Value>> {
         let (began, mut is_told) = (Instant::now(), false);
         loop {
@@ -132,7 +132,7 @@ impl Peer {
                 Err(error) => return Err(error.into()),
             };
             if began.elapsed() > ABSENCE_MAX {
-                // No caller may take this for a break that passes.
+                // Return `Other`, so that callers do not treat the failure as transient and retry again.
                 return Err(TransferError::Other(failure.to_string()));
             }
             if !std::mem::replace(&mut is_told, true) {
@@ -168,7 +168,7 @@ impl Peer {
         Ok(self.fields(section)?.into_iter().find(|(name, _)| name == field).map(|(_, value)| value))
     }
 
-    /// The databases that have keys, each with their number.
+    /// The databases that have keys, each with its number of keys.
     pub(super) fn databases(&mut self) -> Result<Vec<(usize, u64)>> {
         let parse = |(name, value): (String, String)| {
             Some((
@@ -179,7 +179,7 @@ impl Peer {
         Ok(self.fields("keyspace")?.into_iter().filter_map(parse).filter(|(_, keys)| *keys > 0).collect())
     }
 
-    /// The next names of a database, and the next cursor. 0 is the first and the last.
+    /// Runs one SCAN. Returns key names and the next cursor, which is `None` at the end. The first cursor is 0.
     pub(super) fn scan(&mut self, db: usize, cursor: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
         let Value::Array(reply) = self.ask_in(db, &[b"SCAN", cursor, b"COUNT", SCAN_COUNT])? else {
             return Err(self.refusal(b"an unknown reply to SCAN"));
@@ -255,7 +255,8 @@ impl Peer {
         Ok(Dumped { key: key.clone(), payload: payload.map(readable), deadline_ms })
     }
 
-    /// The texts of its libraries. A server that refuses to show them has none, unless INFO counts some.
+    /// The source code of the server's function libraries. If the server refuses FUNCTION DUMP, that is an error only
+    /// if INFO shows libraries.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
         match self.send(0, &Requests::of(&[b"FUNCTION", b"DUMP"]))?.pop() {
             Some(Value::Bulk(payload)) => {
@@ -269,7 +270,8 @@ impl Peer {
     }
 }
 
-/// RESTORE refuses the payloads of a later Redis or Valkey, whatever their type is.
+/// Gives a DUMP payload a known RDB version. RESTORE would refuse the version of a later Redis or Valkey, even for a
+/// type that it can read.
 fn readable(payload: Bytes) -> Bytes {
     rdb::with_known_version(&payload).map_or(payload, Bytes::from)
 }

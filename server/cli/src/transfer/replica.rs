@@ -1,7 +1,8 @@
 //! Reads a Redis or a Valkey as its replica does: a snapshot, and then its writes.
 //!
-//! The destination is no replica. It expires keys by its own clock, refuses commands over several slots, and may not know
-//! an option. So a write is passed on as it is only if it gives the same result. Otherwise its keys become *dirty*:
+//! The destination is not a real replica. It expires keys by its own clock, refuses commands over several slots, and
+//! may not know an option. So a write is passed on as it is only if it gives the same result. Otherwise its keys become
+//! *dirty*:
 //!
 //! ```text
 //!  in sync ── a write cannot be passed on ──► dirty ── DUMP at offset n, RESTORE ──► ahead ── the stream passes n ──► in sync
@@ -43,14 +44,14 @@ const ACK_EVERY: Duration = Duration::from_millis(250);
 /// Dirty keys are copied again after this many times the duration of the last round, so that large ones leave the source
 /// time for its clients.
 const REST_FACTOR: u32 = 4;
-/// A key with a shorter TTL may expire between the question for it and the write.
+/// A key with a shorter TTL may expire at the destination between the PTTL check and the write.
 const TTL_MS_MIN: i64 = 1000;
 
 /// Commands of the stream that change no key.
 const IGNORED: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
-/// Commands whose result depends on more than the keys that they name, or on the server: fields may have expired early, and
-/// equal HyperLogLogs may have different bytes. Before Redis 7 the stream has relative TTLs, which would
-/// start late and get jitter.
+/// Commands that are not replayed; their keys are copied again instead. Their result depends on more than the keys that
+/// they name, or on the server: fields may have expired early, and equal HyperLogLogs may have different bytes. Before
+/// Redis 7 the stream has relative TTLs, which would start late and get jitter.
 const COPIED: [&str; 17] = [
     "expire",
     "pexpire",
@@ -116,9 +117,10 @@ struct Position {
 /// The keys that are not in sync.
 #[derive(Default)]
 struct Keys {
-    /// Bound: the source's keys.
+    /// The keys that must be copied again. Bound: the source's keys.
     dirty: BTreeSet<Name>,
-    /// Each with the offset up to which it has the writes. Bound: the keys that were dirty within the stream's lag.
+    /// Keys that were copied again, each with the stream offset that its copy already includes. Bound: the keys that
+    /// were dirty within the stream's lag.
     ahead: HashMap<Name, u64>,
 }
 
@@ -141,7 +143,7 @@ enum WriteKind {
 struct Replica<'r, 'a> {
     copier: &'r mut Copier<'a>,
     source: &'r Target,
-    /// `None`: a snapshot is needed.
+    /// The position from which the stream resumes. `None`: a snapshot is needed.
     position: Option<Position>,
     /// Whether the destination has nothing from an earlier snapshot.
     is_clean: bool,
@@ -208,7 +210,7 @@ impl Replica<'_, '_> {
         }
     }
 
-    /// Returns the database in which the stream begins.
+    /// Copies the source's snapshot. Returns the database in which the replication stream begins.
     fn take_snapshot(&mut self, link: &mut Client) -> Result<usize> {
         if !self.is_clean {
             self.copier.check_source_has_keys()?;
@@ -228,7 +230,7 @@ impl Replica<'_, '_> {
         Ok(db)
     }
 
-    /// Passes writes on until a signal has come, and all that the source had at that moment is copied.
+    /// Forwards the source's writes. After a signal, returns once all writes up to that moment are copied.
     fn follow(&mut self, link: &mut Client) -> Result<()> {
         let job = self.copier.job;
         job.report.begin_following(&self.source.node);
@@ -256,7 +258,7 @@ impl Replica<'_, '_> {
             if self.pass_on(link)? {
                 heard = Instant::now();
             } else if heard.elapsed() > PATIENCE / 2 {
-                // A source sends PING every ten seconds.
+                // A live source sends PING every ten seconds, so this silence means a broken link.
                 return Err(link.unreachable(std::io::ErrorKind::TimedOut.into()).into());
             }
         }
@@ -293,7 +295,8 @@ impl Replica<'_, '_> {
                 self.keys.dirty.extend(self.keys.ahead.drain().map(|(key, _)| key));
             }
             "function" => self.copier.copy_libraries()?,
-            // Queues use these, and may be long. So only the key that gets the element is copied again.
+            // Job queues use these commands, and may be too long to copy. So replay the removal, and copy only the key
+            // that receives the element.
             "lmove" | "rpoplpush" | "smove" if words.len() >= 3 && words[1] != words[2] => {
                 let is_left = words.get(3).is_some_and(|side| side.eq_ignore_ascii_case(b"left"));
                 let removal = if name == "smove" {
@@ -333,7 +336,7 @@ impl Replica<'_, '_> {
         Ok(())
     }
 
-    /// Also returns whether the destination knows the command.
+    /// Returns a command's keys, and whether the destination knows the command.
     fn keys_of(&mut self, db: usize, words: &[Bytes]) -> Result<(Vec<Name>, bool)> {
         let spec = command::lookup(&words[0]).map(command::spec);
         let word = |at: usize| words.get(at).map_or(&[][..], |word| word);
@@ -343,7 +346,7 @@ impl Replica<'_, '_> {
         let question: Vec<&[u8]> =
             [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(words.iter().map(|it| &it[..])).collect();
         let Some(Value::Array(keys)) = self.copier.source()?.send(0, &Requests::of(&question))?.pop() else {
-            // The new name of a renamed command may be a secret.
+            // Do not print the command's name: the new name of a renamed command may be a secret.
             self.copier
                 .job
                 .report
@@ -396,7 +399,8 @@ impl Replica<'_, '_> {
         Ok(())
     }
 
-    /// Sends the batch. A key that the destination lacks may be new, or may have expired or been evicted there.
+    /// Sends the batch. If an update finds its key missing at the destination, the key becomes dirty: it may have
+    /// expired or been evicted there.
     fn flush(&mut self, batch: &mut Batch) -> Result<()> {
         let Batch { requests, writes, db } = std::mem::take(batch);
         if writes.is_empty() {

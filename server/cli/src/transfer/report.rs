@@ -16,7 +16,7 @@ use super::{Result, TransferError};
 
 /// The time between two lines of progress, if there is no terminal.
 const MENTION_EVERY: Duration = Duration::from_secs(5);
-/// The keys that the summary names for each reason.
+/// How many example keys the summary lists for each reason.
 const EXAMPLES_MAX: usize = 3;
 const FOLLOWING: &str = "following";
 
@@ -46,7 +46,7 @@ struct State {
     lags: BTreeMap<String, u64>,
 }
 
-/// The hashes of some keys, which may be reported again and again, and the names of the first.
+/// The keys reported for one reason: their hashes, so that each counts once, and the first few names as examples.
 #[derive(Default)]
 struct Keys(BTreeSet<u64>, Vec<String>);
 
@@ -143,14 +143,14 @@ impl Report {
         self.advance(state, 0);
     }
 
-    /// `copied` of `handled` keys were written.
+    /// Records that `handled` keys were processed, of which `copied` were written.
     pub(super) fn count_copied(&self, copied: u64, handled: u64) {
         let state = &mut *self.state.lock();
         state.copied += copied;
         self.advance(state, handled);
     }
 
-    /// Takes back keys that are copied again.
+    /// Subtracts keys that will be copied again, so that they do not count twice.
     pub(super) fn uncount_copied(&self, keys: u64) {
         self.state.lock().copied -= keys;
     }
@@ -173,7 +173,7 @@ impl Report {
         self.state.lock().libraries.insert(xxh3_64(text));
     }
 
-    /// `reason` follows "because".
+    /// Records a key that was not copied. The summary prints `reason` after the word "because".
     pub(super) fn leave_out(&self, reason: &str, key: &[u8]) {
         add(&mut self.state.lock().left_out, reason, key);
     }
@@ -211,7 +211,7 @@ impl Report {
         if state.different.is_empty() && state.left_out.is_empty() && copied.is_ok() {
             lines.push(format!("Verified: {} keys, no difference", HumanCount(state.compared)));
         }
-        // The exit code says the same.
+        // Ignore a closed output: the exit code still reports the result.
         let _ = writeln!(io::stdout(), "{}", lines.join("\n"));
         copied?;
         match (state.left_out.is_empty(), state.different.is_empty()) {

@@ -21,15 +21,16 @@ use crate::{
     client::{Client, Requests},
 };
 
-/// The time in which the invalidations of all nodes of a cluster arrive.
+/// How long to wait for the invalidations of all nodes of a cluster.
 const SETTLING: Duration = Duration::from_millis(200);
-/// As for the dirty keys of a replica.
+/// Dirty keys are copied again after this many times the duration of the last round, which leaves the source time for
+/// its clients.
 const REST_FACTOR: u32 = 2;
 
 /// The connection for invalidations, and what it has reported.
 struct Tracker {
     link: Client,
-    /// Invalidations name no database. Bound: the source's keys.
+    /// The changed keys, without their databases, which invalidations do not name. Bound: the source's keys.
     dirty: BTreeSet<Bytes>,
     /// Whether any key may have changed.
     is_flushed: bool,
@@ -122,7 +123,7 @@ fn run(copier: &mut Copier<'_>, tracker: &mut Tracker, source: &Target, mut has_
             continue;
         }
         if is_last {
-            // Changes of consumer groups cause no invalidation.
+            // Copy all streams again, because changes of consumer groups cause no invalidation.
             tracker.dirty.append(&mut copier.streams);
         }
         tracker.copy_dirty(copier)?;

@@ -90,17 +90,17 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     choice("supervised", &["upstart", "systemd", "auto", "no"], "no").fixed(),
     text("shutdown-on-sigint", "default"),
     text("shutdown-on-sigterm", "default"),
-    // The cluster's secret encrypts all connections between nodes, whatever these say.
+    // The cluster's secret encrypts all connections between nodes, regardless of these parameters.
     switch("tls-cluster", "no"),
     switch("tls-replication", "no"),
     text("tls-client-cert-file", ""),
     text("tls-client-key-file", ""),
     text("tls-client-key-file-pass", "").hidden(),
-    // No supported cipher suite uses such parameters.
+    // No supported cipher suite uses Diffie-Hellman parameters from a file.
     text("tls-dh-params-file", ""),
-    // Clients keep their sessions themselves.
+    // The node has no TLS session cache: clients keep their session tickets.
     count("tls-session-cache-size", "20480"),
-    // The files are checked every second.
+    // Certificate files are always checked for changes every second.
     count("tls-auto-reload-interval", "0"),
     integer("max-new-tls-connections-per-cycle", 1, 1000, "1"),
 ];

@@ -9,21 +9,21 @@ pub(crate) enum Form {
     Switch,
     /// A whole number within bounds.
     Integer {
-        /// The least.
+        /// The smallest allowed value.
         min: i64,
-        /// The greatest.
+        /// The largest allowed value.
         max: i64,
     },
     /// Bytes, such as `100mb`.
     Size {
-        /// The least.
+        /// The smallest allowed size.
         min: i64,
     },
     /// Bytes, or a percentage of `maxmemory`, such as `5%`, which is stored as a negative number.
     SizeOrPercent,
     /// A duration, such as `10s`. Stored in ms.
     Duration {
-        /// The longest, in ms.
+        /// The longest allowed duration, in ms.
         max_ms: i64,
     },
     /// A duration, or `never`, which is stored as -1.
@@ -52,7 +52,7 @@ impl Form {
         Self::Integer { min, max: i64::MAX }
     }
 
-    /// Any number from `min` to the largest of 32 bits, as for many parameters of Redis.
+    /// Any number from `min` to `i32::MAX`, as for many parameters of Redis.
     pub(super) const fn from_i32(min: i64) -> Self {
         Self::Integer { min, max: i32::MAX as i64 }
     }
@@ -74,7 +74,7 @@ impl Form {
     /// Parses a value.
     ///
     /// # Errors
-    /// The mistake, in Redis's words where it has some.
+    /// The value is invalid. The message is Redis's where Redis has one.
     pub(crate) fn read<'a>(&self, text: &'a str) -> Result<Value<'a>, String> {
         let number = match self {
             Self::Switch => read_switch(text)?,

@@ -27,19 +27,19 @@ pub struct Parameter {
     pub name: &'static str,
     /// An older name of the same parameter.
     pub(crate) alias: Option<&'static str>,
-    /// The form of its values.
+    /// The form of the parameter's values.
     pub(crate) form: Form,
-    /// Whether it cannot change while the node runs.
+    /// Whether the parameter cannot change while the node runs.
     pub is_fixed: bool,
-    /// Whether all nodes of a cluster share its value: see `peers::catalog`.
+    /// Whether all nodes of a cluster share the parameter's value: see `peers::catalog`.
     pub is_of_cluster: bool,
-    /// The cluster version from which `CONFIG SET` may change it.
+    /// The cluster version from which `CONFIG SET` may change the parameter.
     pub since: u16,
-    /// Whether its value must not appear in logs.
+    /// Whether the parameter's value must not appear in logs.
     pub is_secret: bool,
-    /// Whether `CONFIG GET` hides it.
+    /// Whether `CONFIG GET` hides the parameter.
     pub is_hidden: bool,
-    /// Its effect, for the documentation and `--help`.
+    /// The parameter's effect, for the documentation and `--help`.
     pub doc: &'static str,
     access: Access,
 }
@@ -135,7 +135,7 @@ impl Parameter {
         self.secret()
     }
 
-    /// Whether its value lives in the cluster's catalog: as a shared setting, or as users.
+    /// Whether the parameter's value lives in the cluster's catalog: as a shared setting, or as users.
     #[must_use]
     pub fn is_in_catalog(&self) -> bool {
         self.is_of_cluster || ["requirepass", "user"].contains(&self.name)

@@ -2,7 +2,7 @@
 
 use super::{Form, Parameter};
 
-/// The save point that stands for an append-only file.
+/// The save point (seconds, changes) that replaces an append-only file.
 const FREQUENT: (u64, u64) = (10, 1);
 
 pub(super) const PARAMETERS: &[Parameter] = &[

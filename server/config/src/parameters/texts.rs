@@ -116,7 +116,7 @@ pub(super) fn show_listen(listen: &[SocketAddr]) -> String {
     listen.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// An address after `-` is left out if the machine does not have it.
+/// Parses `bind`. An address with the prefix `-` is optional: it is skipped if the machine does not have it.
 pub(crate) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketAddr>, String> {
     let (port, mut bound) = (listen.first().map_or(6379, SocketAddr::port), Vec::new());
     for word in text.split_ascii_whitespace() {
