@@ -16,10 +16,11 @@ use crate::{
 };
 
 const PIPELINE_KEYS: usize = 2000;
-/// An owner waits a second for its replica, and then replies all the same. So only a quicker reply proves anything.
+/// An owner waits one second for its replica, and then replies anyway. So only a faster reply proves that the replica
+/// has the deletion.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(900);
 const ATTEMPTS: usize = 5;
-/// INVALIDATE visits every key of the database.
+/// The timeout is long, because INVALIDATE visits every key of the database.
 const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) struct Cache<'a> {
@@ -49,13 +50,13 @@ impl<'a> Cache<'a> {
         let cache = Self { config, for_keys: builder.build().await?, for_prefixes };
         cache.refuse_kept_keys().await?;
         for template in config.tables.values().flat_map(|table| &table.keys) {
-            // A void token tests the permission, and changes nothing.
+            // Check the permission for RELEASE. With an invalid token the command changes nothing.
             cache.for_keys.cmd(Cmd::new("RELEASE").arg(&template.head).arg("void")).await?;
         }
         Ok(cache)
     }
 
-    /// Returns when the replicas have the deletions.
+    /// Deletes the batches' keys and prefixes. Returns when the replicas have the deletions.
     pub(crate) async fn delete<'b>(&self, batches: impl Iterator<Item = &'b Batch<'b>> + Clone) -> Result<()> {
         let mut keys = batches.clone().flat_map(Batch::keys).peekable();
         while keys.peek().is_some() {
@@ -70,7 +71,7 @@ impl<'a> Cache<'a> {
                 Vec::from_iter(keys.iter().map(|key| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<i64>()));
             let began = Instant::now();
             if self.for_keys.pipeline(commands).await?.contains(&0) {
-                // An owner of version 0.1.
+                // Fall back to DEL: an owner of version 0.1 does not support `RELEASE … ALL`.
                 self.for_keys.del(keys).await?;
             }
             if began.elapsed() < ACKNOWLEDGED_WITHIN {

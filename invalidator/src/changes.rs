@@ -14,12 +14,12 @@ use crate::{
     visibility::{Commits, await_snapshot},
 };
 
-/// A batch ends with the row that fills this, or as soon as the stream pauses.
+/// A batch ends when it reaches this size, or as soon as the stream pauses.
 const BATCH_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
 pub(crate) struct Batch<'a> {
-    /// Each key ends with NUL, which no text of PostgreSQL contains.
+    /// The keys to delete, each terminated by NUL, which PostgreSQL's text values cannot contain.
     keys: String,
     pub(crate) prefixes: BTreeSet<&'a str>,
     pub(crate) commits: Commits,
@@ -40,10 +40,10 @@ impl Batch<'_> {
 /// The keys and prefixes that depend on one table or partition.
 #[derive(Default)]
 struct Relation<'a> {
-    /// Each with the indexes of its columns.
+    /// The key templates, each with the indexes of its columns in a row.
     templates: Vec<(&'a Template, Vec<usize>)>,
     prefixes: Vec<&'a str>,
-    /// The log lacks something that a key needs, so each change invalidates the prefixes.
+    /// Whether keys cannot be built from the logged rows. Then each change invalidates the table's prefixes.
     is_opaque: bool,
 }
 
@@ -61,7 +61,8 @@ impl Relation<'_> {
 struct Transaction<'a> {
     xid: u32,
     commit_start: Lsn,
-    /// Prefixes that a batch has already. Once is enough, because all rows become visible together.
+    /// The prefixes that this transaction has already added to a batch. Once is enough, because all its rows become
+    /// visible together.
     prefixes: BTreeSet<&'a str>,
 }
 
@@ -83,7 +84,8 @@ impl<'a> Changes<'a> {
         let mut batch = Batch::default();
         loop {
             match decode(&self.stream.copy_data().await?)? {
-                // Without this, the slot would hold the log while only other tables change.
+                // Confirm keepalive positions, too. Otherwise the replication slot would retain WAL while only other
+                // tables change.
                 Event::Keepalive { sent } if self.transaction.is_none() => batch.end = batch.end.max(sent),
                 Event::Keepalive { .. } | Event::Other => {}
                 Event::Begin { commit_start, xid } => {
@@ -104,7 +106,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Without `rows`, all rows have changed.
+    /// Adds the keys of changed rows to the batch. `rows` is `None` if all rows have changed (TRUNCATE).
     fn add(&mut self, batch: &mut Batch<'a>, oid: u32, rows: Option<&[Tuple<'_>]>) -> Result<()> {
         let (Some(transaction), Some(relation)) = (&mut self.transaction, self.relations.get(&oid)) else {
             return Err(Error::Protocol("row"));
@@ -115,7 +117,8 @@ impl<'a> Changes<'a> {
         }
         if batch.commits.xids.last() != Some(&transaction.xid) {
             batch.commits.xids.push(transaction.xid);
-            // A standby's position is always the end of a record.
+            // A standby's replay position is always the end of a record. So any position after the commit record's
+            // start includes the commit.
             batch.commits.replayed = transaction.commit_start.saturating_add(1);
         }
         metrics::ROWS.add(rows.is_some().into());
@@ -126,11 +129,12 @@ impl<'a> Changes<'a> {
         let mut relation = Relation::default();
         let mut tables = self.tables_of(oid).await?;
         if tables.is_empty() {
-            // This very transaction may have made the partition.
+            // The current transaction may have created the partition. Wait until it is visible, and look again.
             await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
             tables = self.tables_of(oid).await?;
         }
-        // The catalog is newer than the log, so the relation may have been one of the tables.
+        // PostgreSQL's catalog is newer than the WAL being read. A relation that was dropped, renamed or detached since
+        // may have been a configured table.
         let is_unchanged = format!(
             "({oid}, {}) IN (SELECT oid, relname FROM pg_class JOIN pg_get_publication_tables('{}') ON relid = oid)",
             escape_literal(name),

@@ -1,4 +1,5 @@
-//! Finds what would make the invalidator miss a change or harm the database. It only reads.
+//! Checks the database for settings that would make the invalidator miss a change or harm the database. The checks only
+//! read.
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
@@ -11,15 +12,15 @@ use crate::{
 
 #[derive(Default)]
 pub(crate) struct Findings {
-    /// A script for psql.
+    /// A psql script that describes and fixes the problems.
     script: Vec<String>,
-    /// Some changes do not reach the stream.
+    /// Whether some changes are missing from the replication stream.
     pub(crate) has_gap: bool,
-    /// A table is unfit, and no statement of the script mends it.
+    /// Whether a table has a problem that the script cannot fix.
     has_wrong_table: bool,
-    /// The configured tables as SQL writes them, and their OIDs.
+    /// The configured tables, each as its SQL name and its OID.
     pub(crate) tables: Vec<[String; 2]>,
-    /// Their descendants.
+    /// The partitions and child tables of the configured tables.
     parts: Vec<String>,
 }
 
@@ -28,7 +29,8 @@ impl Findings {
         if self.script.is_empty() { Ok(()) } else { Err(Error::NotReady(self.script)) }
     }
 
-    /// Any user of the database can choose names, and a superuser runs the script. No name may end the comment.
+    /// Adds an SQL comment. Control characters are replaced to prevent SQL injection: any database user can put a line
+    /// break into a name, and a superuser runs the script.
     fn comment(&mut self, text: &str) {
         self.script.push(format!("-- {}", text.replace(char::is_control, " ")));
     }
@@ -59,7 +61,7 @@ pub(crate) async fn server(primary: &mut Connection, config: &Postgres) -> Resul
             "-- Commits could wait for the invalidator. List only your standbys in synchronous_standby_names, without *.",
         ),
         (
-            // Amazon RDS grants a role instead of the attribute.
+            // Amazon RDS grants a role instead of the REPLICATION attribute.
             "NOT EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolreplication OR rolsuper)
                 OR rolname = 'rds_replication' AND pg_has_role(oid, 'member'))",
             &grant,
@@ -93,7 +95,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
             ));
         }
     }
-    // This comes last, because UPDATE fails on a published table without a replica identity.
+    // Publish the tables last, because UPDATE fails on a published table without a replica identity.
     if findings.has_gap && !findings.has_wrong_table {
         let tables = Vec::from_iter(findings.tables.iter().map(|[name, _]| name.as_str())).join(", ");
         findings.comment("The publication must have all changes of the tables.");
@@ -147,7 +149,7 @@ async fn check_table(
         }
         if has_identity != "t" {
             findings.comment(&format!("The log lacks old values that the keys of {part} need."));
-            // All queries of the table queue behind an ALTER that waits.
+            // Set a lock timeout: while the ALTER waits for its lock, it blocks all queries of the table.
             findings.script.push(format!("SET lock_timeout = '1s'; ALTER TABLE {part} REPLICA IDENTITY FULL;"));
         }
         findings.has_gap |= is_published != "t";

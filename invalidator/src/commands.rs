@@ -16,8 +16,8 @@ use crate::{
 
 const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_TABLE_CHECK: usize = 5;
-/// The SQLSTATEs of a stream that cannot pass a part of the log: the publication did not exist then, or a row has a byte
-/// that is invalid, or has no form in UTF-8.
+/// The SQLSTATEs after which the stream is stuck for good: the publication did not exist at that WAL position, or a row
+/// has a byte that is invalid or cannot be converted to UTF-8.
 const IMPASSABLE: [&str; 3] = ["42704", "22021", "22P05"];
 
 fn print(line: &str) -> Result<()> {
@@ -76,7 +76,8 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     }
 }
 
-/// A mistake ends the program only at the start. Later it keeps trying, and its metrics show the slot meanwhile.
+/// Runs the invalidator. A permanent error ends the program only during startup. After that every error is retried, so
+/// that the metrics keep reporting the replication slot.
 pub(crate) async fn run(config: &Config) -> Result<Infallible> {
     for mut standby in Standby::all(&config.postgres) {
         standby.poll(&config.postgres).await.or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
@@ -94,7 +95,8 @@ pub(crate) async fn run(config: &Config) -> Result<Infallible> {
     }
 }
 
-/// Returning closes all connections, so PostgreSQL never waits for an instance that cannot confirm.
+/// Streams changes until an error occurs. Returning closes all connections, so PostgreSQL never waits for an instance
+/// that cannot confirm positions.
 async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut bool) -> Result<Infallible> {
     let postgres = &config.postgres;
     let mut primary = open_primary(config).await?;
@@ -131,10 +133,10 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
     }
 }
 
-/// Fails when the database is no longer fit. It also fails at a shutdown, which first ends ordinary connections and then
-/// waits for replication streams.
+/// Repeats the database checks until one fails. This also detects a PostgreSQL shutdown, which closes ordinary
+/// connections first and then waits for replication streams to end.
 async fn watch(primary: &mut Connection, config: &Config, has_gap: &mut bool) -> Result<Infallible> {
-    // A frozen instance must lose its lock.
+    // The timeout releases the advisory lock of a frozen instance, so that another instance can take over.
     primary.query::<0>("SET idle_session_timeout = '20s'").await?;
     let tables = check::all(primary, config).await?.tables;
     loop {

@@ -23,7 +23,7 @@ pub(crate) struct Config {
     pub(crate) postgres: Postgres,
     #[serde(default)]
     pub(crate) cache: Nodes,
-    /// By their names as SQL writes them.
+    /// The configured tables, by their SQL names.
     pub(crate) tables: BTreeMap<String, Table>,
 }
 
@@ -34,12 +34,12 @@ pub(crate) struct Postgres {
     pub(crate) user: String,
     pub(crate) database: String,
     pub(crate) ca_file: Option<PathBuf>,
-    /// Also names the replication slot.
+    /// The name of the publication. The replication slot is named after it.
     #[serde(default = "default_publication")]
     pub(crate) publication: String,
     #[serde(default)]
     pub(crate) standbys: Vec<String>,
-    /// How far the standbys that are not listed may be behind.
+    /// The replication lag to allow for standbys that are not listed.
     #[serde(default)]
     pub(crate) delay_ms: u32,
     #[serde(default)]
@@ -78,7 +78,7 @@ impl Default for Nodes {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Table {
     pub(crate) keys: Vec<Template>,
-    /// These are invalidated when the changed rows are not known.
+    /// The key prefixes that are invalidated when the changed rows are not known.
     pub(crate) prefixes: Vec<String>,
 }
 
@@ -90,7 +90,8 @@ impl Config {
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let text = fs::read_to_string(path).map_err(|error| in_file(path, error))?;
         let config: Self = toml::from_str(&text).map_err(|error| {
-            // The error's own text quotes the line, which may hold a password.
+            // Report only the line number and the message. The full TOML error quotes the line, which may hold a
+            // password.
             let line =
                 text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
             in_file(path, format_args!("line {}: {}", line + 1, error.message()))
@@ -103,7 +104,7 @@ impl Config {
     }
 
     fn mistake(&self) -> Option<String> {
-        // Statements contain this name without escapes.
+        // Restrict the name, because it is inserted into SQL statements without escaping.
         let name = &self.postgres.publication;
         if !(1..=40).contains(&name.len()) || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
         {

@@ -26,26 +26,27 @@ use crate::{
     config::{Postgres, trusting},
 };
 
-/// A position in the log, in bytes.
+/// A position in PostgreSQL's write-ahead log (WAL), in bytes.
 pub(crate) type Lsn = u64;
 
 pub(crate) const APPLICATION_NAME: &str = "rondache_invalidator";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than `statement_timeout`, so that a living server ends its own work.
+/// How long to wait for the server. Longer than `statement_timeout`, so that a live server cancels a slow statement
+/// first.
 const SILENCE_MAX: Duration = Duration::from_secs(70);
 const READ_BYTES: usize = 64 << 10;
 const SETTINGS: [(&str, &str); 13] = [
     ("application_name", APPLICATION_NAME),
     ("statement_timeout", "60s"),
     ("idle_session_timeout", "0"),
-    // A key must not depend on the server's defaults.
+    // Fix the text format of column values, so that keys do not depend on the server's defaults.
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO"),
     ("TimeZone", "UTC"),
     ("IntervalStyle", "postgres"),
     ("bytea_output", "hex"),
     ("extra_float_digits", "1"),
-    // An instance whose machine has died must release its slot and its lock.
+    // These timeouts make PostgreSQL release the replication slot and the lock if this instance's machine dies.
     ("wal_sender_timeout", "20s"),
     ("tcp_keepalives_idle", "10"),
     ("tcp_keepalives_interval", "2"),
@@ -66,7 +67,7 @@ pub(crate) struct Reader {
 
 pub(crate) struct Writer(Box<dyn AsyncWrite + Unpin>);
 
-/// After an error or a cancelled call it must be dropped.
+/// A connection to PostgreSQL. Drop it after an error or a cancelled call.
 pub(crate) struct Connection {
     pub(crate) reader: Reader,
     pub(crate) writer: Writer,
@@ -146,7 +147,7 @@ impl Connection {
         self.query(sql).await?.pop().ok_or(Error::Protocol("empty result"))
     }
 
-    /// Whether a condition of SQL is true.
+    /// Evaluates an SQL condition on the server.
     pub(crate) async fn holds(&mut self, condition: &str) -> Result<bool> {
         Ok(self.row(&format!("SELECT {condition}")).await? == ["t"])
     }
@@ -228,10 +229,11 @@ impl Writer {
         Ok(self.0.flush().await?)
     }
 
-    /// Lets the slot advance to `position`, unless that is 0. Asks for a keepalive, so that silence means a fault.
+    /// Confirms `position`, so that the replication slot advances; 0 confirms nothing. Also requests a keepalive, so
+    /// that a silent server can be treated as failed.
     pub(crate) async fn confirm(&mut self, position: Lsn) -> Result<()> {
         let mut status = vec![b'r'];
-        // Written, flushed, applied, and a time that is only displayed.
+        // The fields are the written, flushed and applied positions, and a timestamp that PostgreSQL only displays.
         [position, position, position, 0].into_iter().for_each(|field| status.put_u64(field));
         status.push(1);
         self.send(|out| frontend::CopyData::new(&status[..]).map(|data| data.write(out))).await

@@ -1,4 +1,4 @@
-//! The invalidator's errors, and which of them may end without an operator.
+//! The invalidator's errors, and which of them are transient.
 
 use std::{io, path::PathBuf};
 
@@ -10,7 +10,8 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub(crate) enum Error {
     #[error("{}: {problem}", path.display())]
     File { path: PathBuf, problem: String },
-    /// Each entry is a comment of SQL, followed by the statement that mends it, if there is one.
+    /// The database is not set up correctly. Each entry is an SQL comment on a problem, followed by the statement that
+    /// fixes it, if there is one.
     #[error("the database is not ready:\n{}", .0.join("\n"))]
     NotReady(Vec<String>),
     #[error("cannot reach PostgreSQL at {0}: {1}")]
@@ -56,7 +57,7 @@ impl Error {
             Self::Unreachable(..) | Self::Connection(_) | Self::SlotInUse | Self::SlowReplicas => true,
             // A lost connection, too many connections, an object in use, a shutdown.
             Self::Postgres { code, .. } => ["08", "53300", "55", "57"].iter().any(|class| code.starts_with(class)),
-            // The client has a refused login only as the text of its reason.
+            // Search the text: the client reports a refused login only in the error's message.
             Self::Cache(error) => {
                 !matches!(error, ClientError::Config(_))
                     && !["NOPERM", "NOAUTH", "WRONGPASS"].iter().any(|code| error.to_string().contains(code))

@@ -5,8 +5,9 @@
 //!   messages      rows        keys       └─ visibility
 //! ```
 //!
-//! [`check`] decides whether the database is fit, and [`slot`] covers gaps in the stream. After any error [`commands`]
-//! begins anew at the confirmed position, because a repeated deletion is harmless. All of it runs in one thread.
+//! [`check`] decides whether the database is set up correctly, and [`slot`] covers gaps in the stream. After any error
+//! [`commands`] begins anew at the confirmed position, because a repeated deletion is harmless. All of it runs in one
+//! thread.
 
 mod cache;
 mod changes;
@@ -74,7 +75,8 @@ async fn execute(options: Options) -> Result<()> {
     }
 }
 
-/// There is nothing to save at a stop. But the first process of a container ignores the signals that it does not handle.
+/// Runs `work` until a signal stops it. There is nothing to save, but a handler is needed: PID 1 of a container ignores
+/// unhandled signals.
 async fn until_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<()> {
     let listen = |kind| signal(kind).map_err(|error| Error::System("handle signals", error));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);

@@ -24,7 +24,8 @@ pub(crate) static ERRORS: Metric = Metric::new("errors_total", "Errors after whi
 pub(crate) static SLOT_BYTES: Metric = Metric::new("slot_bytes", "The log that the replication slot holds.");
 static LAG: Metric = Metric::new("lag_seconds", "The age of the newest log position that is known to be confirmed.");
 
-/// Where the log ended at past times. Only the first is confirmed. Leaving marks out can only overstate the lag.
+/// Samples of the WAL's end position with their times, for the lag metric. Only the first sample is confirmed. Skipping
+/// samples can only overstate the lag.
 static MARKS: Mutex<VecDeque<(Lsn, Instant)>> = Mutex::new(VecDeque::new());
 const MARKS_MAX: usize = 3600;
 
@@ -69,7 +70,7 @@ async fn page() -> String {
 }
 
 pub(crate) async fn serve(address: SocketAddr) -> io::Result<()> {
-    // The lag must also grow if PostgreSQL is never reached.
+    // Take a first sample, so that the lag grows even if PostgreSQL is never reached.
     record_positions(0, 0);
     let listener = TcpListener::bind(address).await?;
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr()?);

@@ -4,8 +4,9 @@
 //! stream ─► delete ─► queue ─► visible? delete ─► queue ─► a second later: delete ─► confirm
 //! ```
 //!
-//! The first pass is for speed. The second removes values that were loaded while queries still saw the old row. The
-//! third removes those whose load was under way at the second. Batches keep their order, and any error ends all passes.
+//! The first pass removes stale values as early as possible. The second removes values that were loaded while queries
+//! still saw the old row. The third removes values whose load was still running during the second pass. Batches keep
+//! their order, and any error ends all passes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -51,7 +52,8 @@ impl<'a> Queue<'a> {
         self.pushed.notify_one();
     }
 
-    /// Returns the first entry a little after it is due, so that its successors can share its requests.
+    /// Returns the first entry slightly after it is due, so that the following entries can be deleted in the same
+    /// requests.
     async fn pop(&self) -> Entry<'a> {
         loop {
             let first = self.entries.borrow_mut().pop_front();
@@ -81,7 +83,8 @@ pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (R
             let batch = changes.next().await?;
             let due = Instant::now() + Duration::from_millis(config.postgres.delay_ms.into());
             cache.delete([&batch].into_iter()).await?;
-            // Each of the two queues may have twice the capacity that it needs.
+            // Count the entry four times: there are two queues, and each may have allocated twice the capacity that it
+            // uses.
             let bytes = (batch.heap_bytes() + 4 * size_of::<Entry<'_>>()).min(QUEUED_BYTES_MAX);
             let _room = room.acquire_many(bytes as u32).await.expect("the semaphore is never closed");
             deleted_once.push(Entry { batch, due, _room });

@@ -18,7 +18,7 @@ pub(crate) enum Event<'a> {
     Commit {
         end: Lsn,
     },
-    /// Precedes a table's first row, and the first after each change of its definition.
+    /// Describes a table. Sent before the table's first row, and again after its definition changes.
     Relation {
         oid: u32,
         name: &'a str,
@@ -42,7 +42,7 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
     let input = &mut message;
     match input.try_get_u8()? {
         b'k' => return Ok(Event::Keepalive { sent: input.try_get_u64()? }),
-        // Two positions and a time.
+        // Skip the XLogData header: two WAL positions and a timestamp.
         b'w' => take(input, 24)?,
         _ => return Err(Error::Protocol("kind of replication message")),
     };
@@ -73,7 +73,7 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
             let (count, _options) = (input.try_get_u32()?, input.try_get_u8()?);
             Event::Truncate { oids: (0..count).map(|_| input.try_get_u32()).collect::<Result<_, _>>()? }
         }
-        // Replication origins, and types.
+        // Origin and Type messages, which do not affect keys.
         b'O' | b'Y' => Event::Other,
         _ => return Err(Error::Protocol("kind of change")),
     })
@@ -83,7 +83,8 @@ fn tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple<'a>>
     let (_kind, count) = (input.try_get_u8()?, input.try_get_u16()?);
     let column = |index: usize| match input.try_get_u8()? {
         b'n' => Ok(None),
-        // An unchanged TOAST value. The log has the old row whenever the replica identity has such a value.
+        // An unchanged TOAST value, which the new row omits. Take it from the old row, which is logged whenever the
+        // replica identity has such a value.
         b'u' => Ok(old.get(index).copied().flatten()),
         b't' => {
             let len = input.try_get_u32()? as usize;

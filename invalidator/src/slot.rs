@@ -1,8 +1,9 @@
 //! The replication slot, which is the invalidator's only durable state.
 //!
-//! **If the slot exists, all changes before its position have been deleted.** So a missing slot records the duty to
-//! invalidate all prefixes. A new slot is temporary until that is done, and a crash leaves the duty in place. The name
-//! ends with the timeline, so the slot is also missing after a promotion or a recovery to an earlier time.
+//! **If the slot exists, the keys of all changes before its position have been deleted.** So a missing slot means that
+//! all prefixes must be invalidated. A new slot stays temporary until that is done, so after a crash the slot is still
+//! missing. The slot's name ends with the timeline, so it is also missing after a promotion or a point-in-time
+//! recovery.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::{
     visibility::{Commits, Visibility},
 };
 
-/// The slots of all timelines, for a FROM clause.
+/// An SQL fragment for a FROM clause that selects this invalidator's replication slots of all timelines.
 fn slots(config: &Postgres) -> String {
     format!(
         "pg_replication_slots WHERE database = current_database() AND slot_name ~ '^{}_t[0-9]+$'",
@@ -32,7 +33,7 @@ pub(crate) async fn try_lock(primary: &mut Connection, config: &Postgres) -> Res
     primary.holds(&attempt).await
 }
 
-/// Returns the names of the dropped slots.
+/// Drops this invalidator's replication slots, and returns their names.
 pub(crate) async fn remove(primary: &mut Connection, config: &Postgres) -> Result<Vec<String>> {
     let sql = format!("SELECT slot_name, pg_drop_replication_slot(slot_name) FROM {}", slots(config));
     Ok(primary.query(&sql).await?.into_iter().map(|[name, _]| name).collect())
@@ -52,7 +53,8 @@ pub(crate) async fn observe(primary: &mut Connection, config: &Postgres) -> Resu
     Ok(())
 }
 
-/// Returns the name of a usable slot. The caller holds the lock.
+/// Returns the name of a usable replication slot, and creates the slot if necessary. The caller must hold the advisory
+/// lock.
 pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Cache<'_>) -> Result<String> {
     let postgres = &config.postgres;
     let [_, timeline, _, _] = Connection::open_for_replication(postgres).await?.row("IDENTIFY_SYSTEM").await?;
@@ -68,11 +70,13 @@ pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Ca
         return Err(Error::NotReady(vec![format!("-- Another database has the slot {name}. Change `publication`.")]));
     }
     tracing::warn!("the slot {name} is new or was lost: invalidating all prefixes when open transactions have ended");
-    // Reserves room for the copy. Without room, each attempt would empty the cache and then fail.
+    // Reserve a replication slot for the permanent copy made below. If none were free, each attempt would empty the
+    // cache and then fail.
     primary.row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
     let create = format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
     let [start] = primary.row(&create).await?;
-    // Any of these may have its commit in the log before the slot's start.
+    // A transaction that is still open may have logged its commit before the slot's start, so the stream would miss it.
+    // Wait for all open transactions.
     let open = primary.query("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'").await?;
     let xids = open.iter().map(|[xid]| number(xid)).collect::<Result<_>>()?;
 

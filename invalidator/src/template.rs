@@ -44,7 +44,8 @@ impl Template {
         self.tail.iter().map(|(column, _)| column.as_str())
     }
 
-    /// Takes the values in the order of [`columns`](Self::columns). A row with a NULL among them has no key.
+    /// Builds a key from a row's values, which are in the order of [`columns`](Self::columns). A row with a NULL among
+    /// them has no key.
     pub(crate) fn render<'a>(&self, values: impl Iterator<Item = Option<&'a str>>) -> Option<String> {
         values.zip(&self.tail).try_fold(self.head.clone(), |key, (value, (_, text))| Some(key + value? + text))
     }

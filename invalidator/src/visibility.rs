@@ -1,4 +1,4 @@
-//! Waits until queries see what the log has shown.
+//! Waits until commits from the replication stream are visible to queries.
 //!
 //! The primary writes a commit to the log before snapshots include it. With a synchronous standby that gap has no
 //! bound. Standbys are asked for their replay position, because their snapshots do not list running transactions.
@@ -19,11 +19,11 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Commits {
     pub(crate) xids: Vec<u32>,
-    /// A standby at this position has them all.
+    /// A standby that has replayed up to this position has all these commits.
     pub(crate) replayed: Lsn,
 }
 
-/// The primary's transactions at one moment, with ids of 32 bits as the log has them.
+/// A transaction snapshot of the primary, with 32-bit transaction ids as in the replication stream.
 pub(crate) struct Snapshot {
     xmax: u32,
     running: Vec<u32>,
@@ -76,7 +76,8 @@ impl<'a> Standby<'a> {
     }
 }
 
-/// Remembers the last reply of each server, so that the number of queries does not grow with that of the commits.
+/// Tracks which commits are visible on the primary and the standbys. It caches each server's last reply, so that it
+/// needs no query per commit.
 pub(crate) struct Visibility<'a> {
     config: &'a Postgres,
     primary: Connection,
@@ -96,7 +97,8 @@ impl<'a> Visibility<'a> {
         self.snapshot.shows(&commits.xids) && self.standbys.iter().all(|standby| standby.replayed >= commits.replayed)
     }
 
-    /// Also waits for a standby that is down, because it will serve old rows when it returns.
+    /// Waits until the commits are visible on all servers. That includes a standby that is down, because it will serve
+    /// old rows when it returns.
     pub(crate) async fn wait(&mut self, commits: &Commits) -> Result<()> {
         for standby in &mut self.standbys {
             while standby.replayed < commits.replayed {

@@ -1,4 +1,4 @@
-//! Mistakes in the file. The tests that need PostgreSQL are in test_invalidator.py.
+//! Tests of invalid configuration files. The tests that need PostgreSQL are in test_invalidator.py.
 
 use std::{fs, process::Command};
 
