@@ -24,11 +24,11 @@ use crate::{
 pub struct Seen {
     /// The number of replies.
     pub answered: u64,
-    /// The errors, each with its number.
+    /// The error messages, each with its count.
     pub errors: BTreeMap<String, u64>,
     /// The longest duration of a command.
     pub slowest: Duration,
-    /// That command.
+    /// The name of the slowest command.
     pub slowest_command: &'static str,
     /// Acknowledged increments by counter.
     pub increments: BTreeMap<String, i64>,
@@ -54,7 +54,7 @@ impl Seen {
     /// Writes some of the errors, and `others`, line by line.
     ///
     /// # Errors
-    /// Those of `f`.
+    /// Writing to `f` fails.
     pub fn write_details(&self, f: &mut fmt::Formatter<'_>, others: &[String]) -> fmt::Result {
         let errors = self.errors.iter().map(|(error, count)| format!("{count} × {error}"));
         errors.chain(self.wrong.iter().chain(others).cloned()).take(20).try_for_each(|line| write!(f, "\n  {line}"))

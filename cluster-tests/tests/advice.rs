@@ -122,7 +122,7 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
         assert_eq!(http(admin, &format!("GET /api/{path}"), "").0, 401, "{path}");
     }
     assert_eq!(["/", "/livez", "/readyz"].map(|path| http(admin, &format!("GET {path}"), "").0), [200; 3]);
-    // ann:no, and ann:pw
+    // The credentials are `ann:no` and `ann:pw` in Base64.
     assert_eq!(http(admin, "POST /api/session", "Basic YW5uOm5v").0, 401);
     let session: Value = serde_json::from_str(&http(admin, "POST /api/session", "Basic YW5uOnB3").1).expect("JSON");
     let get = |path: &str| {

@@ -29,7 +29,7 @@ use tokio::{
     time::timeout,
 };
 
-/// A part of the secret, of the nodes' names, of the key and of the value.
+/// A marker in the secret, the nodes' names, the key and the value. It must never appear on the wire.
 const MARK: &str = "confidential";
 /// The length of a client's write. The attacker recognises writes by their length.
 const WRITE_LEN: usize = 100 * MARK.len();
@@ -43,7 +43,7 @@ enum Attack {
     Repeat,
     /// Sends the first half and ends the connection.
     Cut,
-    /// Sends them back to their sender.
+    /// Sends the bytes back to their sender.
     Reflect,
     /// Sends the bytes of the previous attack instead, which belong to another connection.
     Replace,
@@ -55,7 +55,7 @@ struct Attacker {
     last_victim: Vec<u8>,
     /// Attacked connections that a node has closed.
     closed: usize,
-    /// Everything that has passed.
+    /// All bytes that have passed the attacker.
     recorded: Vec<u8>,
     /// The target of each closed connection, and all that its dialer has sent.
     connections: Vec<(SocketAddr, Vec<u8>)>,
@@ -105,7 +105,7 @@ async fn carry_connection(attacker: Shared, dialer: TcpStream, target: SocketAdd
     Ok(())
 }
 
-/// Delivers each datagram changed, cut, as it is, and once more.
+/// Delivers each datagram four times: corrupted, truncated, intact, and replayed.
 async fn carry_datagrams(attacker: Shared, socket: UdpSocket, target: SocketAddr) -> io::Result<()> {
     let mut buf = [0; 2048];
     loop {
@@ -154,7 +154,7 @@ async fn replay(target: SocketAddr, recorded: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(target).await.expect("the node listens");
     stream.write_all(recorded).await.expect("the socket has room");
     let mut received = Vec::new();
-    // The end may be a reset.
+    // Ignore the read's result: the node may close with a reset.
     let _ = timeout(PATIENCE, stream.read_to_end(&mut received)).await.expect("the node closes the connection");
     received
 }

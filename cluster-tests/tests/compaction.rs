@@ -10,7 +10,7 @@ use rondache_test_kit::{
 
 const MIB: u64 = 1 << 20;
 
-/// About 1,100 bytes, of which a dictionary leaves a sixth.
+/// A value of about 1,100 bytes, which a dictionary compresses to a sixth.
 fn record(number: u32) -> String {
     static NAMES: LazyLock<[String; 30]> = LazyLock::new(|| {
         let mut letters = fastrand::Rng::with_seed(1);

@@ -63,7 +63,7 @@ async fn embedded_client_uses_the_network_only_for_other_nodes_keys() {
     let own = node.redirect_addrs()[0].to_string();
     let sent = sent(&inside);
     assert!(sent.iter().all(|(addr, requests)| *addr != own || *requests == 0), "{own}: {sent:?}");
-    // The other two thirds, with a tolerance for uneven shares.
+    // About two thirds of the requests go to the other nodes. The range allows for uneven shares.
     let requests: u64 = sent.iter().map(|(_, requests)| requests).sum();
     let all = 2 * u64::from(KEYS);
     assert!((all / 2..all * 5 / 6).contains(&requests), "{requests} of {all}: {sent:?}");

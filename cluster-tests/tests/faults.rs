@@ -42,7 +42,7 @@ async fn acknowledged_writes_survive_the_death_of_their_owner() {
 async fn survivor_without_a_quorum_refuses_at_once_until_a_node_returns() {
     let report = survivor::run().await.expect("the survivor answers");
     for (command, reply) in &report.refused {
-        // The texts of Redis Cluster.
+        // The errors must have Redis Cluster's texts.
         let words =
             ["CLUSTERDOWN Hash slot not served", "CLUSTERDOWN The cluster is down and only accepts read commands"];
         let is_redis_s = words.iter().any(|words| reply.starts_with(words));
@@ -90,7 +90,7 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
     }
     let report = parted::run(Duration::from_secs(12), 4).await.expect("every node serves");
     assert_eq!((report.seen.error_count(), report.keys_lost, report.differences.len()), (0, 0, 0), "{report}");
-    // Its own timeout, and the time in which the entry node notices the silence and finds another way.
+    // The limit covers BLPOP's timeout, plus the time that the entry node needs to notice the silence and find a relay.
     assert!(report.waited.iter().all(|waited| *waited < Duration::from_secs(5)), "{report}");
 }
 
@@ -112,7 +112,8 @@ async fn node_that_returns_at_another_address_gets_its_share() {
         return;
     }
     let report = renumbering::run(4).await.expect("the others serve");
-    // As above, for writes that were acknowledged at the moment of the death.
+    // Replication is asynchronous: writes that were acknowledged at the moment of the death may be lost, older ones
+    // must not be.
     assert_eq!((report.seen.error_count(), report.keys_lost), (0, 0), "{report:?}");
     assert!((4_000..7_000).contains(&report.slots_owned), "about a third of 16,384: {report:?}");
 }

@@ -1,4 +1,4 @@
-//! What an application sees of further nodes. `differential/moving` compares the replies of commands.
+//! How adding nodes affects an application. `differential/moving` compares the replies of commands.
 
 use std::{
     io::{Read, Write},
@@ -112,7 +112,7 @@ fn single_node_names_what_a_cluster_will_refuse() {
     wait_for_all(&mut cluster.nodes[1], "problems");
 }
 
-/// Passes bytes on after half a round trip of 150 ms, however many they are.
+/// Forwards bytes with the one-way delay of a 150 ms round trip, without limiting the bandwidth.
 fn delay(mut from: TcpStream, mut to: TcpStream) {
     let (sender, receiver) = mpsc::sync_channel(1024);
     thread::spawn(move || {

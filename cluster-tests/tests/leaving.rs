@@ -21,7 +21,7 @@ fn whole_database(node: &NodeProcess) -> Wire {
     wire
 }
 
-/// Writes so many keys of 100 KB, which cannot be compressed.
+/// Writes `keys` incompressible values of 100 KB.
 fn fill(wire: &mut Wire, keys: usize) {
     let mut rng = fastrand::Rng::with_seed(1);
     for key in 0..keys {

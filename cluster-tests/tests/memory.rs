@@ -9,7 +9,7 @@ use redis::{Cmd, RedisResult};
 use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 const MIB: u64 = 1 << 20;
-/// The data that may be on its way to a replica when that becomes full.
+/// The bytes that may be in flight to a replica when its memory becomes full.
 const UNDER_WAY_BYTES: u64 = 4 * MIB;
 const VALUE: &[u8] = &[b'v'; 4000];
 
@@ -58,7 +58,8 @@ fn is_within(node: &NodeProcess, maxmemory: u64) -> bool {
     info(node, "used_memory") <= maxmemory + allowance + MIB
 }
 
-/// A replica accepts the writes that are on their way, and passes its limit until the owners have evicted.
+/// Checks that the node's memory returns to its limit. A replica accepts writes in flight, and exceeds the limit until
+/// the owners have evicted.
 fn assert_returns_to(node: &NodeProcess, maxmemory: u64) {
     assert!(is_within(node, maxmemory + UNDER_WAY_BYTES));
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! SIGHUP applies what has changed in the configuration, and nothing else.
+//! SIGHUP applies the settings that have changed in the configuration, and no others.
 
 use std::fs;
 

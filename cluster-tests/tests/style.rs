@@ -121,7 +121,7 @@ fn the_store_knows_no_clock_and_no_runtime() {
 
 #[test]
 fn nodes_use_the_words_of_the_vocabulary() {
-    // A word ends where a letter does, so that it is also found inside of names.
+    // Lines are split at every non-letter, so that these words are also found inside identifiers.
     let words = ["plane", "withheld", "withhold", "elsewhere"];
     let for_replica =
         ["reads_cop", "lacks_cop", "FewCopies", "NoCopy", "OnCopy", "::Copy", ".copies.iter", "{} copies"];
@@ -130,7 +130,7 @@ fn nodes_use_the_words_of_the_vocabulary() {
         let mut parts = lower.split(|letter: char| !letter.is_alphabetic());
         parts.any(|part| words.contains(&part)) || for_replica.iter().any(|form| line.contains(form))
     };
-    // The plane of `geo` is that of geometry.
+    // `geo` uses "plane" in its geometric sense.
     let is_node = |source: &&Source| source.path.starts_with("server/") && !source.path.contains("/geo/");
     let places: Vec<String> = sources().iter().filter(is_node).flat_map(|source| source.places(is_foreign)).collect();
     assert_none("words that ARCHITECTURE.md has others for", &places);
@@ -206,7 +206,7 @@ fn gate_runs_the_tests_that_the_guarantees_name() {
     assert_none("tests that do not exist, or that .ci/run leaves out", &Vec::from_iter(names.map(str::to_owned)));
 }
 
-/// Whether a script has the command that an attribute gives as its reason to ignore a test.
+/// Whether a CI script runs the test group that an `ignore` attribute names.
 fn runs(script: &str, attribute: &str) -> bool {
     let group = attribute.strip_prefix("#[ignore = \".ci/ignored ").and_then(|rest| rest.strip_suffix("\"]"));
     let mut calls = script.lines().filter_map(|line| line.split('#').next()?.split_once(".ci/ignored "));
@@ -218,7 +218,7 @@ fn script_runs_every_ignored_test() {
     let (gate, nightly) = (read(".ci/run"), read(".ci/nightly"));
     let mut places = Vec::new();
     for source in sources() {
-        // Of the tests with real processes, only the one that needs a second build may wait for the night.
+        // Of the tests with real processes, only the one that needs a second build may be left to the nightly run.
         let may_wait = !source.path.starts_with("cluster-tests/") || source.path.ends_with("/upgrade.rs");
         for ((number, line), next) in source.lines().zip(source.text.lines().skip(1)) {
             let line = line.trim();
@@ -241,7 +241,7 @@ fn every_file_with_tests_is_a_module_of_its_parent() {
             .iter()
             .find_map(|file| fs::read_to_string(root().join(folder).join(file)).ok());
         let declares = |line: &str| line.ends_with(&format!("mod {name};")) && !line.contains("//");
-        // Cargo finds the files of a folder without a parent by itself.
+        // Cargo itself discovers the test files in a folder that has no parent module.
         assert!(
             name == "main" || parent.is_none_or(|text| text.lines().any(declares)),
             "{} is never built",
@@ -329,7 +329,7 @@ fn assert_layers(folder: &str) {
     let depth =
         |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
     let mut imports = imports(folder);
-    // The crate's root stands above all rooms.
+    // The crate's root may import every layer.
     imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
     assert!(pairs.len() > 100, "only {} imports were found", pairs.len());

@@ -27,7 +27,7 @@ use tempfile::TempDir;
 
 use crate::workload::{self, KEYS, LEASE, Phase, Record, Stage, Workload};
 
-/// Three for the members, and one for a node that joins.
+/// Three machines for the members, and one for a node that joins.
 pub(crate) const MACHINES: usize = 4;
 const PORT: u16 = 6379;
 const SECOND: Duration = Duration::from_secs(1);
@@ -72,7 +72,8 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// All faults in a random order. The leave follows the join, so that the other faults meet three members.
+    /// All faults in a random order. The leave follows the join, so that all other faults hit a cluster of three
+    /// members.
     pub(crate) fn schedule(rng: &mut Rng) -> Vec<Self> {
         use Fault::*;
         let mut groups = [&[Kill][..], &[Freeze], &[Partition], &[Clock], &[Join, Leave], &[Upgrade]];
@@ -85,20 +86,20 @@ impl Fault {
     }
 }
 
-/// The course of a fault.
+/// The timeline of one fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) fault: Fault,
     /// The machine that a kill, freeze, partition, step of the clock or leave concerns.
     pub(crate) victim: usize,
-    /// The fault began at some moment of this time.
+    /// The interval in which the fault began.
     pub(crate) onset: Range<Duration>,
     pub(crate) repair: Duration,
-    /// All nodes agreed again.
+    /// When all nodes agreed again.
     pub(crate) calm: Duration,
 }
 
-/// The things that all clusters share.
+/// The resources that all clusters share.
 pub(crate) struct Site {
     pub(crate) network: Network,
     pub(crate) program: PathBuf,
@@ -109,7 +110,7 @@ pub(crate) struct Site {
 pub(crate) struct Cluster<'a> {
     site: &'a Site,
     mode: Mode,
-    /// The network's number of this cluster's machine 0.
+    /// The index of this cluster's first machine in the shared network.
     first_machine: usize,
     program: &'a Path,
     nodes: Vec<NodeProcess>,
@@ -153,7 +154,7 @@ impl<'a> Cluster<'a> {
                 keys.push(scope.spawn(move || workload::run(stage, &fault.name(), workload, number, rng)));
             }
             let victim = rng.usize(..self.nodes.len());
-            // In a thread, so that the clients also end if it panics.
+            // Inject the fault in its own thread, so that the clients are stopped even if it panics.
             let event = scope.spawn(move || self.direct(stage, fault, victim)).join();
             stage.enter(Phase::Over);
             let records = keys.into_iter().map(|key| key.join().expect("the last reads succeed")).collect();
@@ -195,7 +196,7 @@ impl<'a> Cluster<'a> {
         let calm = self.began.elapsed();
         thread::sleep(SECOND);
         stage.enter(Phase::Quiet);
-        // The shield may take three leases. The rest is for the last `DEL`.
+        // The shield may need three leases to drop a stale value. The extra half second is for the last `DEL`.
         thread::sleep(3 * LEASE + SECOND / 2);
         Ok(Event { fault, victim, onset, repair, calm })
     }

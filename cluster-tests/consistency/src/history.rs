@@ -31,7 +31,7 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-/// All times count from the start of the cluster, on the monotonic clock of this process.
+/// One recorded request. All times count from the start of the cluster, on the monotonic clock of this process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
     /// The machine of the entry node.
@@ -52,7 +52,7 @@ impl Request {
         self.is_acknowledged() && self.ended < other.sent
     }
 
-    /// Whether this request may have made a register what `read` shows.
+    /// Whether this write could have produced the value that `read` returned.
     pub(crate) fn explains(&self, read: &Self) -> bool {
         let value = match self.command {
             Command::Set(value) => Some(value),

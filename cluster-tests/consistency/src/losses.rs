@@ -88,7 +88,7 @@ pub(crate) fn number(request: &Request) -> Option<u64> {
     if let Outcome::Reply(number) = request.outcome { number } else { None }
 }
 
-/// A read is wrong if every write that explains it was replaced before the read was sent.
+/// A read is wrong if every write that could have produced its value was overwritten before the read was sent.
 fn wrong_read(history: &[Request], read: &Request) -> Option<Loss> {
     if read.command != Command::Get || !read.is_acknowledged() {
         return None;

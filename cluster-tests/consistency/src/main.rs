@@ -36,7 +36,7 @@ use crate::{
     report::Round,
 };
 
-/// The clusters that run at the same time.
+/// The number of clusters that run at the same time.
 const AT_ONCE: usize = 3;
 /// The page's results begin after this line.
 const MARKER: &str = "<!-- The program writes the rest of this page. -->\n";

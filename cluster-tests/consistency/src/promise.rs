@@ -18,11 +18,11 @@ const REFUSAL_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Promise {
-    /// Rows 1, 2 and 5.
+    /// No acknowledged write is lost: rows 1, 2 and 5.
     NothingLost,
-    /// Row 1 with `write-acks 0`.
+    /// Only the writes of the last moment may be lost: row 1 with `write-acks 0`.
     LastMoment,
-    /// Row 4, and row 5 with `write-acks 0`.
+    /// Writes may be lost, but no outdated value remains: row 4, and row 5 with `write-acks 0`.
     NoLie,
 }
 
@@ -92,7 +92,7 @@ fn is_slow_load(Record { history, .. }: &Record) -> bool {
     })
 }
 
-/// The history without what the guarantees allow to go wrong.
+/// The part of the history that must be linearizable, after excusing the anomalies that the guarantees allow.
 fn binding(mode: Mode, event: &Event, record: &Record) -> Vec<Request> {
     let mut history = record.history.clone();
     let last = history.pop();

@@ -76,7 +76,7 @@ impl Round {
         format!("| {} |", cells.join(" | "))
     }
 
-    /// All that is needed to examine a breach.
+    /// The details needed to debug a broken guarantee.
     pub(crate) fn evidence(&self) -> String {
         let mut text = format!("{:?}\n{:?}\n{}\n", self.mode, self.event, self.breaches.join("\n"));
         for record in &self.records {
@@ -103,7 +103,7 @@ pub(crate) fn tables(modes: &[Vec<Round>]) -> String {
     text
 }
 
-/// A panel for each mode, on a white ground of its own.
+/// An SVG plot with one panel for each mode, on a white background.
 pub(crate) fn plot(modes: &[Vec<Round>]) -> String {
     let end = modes.iter().flatten().flat_map(Round::requests).map(|request| request.ended).max().unwrap_or_default();
     let x = |time: Duration| LEFT + (time.div_duration_f64(end) * f64::from(WIDTH)) as u32;

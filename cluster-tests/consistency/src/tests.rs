@@ -1,4 +1,4 @@
-//! The checks must be able to fail. These histories are written by hand.
+//! Hand-written histories, which show that the checks can fail.
 
 use std::time::Duration;
 

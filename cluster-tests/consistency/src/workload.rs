@@ -18,7 +18,7 @@ use crate::{
     history::{Command, Outcome, Request},
 };
 
-/// The keys of each workload in a round. There are as many whole databases.
+/// The number of keys per workload in a round. It equals the number of whole databases.
 pub(crate) const KEYS: usize = 8;
 const TICK: Duration = Duration::from_millis(250);
 /// The `LEASE` of the shield's rule.
@@ -32,9 +32,9 @@ pub(crate) enum Workload {
     Lock,
     /// A client-side cache.
     Tracked,
-    /// A cache before a database.
+    /// Cache-aside in front of a database.
     Aside,
-    /// The same under a rule of the shield.
+    /// Cache-aside under a rule of the shield.
     Shielded,
 }
 
@@ -50,14 +50,15 @@ impl Workload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     Busy,
-    /// The fault ends. Half of the keys get no more updates, which would cover up what it has left behind.
+    /// The fault ends. Half of the keys get no more updates, because updates would hide stale values that the fault has
+    /// left.
     Repair,
     /// No register or cache gets updates.
     Quiet,
     Over,
 }
 
-/// The things that all clients of a round share.
+/// The state that all clients of a round share.
 pub(crate) struct Stage {
     pub(crate) began: Instant,
     pub(crate) addrs: Vec<SocketAddr>,
@@ -75,13 +76,13 @@ impl Stage {
     }
 }
 
-/// All that was seen of one key.
+/// The recorded history and results of one key.
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) key: String,
     pub(crate) workload: Workload,
     pub(crate) history: Vec<Request>,
-    /// The caches that hold an outdated value at the end.
+    /// The number of caches that hold an outdated value at the end.
     pub(crate) stale_copies: usize,
     /// The longest time by which a client woke up too late. It shows whether the machine was overloaded.
     pub(crate) delay: Duration,
@@ -92,7 +93,8 @@ struct Key<'a> {
     name: String,
     workload: Workload,
     number: usize,
-    /// The source of unique values. For a cache before a database it is the row, which counts its updates.
+    /// The source of unique values. In cache-aside workloads it stands for the database row, and counts the row's
+    /// updates.
     version: AtomicU64,
     /// The last version whose `DEL` was acknowledged. Any client repeats a `DEL` that has failed.
     deleted_version: AtomicU64,
@@ -153,7 +155,7 @@ impl<'a> Client<'a> {
             if self.connect() {
                 self.act();
             } else {
-                // Refused connections cost more processor time than requests.
+                // Back off: refused connections cost more processor time than requests.
                 thread::sleep(3 * TICK);
             }
         }
@@ -224,7 +226,7 @@ impl<'a> Client<'a> {
             self.delete(version);
         } else if self.send(Command::Get) == Outcome::Reply(None) {
             let row = self.key.version.load(SeqCst);
-            // The database's reply is on its way, and the row may change meanwhile.
+            // Simulate the database's latency. The row may change meanwhile.
             thread::sleep(TICK.mul_f64(2.0 * self.rng.f64()));
             self.send(Command::Set(row));
         }
@@ -245,7 +247,7 @@ impl<'a> Client<'a> {
 
     fn send(&mut self, command: Command) -> Outcome {
         let Key { stage, name, workload, .. } = self.key;
-        // It outlasts a round, but not a step of the clock.
+        // The TTL is longer than a round, but shorter than the clock fault's jump.
         let ttl_s = matches!(workload, Workload::Lock | Workload::Aside | Workload::Shielded).then_some("600");
         let sent = stage.began.elapsed();
         let reply = self.connection.as_mut().and_then(|connection| connection.execute(name, command, ttl_s).ok());

@@ -23,7 +23,7 @@ pub fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
 /// As [`call`], for a command that may fail.
 ///
 /// # Errors
-/// The reply is an error, or no `T`.
+/// The reply is an error, or cannot be converted to `T`.
 pub fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> RedisResult<T> {
     parse(line).query(connection)
 }
@@ -49,7 +49,8 @@ pub fn receive_as<T: FromRedisValue>(connection: &mut Connection) -> T {
     T::from_redis_value(value).expect("a reply of the expected type")
 }
 
-/// Sends a blocking command, and returns when it is blocked. `already` other clients are blocked before.
+/// Sends a blocking command, and returns when it is blocked. `already` is the number of clients that were blocked
+/// before.
 pub fn send_waiting(node: &NodeProcess, connection: &mut Connection, line: &str, already: usize) {
     send(connection, line);
     wait_until_blocked(&mut node.connect(), already + 1);

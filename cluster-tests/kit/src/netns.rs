@@ -12,7 +12,7 @@ use std::{
 pub struct Network {
     /// Distinguishes the names of this network from those of other tests. A name has at most 15 bytes.
     tag: String,
-    /// The third byte of its addresses.
+    /// The third byte of the network's addresses.
     subnet: u8,
     /// The machines' addresses.
     addrs: Vec<IpAddr>,
@@ -36,7 +36,8 @@ impl Network {
     /// # Errors
     /// `ip` does not exist, or is not permitted.
     pub fn new(machines: usize) -> io::Result<Self> {
-        // The kernel gives a bridge's name only once. So simultaneous tests get different subnets, also in other processes.
+        // Take the first subnet whose bridge name is free. Bridge names are unique, so concurrent tests get different
+        // subnets, even across processes.
         let mut subnet = 2;
         while let Err(error) = ip(&format!("link add rd{subnet}br type bridge")) {
             subnet = u8::checked_add(subnet, 1).filter(|_| error.to_string().contains("exists")).ok_or(error)?;
@@ -127,7 +128,8 @@ impl Network {
         self.run(machine, &format!("nft {chain} add rule inet test in {condition} drop"))
     }
 
-    /// A command that replaces itself with `program` on a machine, in the same process.
+    /// A command that runs `program` in a machine's namespace. It uses exec, so the child's process id is the
+    /// program's.
     #[must_use]
     pub fn command(&self, machine: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
@@ -194,7 +196,7 @@ impl Network {
         format!("{}c{at}", self.tag)
     }
 
-    /// The machine's end of its cable.
+    /// The name of the machine's end of its veth pair.
     fn plug(&self, at: usize) -> String {
         format!("{}p{at}", self.tag)
     }
@@ -207,7 +209,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for at in 0..self.addrs.len() {
-            // Parts that were never created cannot be removed.
+            // Ignore errors: some of these may never have been created.
             let _ = ip(&format!("link del {}", self.cable(at)));
             let _ = ip(&format!("netns del {}", self.machine(at)));
             let _ = fs::remove_dir_all(self.etc(at));

@@ -5,13 +5,13 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
-/// From the client port to the redirect port.
+/// The offset from the client port to the redirect port.
 pub const REDIRECT_OFFSET: u16 = 1000;
-/// From the client port to the admin port.
+/// The offset from the client port to the admin port.
 pub const ADMIN_OFFSET: u16 = 2000;
-/// From the client port to the replica port.
+/// The offset from the client port to the replica port.
 pub const REPLICA_OFFSET: u16 = 3000;
-/// From the client port to the bus port.
+/// The offset from the client port to the bus port.
 pub const BUS_OFFSET: u16 = 10_000;
 
 /// The first client port to try. All ports of a node are below the system's ephemeral ports.
@@ -23,7 +23,7 @@ const TRIED_MAX: u16 = 480;
 /// an error.
 ///
 /// # Panics
-/// If there is none.
+/// If no port is free.
 #[must_use]
 pub fn free() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);

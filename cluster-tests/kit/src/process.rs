@@ -32,14 +32,14 @@ pub struct NodeProcess {
     addr: SocketAddr,
     /// Contains the files that the node needs after a restart, and its log.
     dir: TempDir,
-    /// The program of its next start.
+    /// The program of the node's next start.
     pub program: PathBuf,
 }
 
 /// The `rondache` binary: that in `TEST_NODE_BINARY`, or the one next to this program.
 ///
 /// # Panics
-/// If there is none. `cargo build` creates it.
+/// If the binary does not exist. `cargo build` creates it.
 #[must_use]
 pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("TEST_NODE_BINARY") {
@@ -102,8 +102,7 @@ impl NodeProcess {
         Self::start_with(Command::new(binary()), SocketAddr::from((Ipv4Addr::LOCALHOST, port)), arguments)
     }
 
-    /// As [`NodeProcess::start`], with a given address, and a command that replaces itself with the binary in the same
-    /// process.
+    /// As [`NodeProcess::start`], with a given address, and a command that execs the binary.
     ///
     /// # Panics
     /// If the process cannot be started.
@@ -191,7 +190,7 @@ impl NodeProcess {
 
     /// Kills the process (SIGKILL).
     pub fn kill(&mut self) {
-        // It may have ended already.
+        // The process may have ended already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -199,7 +198,7 @@ impl NodeProcess {
     /// Freezes the process (SIGSTOP). Its sockets stay open and do not respond.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
-        // The other threads run on until one of them has handled the signal.
+        // Wait until the process has stopped: its threads keep running until one of them handles the signal.
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let _ = waitid(WaitId::Pid(Pid::from_child(&self.child)), stopped);
     }
@@ -230,7 +229,7 @@ impl NodeProcess {
     /// Waits for the end of the process.
     ///
     /// # Panics
-    /// If it does not end within [`SETTLE_TIMEOUT`].
+    /// If the process does not end within [`SETTLE_TIMEOUT`].
     pub fn wait(&mut self) -> ExitStatus {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
@@ -262,7 +261,7 @@ impl NodeProcess {
     /// Waits until the node is ready (`/readyz`).
     ///
     /// # Panics
-    /// If it does not become ready, or has ended.
+    /// If the node does not become ready, or has ended.
     pub fn wait_ready(&mut self) {
         self.wait_until("is ready", |node| matches!(node.admin("/readyz"), Ok((200, _))));
     }
@@ -285,7 +284,7 @@ impl NodeProcess {
     /// Waits until the node is ready, sees `live` live members, and no slots are moving.
     ///
     /// # Panics
-    /// If that does not happen, or if the node has ended.
+    /// If the node does not settle in time, or has ended.
     pub fn wait_settled(&mut self, live: usize) {
         self.wait_until("has settled", |node| node.settled_slots(live).is_some());
     }
@@ -322,7 +321,7 @@ impl NodeProcess {
 
     fn signal(&self, signal: Signal) {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // It may have ended already.
+            // The process may have ended already.
             let _ = kill_process(pid, signal);
         }
     }
@@ -332,7 +331,7 @@ impl Drop for NodeProcess {
     fn drop(&mut self) {
         self.thaw();
         self.kill();
-        // The log of a failed test stays.
+        // Keep the node's log if the test has failed.
         self.dir.disable_cleanup(std::thread::panicking());
     }
 }
@@ -340,7 +339,7 @@ impl Drop for NodeProcess {
 /// Waits until all nodes have settled and agree on the holders of all slots.
 ///
 /// # Panics
-/// If that does not happen, or if a node has ended.
+/// If the nodes do not agree in time, or if a node has ended.
 pub fn wait_agreed(nodes: &mut [NodeProcess]) {
     let live = nodes.len();
     let Some((first, others)) = nodes.split_first_mut() else { return };
@@ -401,7 +400,7 @@ impl ClusterProcess {
     /// Starts `count` nodes with the same additional arguments, and waits until they have formed a cluster.
     ///
     /// # Panics
-    /// If they do not.
+    /// If the nodes do not form a cluster in time.
     #[must_use]
     pub fn start(count: usize, arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
@@ -437,7 +436,7 @@ impl ClusterProcess {
     /// Starts one more node, waits until it has its share, and makes it leave.
     ///
     /// # Panics
-    /// If that fails, or if the others do not settle afterwards.
+    /// If the join or the leave fails, or if the other nodes do not settle afterwards.
     pub fn join_and_leave(&mut self) {
         let others = self.nodes.len();
         self.add();
@@ -472,7 +471,7 @@ impl ClusterProcess {
     /// Waits until every live node is ready, sees `live` live members, and no slots are moving.
     ///
     /// # Panics
-    /// If that does not happen.
+    /// If a node does not settle in time.
     pub fn wait_settled(&mut self, live: usize) {
         for node in &mut self.nodes {
             if node.is_running() {

@@ -19,7 +19,7 @@ pub fn find(name: &str) -> Option<PathBuf> {
     on_path.or_else(|| skip(name))
 }
 
-/// A Python with a module: `redis`, `glide`.
+/// Finds a Python interpreter that has a module, such as `redis` or `glide`.
 pub fn python_with(module: &str) -> Option<PathBuf> {
     let python = env::var_os("TEST_PYTHON").map_or_else(|| PathBuf::from("python3"), PathBuf::from);
     let probe = Command::new(&python).args(["-c", &format!("import {module}")]).stderr(Stdio::null()).status();
@@ -29,7 +29,7 @@ pub fn python_with(module: &str) -> Option<PathBuf> {
 /// Prints that something is missing, so that the test is skipped.
 ///
 /// # Panics
-/// If it is required.
+/// If `TEST_REQUIRE_CLIENTS=1` forbids skipping.
 pub fn skip(what: &str) -> Option<PathBuf> {
     assert!(env::var_os("TEST_REQUIRE_CLIENTS").is_none_or(|value| value != "1"), "{what} is required, and missing");
     say_skipped(format_args!("{what} is not on this machine"));

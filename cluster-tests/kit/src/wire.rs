@@ -87,7 +87,7 @@ impl<S: Read + Write> Wire<S> {
     #[track_caller]
     pub fn expect(&mut self, expected: &str) {
         let (expected, mut read) = (expected.replace('|', "\r\n"), Vec::new());
-        // After an error, the comparison shows how far the reply came.
+        // Ignore a read error: the assertion below shows how much of the reply arrived.
         let _ = self.reader().take(expected.len() as u64).read_to_end(&mut read);
         assert_eq!(String::from_utf8_lossy(&read), expected);
     }

@@ -53,7 +53,7 @@ pub struct Operation {
     pub client: usize,
     /// The operation.
     pub action: Action,
-    /// When it was sent, relative to the start of the history.
+    /// When the operation was sent, relative to the start of the history.
     pub called: Duration,
     /// When the reply arrived. `None`: there was none, or the outcome is unknown. Then the operation may have taken
     /// effect at any time after its call, or not at all, and later operations of its client do not wait for it.
@@ -73,7 +73,7 @@ type State = (u64, Option<i64>);
 /// An operation that was called and has not returned yet.
 struct Open<'h> {
     operation: &'h Operation,
-    /// Its own bit.
+    /// The operation's bit in a `State`.
     bit: u64,
     /// The bits of earlier writes of the same client that have not returned either.
     behind: u64,
@@ -82,7 +82,7 @@ struct Open<'h> {
 /// Searches for a possible order. The key does not exist at the start.
 ///
 /// # Errors
-/// There is none.
+/// The history is not linearizable.
 ///
 /// # Panics
 /// If more than [`OPEN_MAX`] operations are open at the same time.
@@ -137,7 +137,7 @@ impl<'h> Open<'h> {
     }
 }
 
-/// The state after all reads that can return its value. Delaying them never helps.
+/// Lets all open reads of the current value take effect. Delaying such a read never allows more orders.
 fn let_read((mut done, value): State, open: &BTreeMap<usize, Open<'_>>) -> State {
     let sees = |open: &Open<'_>| open.operation.action == Action::Read(value);
     while let Some(read) = open.values().find(|open| open.may_take_effect(done) && sees(open)) {

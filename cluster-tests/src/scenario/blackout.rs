@@ -20,7 +20,7 @@ pub struct Restart {
     pub is_one_by_one: bool,
     /// How long after the last start all agreed on one cluster.
     pub agreed_after: Duration,
-    /// Whether it is the cluster from before.
+    /// Whether the cluster has the same id as before.
     pub is_same: bool,
 }
 

@@ -29,7 +29,7 @@ pub enum Change {
 pub struct Plan {
     /// How the cluster changes.
     pub change: Change,
-    /// The number of nodes with the one that joins or goes. At least four.
+    /// The number of nodes, including the node that joins, leaves or dies. At least four.
     pub nodes: usize,
     /// The load during the change. Its keys are written before.
     pub schedule: Schedule,
@@ -52,11 +52,11 @@ impl Plan {
 /// The result.
 #[derive(Debug)]
 pub struct Report {
-    /// Before the change.
+    /// The clients' results before the change.
     pub before: Window,
-    /// During the change.
+    /// The clients' results during the change.
     pub during: Window,
-    /// After it.
+    /// The clients' results after the change.
     pub after: Window,
     /// The duration of the change, until no slots were moving.
     pub took: Duration,

@@ -13,9 +13,9 @@ use crate::{
 /// How the node fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Its process is killed.
+    /// The node's process is killed.
     Killed,
-    /// Its process is stopped, with all sockets open.
+    /// The node's process is stopped, with all sockets open.
     Frozen,
 }
 
@@ -47,7 +47,7 @@ pub struct Report {
     pub seen: Seen,
     /// Keys that were written more than a second before, and are missing or changed.
     pub keys_lost: u64,
-    /// Missing changes that were acknowledged during the event. There must be none with `write-acks 1`.
+    /// Writes that were acknowledged during the event, and then lost. There must be none with `write-acks 1`.
     pub differences: Vec<String>,
 }
 

@@ -30,7 +30,7 @@ fn key(index: u64) -> String {
     format!("key:{index}")
 }
 
-/// A key that the node owns, because its redirect port accepts it.
+/// Finds a key that the node owns, by trying keys at its redirect port.
 async fn a_key_of(node: &NodeProcess) -> Result<String, WireError> {
     let mut conn = Conn::open(node.redirect_addr()).await?;
     for key in (0..200).map(key) {

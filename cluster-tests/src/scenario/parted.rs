@@ -30,7 +30,7 @@ pub struct Report {
     pub waited: Vec<Duration>,
     /// Keys from before that are missing or changed at the end.
     pub keys_lost: u64,
-    /// Missing changes that were acknowledged.
+    /// Acknowledged writes that were lost.
     pub differences: Vec<String>,
 }
 

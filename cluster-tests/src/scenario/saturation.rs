@@ -112,7 +112,7 @@ impl ProcessorTime {
     fn now() -> io::Result<Self> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let ticks = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
-        // The guests' time follows. It is already included in the users' time.
+        // Skip the guest columns of /proc/stat: user time already includes them.
         let ticks: Vec<u64> = ticks.take(8).filter_map(|ticks| ticks.parse().ok()).collect();
         // The fourth value is idle time, the fifth is time spent waiting for disks.
         let idle = ticks.iter().skip(3).take(2).sum();

@@ -16,7 +16,7 @@ use crate::{
 const NODES: usize = 3;
 const KEYS: u64 = 300;
 const VALUE_LEN: usize = 16;
-/// The duration of the command in seconds. For a client this is as good as never.
+/// The duration of the command in seconds. To a client, this is a hang.
 const SLEEP_S: &str = "25";
 
 /// The result of the scenario.

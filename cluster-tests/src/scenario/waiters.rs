@@ -121,7 +121,7 @@ async fn wait_through(cluster: &mut ClusterProcess, change: Change) -> Result<Re
     for entry in ENTRIES {
         for key in keys() {
             let mut conn = Conn::open(cluster.nodes[entry].addr()).await?;
-            // Both values have the effect of no timeout.
+            // Test both no timeout and a timeout that never expires during the test.
             let timeout = if entry == 0 { "0" } else { "3600" };
             conn.send(|out| push_request(out, &[b"BLPOP", key.as_bytes(), timeout.as_bytes()])).await?;
             waiters.spawn(async move {

@@ -59,7 +59,7 @@ struct Server {
 }
 
 impl Server {
-    /// `dump`: the file that it finds in its directory.
+    /// Starts the server. `dump` is the content of the RDB file that it finds in its directory.
     fn spawn(program: &Path, dump: Option<&[u8]>, flags: &[&str]) -> Self {
         let (dir, addr) =
             (TempDir::new().expect("a directory"), SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free())));
@@ -71,7 +71,7 @@ impl Server {
         Self { child: command.spawn().expect("it starts"), addr, dir }
     }
 
-    /// Waits until it serves. `false`: it has ended.
+    /// Waits until the server serves requests. `false`: its process has ended.
     fn comes_up(&mut self) -> bool {
         let mut has_ended = false;
         until("it serves or ends", || {
@@ -103,7 +103,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have ended already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -57,13 +57,13 @@ impl Following {
 
 impl Drop for Following {
     fn drop(&mut self) {
-        // It has usually ended.
+        // The process has usually ended.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Writes at random while `act` runs. That gets a function which waits for further writes.
+/// Writes at random while `act` runs. `act` gets a function that waits for further writes.
 fn under_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R) -> R {
     let (seed, writes, is_over) = (fastrand::u64(..), AtomicU32::new(0), AtomicBool::new(false));
     eprintln!("seed {seed}");
@@ -282,7 +282,7 @@ fn import_reads_all_masters_of_a_redis_cluster() {
     });
     masters[0].wire().call(&format!("CLUSTER MEET 127.0.0.1 {}", masters[1].addr.port()), "+OK|");
     until("the cluster is up", || masters.iter().all(|master| master.wire().text("CLUSTER INFO").contains("state:ok")));
-    // One of the two refuses each key.
+    // Send each key to both masters. The master that does not own it refuses it.
     let write = |keys: std::ops::Range<u32>| {
         masters
             .iter()

@@ -93,7 +93,7 @@ fn dump_from_before_a_refused_snapshot_is_not_loaded() {
 fn node_that_cannot_record_its_run_says_so_and_keeps_its_next_snapshot() {
     let mut cluster = filled(1, &[]);
     stop(&mut cluster, &[0]);
-    // A folder has the name of the temporary file, which ends with the process's id.
+    // Make the write fail: create a folder with the name of the temporary file, which ends with the process id.
     let mut blocked = Command::new("sh");
     blocked
         .args(["-c", r#"mkdir "$0.$$" && exec "$@""#])
@@ -262,7 +262,7 @@ fn node_leaves_the_files_of_one_that_waits_in_the_same_dir() {
 
 #[test]
 fn single_node_and_a_copy_of_its_dir_start_together() {
-    // The copy has to join before the original loads, which is a matter of chance.
+    // Repeat, because the test needs a race: the copy must join before the original loads.
     for _ in 0..8 {
         let mut cluster = filled(1, &[]);
         stop(&mut cluster, &[0]);

@@ -45,7 +45,7 @@ impl Users {
         self.lines.next().and_then(Result::ok).unwrap_or_default()
     }
 
-    /// Stops them, and checks their results.
+    /// Stops the clients, and checks their results.
     fn end(mut self) {
         let mut input = self.child.stdin.take().expect("its input is a pipe");
         writeln!(input, "settled").expect("it reads");

@@ -52,7 +52,7 @@ impl Reader {
         assert_eq!(line.as_deref(), Some("ready"), "the script's errors are above");
     }
 
-    /// Makes it read every key.
+    /// Makes the script read every key.
     fn read_all(&mut self) {
         writeln!(self.child.stdin.as_mut().expect("its input is a pipe")).expect("it reads");
         self.wait_ready();

@@ -27,7 +27,7 @@ impl Cli {
         programs::run(&mut command, input.as_bytes())
     }
 
-    /// Its output. It must succeed.
+    /// Runs redis-cli with `input`, and returns its output. Panics if it fails.
     fn output(&self, port: u16, args: &[&str], input: &str) -> String {
         let output = self.run(port, args, input);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -12,7 +12,7 @@ use rondache_test_kit::{process::ClusterProcess, programs};
 
 /// The running cluster. It ends when no test uses it or waits for it.
 static RUNNING: Mutex<Weak<ClusterProcess>> = Mutex::new(Weak::new());
-/// Only one test at a time may use it, because tests count and flush all keys.
+/// Only one test at a time may use the cluster, because tests count and flush all keys.
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Three nodes, borrowed for one test.

@@ -2,12 +2,12 @@
 
 use rondache_protocol::resp::value::Value;
 
-/// A part of the Lua call, a part of Valkey's result, and a part of Rondache's result.
+/// The accepted differences in Lua. Each entry has substrings of the call, of Valkey's result and of Rondache's result.
 const LUA: &[(&str, &str, &str)] = &[
     // Valkey's `pcall` returns a third value after an error that is a table, and calls `true` if it has no argument.
     ("pcall(", "}, nil", "returns false, {"),
     ("pcall()", "attempt to call a boolean value", "value expected"),
-    // Both refuse malformed input, but may name another fault of it, or another position.
+    // Both servers refuse malformed input, but may report different errors or positions.
     ("cjson.decode(", "raises", "raises"),
     ("struct.", "raises", "raises"),
     // Valkey's `struct.size` skips letters that `pack` refuses. With an empty format its `unpack` checks no offset.

@@ -9,7 +9,7 @@ use rondache_test_kit::{
 
 use super::{assert_contains, eval, key_of, three_nodes};
 
-/// Each request of these tests asks for more than twice as much.
+/// The limit on a node's peak memory. Each request of these tests asks for more than twice as much output.
 const PEAK_MIB_MAX: u64 = 900;
 
 const TOO_LARGE: &str = "the reply exceeds the maximum allowed size";

@@ -1,4 +1,4 @@
-//! One request must not cost other clients anything, and a connection is the same through any node.
+//! One request must not harm other clients, and a connection behaves the same through any node.
 
 mod connections;
 mod large_output;

@@ -19,7 +19,7 @@ fn start(script: &str, key: &str, entry: &mut Wire, owner: &mut NodeProcess) {
 #[test]
 fn new_connection_kills_a_script_while_other_threads_wait_for_it() {
     let mut node = NodeProcess::alone(&["--threads", "2", "--busy-reply-threshold", "100"]);
-    // It depends on the timing which thread gets a new connection, and when.
+    // Repeat, because timing decides which thread gets a new connection, and when.
     for _ in 0..20 {
         let mut runner = node.wire();
         let mut others: Vec<Wire> = (0..4).map(|_| node.wire()).collect();
@@ -27,7 +27,7 @@ fn new_connection_kills_a_script_while_other_threads_wait_for_it() {
         start("while true do end", "k", &mut runner, &mut node);
         others.iter_mut().zip(["INFO", "DBSIZE", "GET k", "KEYS *"]).for_each(|(other, line)| other.send(line));
         assert_contains(&node.wire().ask("GET k"), "-BUSY");
-        // With quotes it is sent inline, as by `nc`.
+        // With quotes the command is sent inline, as by `nc`.
         assert_eq!(node.wire().ask(r#"SCRIPT "KILL""#), "+OK");
         assert_contains(&runner.line(), "Script killed");
         assert!(others.iter_mut().all(|other| other.reply().is_some()));

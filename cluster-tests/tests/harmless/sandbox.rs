@@ -136,7 +136,8 @@ fn numbers_may_be_given_as_strings() {
     assert_eq!(eval(&mut wire, "return (('aaa'):gsub('a', 'b', '2'))", "k"), "bba");
 }
 
-/// Lua 5.1 hashes at most 32 bytes of a string. Rows that differ only in the others would share one chain.
+/// Lua 5.1 hashes at most 32 bytes of a string. Rows that differ only in the remaining bytes would share one hash
+/// chain.
 #[test]
 fn similar_rows_take_no_longer_than_different_ones() {
     let (node, mut wire) = one_interpreter();

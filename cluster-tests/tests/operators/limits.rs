@@ -1,4 +1,4 @@
-//! Machines with few files or little memory.
+//! Machines with few file descriptors or little memory.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ use rondache_test_kit::{
 
 use super::{count, fill, wait_for_log, words};
 
-/// Starts a node after a line of the shell.
+/// Starts a node from a shell that first runs `line`.
 fn start_after(line: &str) -> NodeProcess {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("{line} && exec \"$0\" \"$@\"")]).arg(binary());
@@ -64,7 +64,7 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        // It may not have been created.
+        // The cgroup may not have been created.
         let _ = fs::remove_dir(&self.0);
     }
 }

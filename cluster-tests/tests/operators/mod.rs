@@ -47,7 +47,7 @@ fn cluster_on(network: &Network, count: usize, arguments: &str) -> Vec<NodeProce
     nodes
 }
 
-/// The values are random, so that a node cannot compress them.
+/// Writes keys with random values, which a node cannot compress.
 fn fill(wire: &mut Wire, keys: Range<u32>, len: usize) {
     let value = |key: u32| {
         let mut bytes = vec![0; len];
@@ -88,7 +88,7 @@ struct Program(Child);
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have ended already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -11,7 +11,7 @@ fn fails_over_while(condition: &str) {
     let mut nodes = cluster_on(&network, 3, "--write-acks 1");
     fill(&mut nodes[0].wire(), 0..300, 3000);
     network.drop_arriving(2, condition).expect("a rule");
-    // Large packets are missed only when there are some. This fails if it is slower than the failover.
+    // Send large packets, so that their loss is noticed. Ignore the reply: the request may fail during the failover.
     nodes[0].wire().query(&Vec::from_iter(
         (0..100).map(|at| if at == 0 { "EXISTS".to_owned() } else { at.to_string().repeat(500) }),
     ));

@@ -28,7 +28,7 @@ impl Machines {
         Some(Self { nodes, network })
     }
 
-    /// Each of the first `side` machines with each of the others.
+    /// All pairs of one of the first `side` machines with one of the remaining machines.
     fn pairs(&self, side: usize) -> impl Iterator<Item = (usize, usize)> {
         (0..side).flat_map(move |left| (side..self.nodes.len()).map(move |right| (left, right)))
     }

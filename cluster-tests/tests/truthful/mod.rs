@@ -1,4 +1,4 @@
-//! What nodes have deleted or replaced does not come back with a node that was away.
+//! Deleted or replaced values must not come back when a frozen or cut-off node returns.
 
 mod away;
 
@@ -19,7 +19,8 @@ fn on_keys(node: &NodeProcess, command: &str, keys: Range<u32>, value: Option<&s
     let mut wire = node.wire();
     let reply = wire.query(&words).expect("a reply");
     assert!(reply.as_error().is_none(), "{command}: {reply:?}\n{}", node.log_tail());
-    // A frozen node with writes that its replica lacks may win the slot, and then the other's writes are lost.
+    // Wait for the replica. A frozen node with unreplicated writes may win the slot, and the other node's writes would
+    // be lost.
     if value == Some("old") {
         assert_eq!(wire.text("WAIT 1 0"), "1");
     }
@@ -251,7 +252,7 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
     on_keys(stayed, "MSET", 0..1_000, Some("old"));
     frozen.iter().for_each(NodeProcess::freeze);
     wait_for_live(stayed, 1);
-    // The slots of whole databases would wait for their holders.
+    // Skip the slots of whole databases, which would wait for their holders.
     let is_spread = |key: &u32| {
         (8..16)
             .all(|db| WholeDatabases::ALL.database(db).whole_slot() != Some(slot_of(format!("key:{key}").as_bytes())))
@@ -276,7 +277,7 @@ fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
     frozen.freeze();
     others.iter_mut().for_each(|node| wait_for_live(node, 2));
     on_keys(&others[0], "DEL", 0..1_000, None);
-    // Neither may record that it has lost its quorum.
+    // Freeze both nodes before killing them, so that neither records that it has lost its quorum.
     others.iter().for_each(NodeProcess::freeze);
     others.iter_mut().for_each(NodeProcess::kill);
     frozen.thaw();

@@ -25,7 +25,7 @@ impl Cli {
         command
     }
 
-    /// Its output for `input`. It must succeed.
+    /// Runs redis-cli with `input`, and returns its output. Panics if it fails.
     fn output(&self, args: &[&str], input: &[u8]) -> String {
         let output = programs::run(&mut self.command(args), input);
         let errors = String::from_utf8_lossy(&output.stderr);

@@ -7,7 +7,7 @@ use rondache_test_kit::{process::NodeProcess, programs};
 /// The script is compiled in, so that the test does not depend on the path of the sources.
 const SCRIPT: &str = include_str!("redis_py.py");
 
-/// The same for the cluster client.
+/// The script for the cluster client.
 const CLUSTER_SCRIPT: &str = include_str!("redis_py_cluster_of_one.py");
 
 fn run_with_protocol(script: &str, protocol: u8) {

@@ -20,7 +20,8 @@ use rondache_test_kit::{
 
 use super::javascript::node_js_with;
 
-/// These ports lie between those that [`ports::free`] gives out.
+/// The offset from the client port to the sentinel port. The result lies between the ports that [`ports::free`] gives
+/// out.
 const SENTINEL_OFFSET: u16 = 500;
 const TLS_OFFSET: u16 = 1500;
 

@@ -41,18 +41,18 @@ const FORMS: &str = "
     return error(<e>) , return error(<R>)";
 
 const INTEGERS: &str = "0 , 1 , 1 , 2 , 2 , 3 , 4 , 7 , 16 , 65 , 256 , -1 , -2 , -9 , 0.5 , 2.5 , -1.5 , '2' , ' 3 '";
-/// They fit into 64 bits. C does not define the conversion of larger numbers into integers.
+/// These integers fit into 64 bits. C does not define the conversion of larger numbers into integers.
 const LARGE_INTEGERS: &str = "65536 , -32769 , 2^31-1 , 2^31 , -2^31 , 2^32-1 , 2^32+2 , 2^53 , -2^53 , '0x10' , '1e2'";
 const FLOATS: &str = "0/0 , 1/0 , -1/0 , -1/(1/0) , 1e308 , -1e100 , 2^63 , -2^63 , 2^64 , 1e15 , 1e-7 , 0.1 , 1/3";
 const STRINGS: &str = r#"
     '' , 'a' , 'abcabc' , 'Hello, World' , ' x y ' , 'a\0b' , '\255\128' , '\195\169' , '10' , '-7.5' , '1e' , 'ff'
     'f(a(b)c)d' , 'k=v;x=12' , 'a\r\nb\t' , '"/\\\127' , 'return 1'"#;
-/// None has two keys that are strings, whose order would depend on the hash function.
+/// No table has two string keys, because their order would depend on the hash function.
 const TABLES: &str = "
     {} , {1,2,3} , {3,1,2} , {'b','a','c'} , {1,'a',true} , {1,nil,3} , {a=1} , {1,2,a='x'} , {[0]=1} , {[-1]=1}
     {[1.5]=1} , {[5]=1} , {[20]=1} , {[true]=1} , {{1},{a={}}} , {cjson.null} , {type} , {__metatable=1}
     setmetatable({},{__index={7}}) , setmetatable({},{__tostring=function() return 'shown' end})";
-/// None returns a string when it has no argument: `load` would never end.
+/// No function returns a string when called without arguments, because `load` would then never end.
 const FUNCTIONS: &str = "
     function() end , function(...) return ... end , function(a,b) return b and a>b end , function() return {} end
     function() error('failed') end , function() error({err='MY failure'}) end , function() error({1}) end

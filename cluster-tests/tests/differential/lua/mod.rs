@@ -20,7 +20,7 @@ use crate::differential::{
 const HARNESS: &str = include_str!("harness.lua");
 /// The number of calls in one pipeline.
 const BATCH: usize = 50;
-/// For each function.
+/// The largest number of differences that are shown for each function.
 const EXAMPLES_MAX: usize = 6;
 
 #[test]
@@ -78,7 +78,7 @@ fn outcome(wire: &mut Wire) -> Option<String> {
     Some(without_addresses(&names.iter().fold(text, |text, name| text.replace(name, "server"))))
 }
 
-/// Cuts what `tostring` writes after the type of a table or a function.
+/// Removes the memory addresses that `tostring` prints for tables and functions.
 fn without_addresses(text: &str) -> String {
     let mut parts = text.split(": 0x");
     let first = parts.next().unwrap_or_default();
@@ -86,7 +86,8 @@ fn without_addresses(text: &str) -> String {
     [first].into_iter().chain(others).collect::<Vec<_>>().join(": 0x")
 }
 
-/// Results are of one kind, and errors are of one kind if they differ only in numbers and in the names of types.
+/// Classifies an outcome. All results are one kind. Errors are the same kind if they differ only in numbers and type
+/// names.
 fn kind_of(outcome: &str) -> String {
     let text = if outcome.starts_with("returns") { "" } else { outcome.split(", got").next().unwrap_or_default() };
     text.chars().filter(char::is_ascii_alphabetic).collect()

@@ -22,9 +22,9 @@ use rondache_test_kit::{
 use self::templates::{Call, Check, LIBRARY, SCRIPT, TAGS};
 use super::{accepted::without_script_name, number_from_env, seeds, valkey::Valkey};
 
-/// The database of the flushes. The others keep their keys.
+/// The database that is flushed. The other databases keep their keys.
 const FLUSHED_DB: u8 = 1;
-/// The database of the cursors.
+/// The database of the collections whose scans last for several rounds.
 const LASTING_DB: u8 = 2;
 const MEMBERS: usize = 700;
 
@@ -97,7 +97,7 @@ impl Pair {
         self.select(FLUSHED_DB);
         let keys = Vec::from_iter((0..500).map(|_| format!("k{} v", self.rng.u16(..))));
         self.compare(&[Call::parse(&format!("MSET {}", keys.join(" ")))]);
-        // A scan needs a call for each run of slots with one owner, so it takes as long as many rounds.
+        // Scan only in some rounds: a scan needs one call for each range of slots with one owner, so it is slow.
         for line in templates::ON_ALL_KEYS.split(" , ").filter(|line| !line.starts_with('*') || seed % 32 == 8) {
             self.compare(&[Call::parse(line)]);
         }

@@ -12,8 +12,8 @@ pub(super) const SCRIPT: &str = "return(redis.call('STRLEN',KEYS[1]))";
 pub(super) const LIBRARY: &str = "#!lua name=moving
 redis.register_function{function_name = 'len', callback = function(keys) return redis.call('LLEN', keys[1]) end, flags = {'no-writes'}}";
 
-/// No key expires during a run. A command that Valkey lacks is followed by `=>` and its equivalent. The first sign says
-/// what is compared: see [`Check`].
+/// The templates of commands with keys. No key expires during a run. A command that Valkey lacks is followed by `=>`
+/// and its equivalent. The first sign says what is compared: see [`Check`].
 const ON_KEYS: &str = "
     SET $s $v , SET $s $n , SET $s $v NX , SET $s $n XX GET , SET $s $v EXAT $T , SET $s $v IFEQ $v , SETNX $s $n , GET $s
     GETSET $s $v , GETDEL $s , GETEX $s PERSIST , SETEX $t 90000 $v , PSETEX $t 90000000 $v , APPEND $s $v , STRLEN $s
@@ -53,13 +53,14 @@ const ON_KEYS: &str = "
     ?XINFO CONSUMERS $x g , EVAL return(redis.call('APPEND',KEYS[1],ARGV[1])) 1 $s $v , EVAL_RO return(KEYS[1]) 1 $k
     EVALSHA $D 1 $s , EVALSHA_RO $D 1 $s , FCALL len 1 $l , FCALL_RO len 1 $l , SET $u $v , MOVE $u 3";
 
-/// These run in turn, each through any node.
+/// Commands on all keys. They run in turn, each through any node.
 pub(super) const ON_ALL_KEYS: &str = "DBSIZE , ~KEYS k* , *SCAN @ COUNT 300 , *CLUSTERSCAN @ COUNT 300 => SCAN @ COUNT 300 , \
     INVALIDATE k1 => EVAL return(redis.call('DEL',unpack(redis.call('KEYS','k1*')))) 0 , ?RANDOMKEY , FLUSHDB , ~KEYS * , \
     SET last v , RANDOMKEY";
 
-/// The scans of collections have cursors of their own. FLUSHALL runs as FLUSHDB does, but would end those. A move
-/// aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has nothing like the next six.
+/// Commands without a template. Scans of collections are tested separately, with lasting cursors. FLUSHALL works like
+/// FLUSHDB, but would end these scans. A slot move aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has no
+/// equivalent of the next six.
 const LEFT_OUT: &str =
     "sscan hscan zscan flushall watch swapdb fetch fill release increx xackdel xdelex pfdebug lolwut";
 
@@ -67,9 +68,9 @@ const LEFT_OUT: &str =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     Equal,
-    /// `~`: their elements, in any order.
+    /// `~`: the replies' elements, in any order.
     Unordered,
-    /// `?`: their form, but not what depends on chance or time.
+    /// `?`: the replies' form, but not what depends on chance or time.
     Shape,
     /// `*`: the elements of a whole scan.
     Scan,
@@ -95,7 +96,7 @@ impl Call {
     }
 }
 
-/// Commands for one write, sometimes as a transaction.
+/// Generates a pipeline of commands, sometimes as a transaction.
 pub(super) fn pipeline(rng: &mut Rng, digest: &str, is_whole: bool) -> Vec<Call> {
     let mut calls = Vec::from_iter((0..rng.u8(1..24)).map(|_| Call::parse(&fill(pick(rng, ON_KEYS), rng, digest))));
     calls.retain(|call| !is_whole || !call.line.starts_with("MOVE"));
@@ -116,7 +117,7 @@ fn fill(template: &str, rng: &mut Rng, digest: &str) -> String {
             "i" => rng.i8(-2..3).to_string(),
             "n" => rng.u8(1..6).to_string(),
             "v" => pick(rng, "a , b , c").to_owned(),
-            // A long member makes a table of its collection.
+            // A long member forces the collection out of its compact encoding.
             "m" => "m".repeat(if rng.u8(..8) == 0 { 70 } else { rng.usize(1..9) }),
             "T" => rng.u32(4_000_000_000..4_000_000_009).to_string(),
             "D" => digest.to_owned(),

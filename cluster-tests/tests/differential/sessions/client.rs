@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, time::Duration}
 use rondache_protocol::resp::value::Value;
 use rondache_test_kit::wire::{Wire, text_of};
 
-/// Follows each step. Its reply has the same text in every state of a connection.
+/// The command that marks the end of each step. Its reply has the same text in every state of a connection.
 const BARRIER: &str = "PING barrier";
 
 /// The replies and pushes of one connection during a step.

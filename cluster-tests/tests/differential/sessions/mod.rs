@@ -35,7 +35,7 @@ use crate::differential::{
 
 /// After this time a reply or a push counts as missing.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Shrinking meets many timeouts. Its result is confirmed with the long one.
+/// A short timeout, because shrinking runs into many. The shrunk session is confirmed with `TIMEOUT`.
 const TIMEOUT_WHILE_SHRINKING: Duration = Duration::from_millis(100);
 const SHRINKING_MAX: Duration = Duration::from_secs(10);
 
@@ -153,7 +153,7 @@ impl Pair {
         eprintln!("{test}: {count} sessions");
     }
 
-    /// Leaves out each step that the difference does not need, as far as the time allows.
+    /// Minimises a failing session: removes each step that is not needed to reproduce the difference, as time allows.
     fn shrink(&mut self, mut session: Vec<Step>) -> Vec<Step> {
         let deadline = Instant::now() + SHRINKING_MAX;
         for at in (0..session.len()).rev().take_while(|_| Instant::now() < deadline) {
@@ -194,7 +194,7 @@ impl Pair {
         self.valkey.clients[sender].receive();
         let blocked = self.valkey.blocked();
         self.rondache.send(step);
-        // A killed connection may track keys for a moment longer, which shows if it redirects.
+        // A killed connection may track keys for a moment longer, which causes extra invalidations if it uses REDIRECT.
         let may_invalidate_more = self.owner.is_some() || blocked.contains(&None);
         let mut replies = Vec::new();
         // The sender is first: its barrier shows that the step has run.

@@ -52,7 +52,7 @@ const BLOCKING: &str = "
     BLPOP $l 0 , BRPOP $l $l 0 , BLMOVE $l $l LEFT RIGHT 0 , BLMPOP 0 1 $l LEFT COUNT 2 , BZPOPMIN $z 0
     XREAD BLOCK 0 STREAMS $x 0";
 const WAKING: &str = "RPUSH $l $v , RPUSH $l $v $v , ZADD $z $n $v , XADD $x $n-* $v $v";
-/// These may share a transaction with keys. `#2` stands for the id of connection 2.
+/// Commands about clients, which may share a transaction with commands on keys. `#2` stands for the id of connection 2.
 const ABOUT_CLIENTS: &str = "
     CLIENT ID , CLIENT GETNAME , CLIENT SETNAME $v , CLIENT GETREDIR , CLIENT KILL ID $c , CLIENT UNBLOCK $c
     CLIENT UNBLOCK $c ERROR , ACL WHOAMI , ECHO $v , PUBLISH c$1 $v , SELECT $d , UNWATCH";
