@@ -111,7 +111,7 @@ fn inserts(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A pipeline of reads, whose loads overlap where they are prefetched.
+/// A pipeline of reads, in which prefetching overlaps the memory accesses.
 fn batches(criterion: &mut Criterion) {
     let store = filled_store();
     let mut ks = keyspace(&store);

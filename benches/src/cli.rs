@@ -41,7 +41,7 @@ impl Cli {
     /// Runs the chosen subcommand and ends every server that it started, also on SIGINT and SIGTERM.
     ///
     /// # Errors
-    /// The subcommand's.
+    /// The subcommand fails.
     pub fn execute(&self) -> Result<()> {
         guard::install_signal_handler();
         let result = match &self.command {

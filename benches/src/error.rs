@@ -61,7 +61,7 @@ pub enum BenchError {
     /// Some measurements failed; the others have been reported.
     #[error("{failed} of the cells could not be measured; see above")]
     Incomplete {
-        /// How many.
+        /// The number of failed measurements.
         failed: usize,
     },
     /// A trace file could not be read.
@@ -79,7 +79,7 @@ pub type Result<T> = std::result::Result<T, BenchError>;
 
 /// Adds what was being done to an I/O error.
 pub(crate) trait Context<T> {
-    /// Wraps the error with `context`, built only when there is one.
+    /// Wraps the error with `context`, which is called only if there is an error.
     fn context(self, context: impl FnOnce() -> String) -> Result<T>;
 }
 

@@ -20,9 +20,9 @@ pub struct LookAside<'a> {
     pub value_size: usize,
     /// Use the trace's sizes, up to this many bytes.
     pub trace_sizes_max: Option<usize>,
-    /// Samples of entries and memory over the run.
+    /// How often the number of entries and the memory are sampled during the run.
     pub samples: usize,
-    /// Real values, of which each key always gets the same. Empty: random ones.
+    /// Real values; a key always gets the same one. If empty, values are random.
     pub values: &'a [&'a [u8]],
     /// At most this many accesses per second.
     pub rate: Option<u32>,
@@ -67,7 +67,7 @@ impl LookAside<'_> {
     /// Replays `trace` on the server behind `sampler`; `pid` is its process, if it runs on this machine.
     ///
     /// # Errors
-    /// Those of the connections.
+    /// A connection fails.
     pub fn replay(
         &self,
         trace: &Trace,
@@ -220,7 +220,7 @@ fn push_key(out: &mut Vec<u8>, key: u64) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// A number below `count`. Neighbouring keys get different ones.
+/// Hashes a key to a number below `count`, which scatters neighbouring keys.
 pub(super) fn spread(key: u64, count: usize) -> usize {
     (key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) as usize % count
 }

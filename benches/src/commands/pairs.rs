@@ -196,7 +196,7 @@ fn forwarding_nodes(args: &PairsArgs, name: &'static str, further: &[&str]) -> R
 
 fn owner_and_replica(args: &PairsArgs) -> Result<Pair> {
     let (front, seed) = node(args, &["--replicas", "1"])?;
-    // With this weight it owns next to no slots: it is here as a replica.
+    // With this weight the node owns almost no slots, and serves as a replica.
     let (behind, _) = node(args, &["--replicas", "1", "--weight", "0.01", "--join", &seed])?;
     wait_for(&behind, "to hold all replicas", |client| {
         let info = text(client.call(&["INFO", "cluster"])?);

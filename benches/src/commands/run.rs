@@ -122,7 +122,7 @@ pub fn resolve(host: &str, port: u16) -> Result<SocketAddr> {
 /// Runs the subcommand.
 ///
 /// # Errors
-/// Those of the load.
+/// The load fails.
 pub fn run(args: &RunArgs) -> Result<()> {
     let mix = args.mix.clone().unwrap_or_else(|| Mix::only(args.command));
     let config = args.data.generator(mix.clone(), args.distribution, args.ttl);

@@ -28,7 +28,7 @@ const CONNECTIONS: usize = 48;
 /// Each connection repeats this many different pipelines.
 const BATCHES: usize = 128;
 const FORMING_TIMEOUT: Duration = Duration::from_secs(300);
-/// The time that replicas get for the rest of a round's work.
+/// How long to wait after a round, so that the replicas finish its work.
 const AFTERMATH: Duration = Duration::from_millis(50);
 
 /// The run with a hot key: its nodes, its clients, and the percentage of the reads that ask for that key.
@@ -187,7 +187,8 @@ fn batches(depth: usize, is_set: bool, mut key: impl FnMut() -> String) -> Vec<V
 }
 
 impl Load {
-    /// Each key goes to the address of its slot. Equal routes give equal keys, so that GETs find those of the SETs.
+    /// Builds a load that sends each key to the address of its slot. The same routes give the same keys, so GETs find
+    /// the keys that the SETs wrote.
     fn routed(routes: &[SocketAddr], is_set: bool) -> Result<Self> {
         let mut keys = std::collections::BTreeMap::<SocketAddr, Vec<String>>::new();
         (0..KEYS)
@@ -269,7 +270,8 @@ fn wait_for(servers: &[Server], command: &[&str], texts: &[&str]) -> Result<()> 
     Ok(())
 }
 
-/// A port that the system would choose could be taken by one of the many links before its server listens.
+/// Finds a free port below the ephemeral range. An ephemeral port could be taken by one of the many links between nodes
+/// before the server listens.
 fn free_address() -> Result<SocketAddr> {
     static NEXT: AtomicU16 = AtomicU16::new(5000);
     let mut candidates = (0..1000).map(|_| SocketAddr::from((Ipv4Addr::LOCALHOST, NEXT.fetch_add(1, Relaxed))));
@@ -281,7 +283,8 @@ fn start(name: &str, program: &std::path::Path, arguments: &str) -> Result<Serve
     Server::start_at(&ServerSpec::new(name, program.to_owned(), arguments), &Placement::unpinned(), free_address()?)
 }
 
-/// A new folder for the files of a cluster. With those of an earlier run it would wait for its former members.
+/// A new folder for the files of a cluster. With the files of an earlier run, the cluster would wait for its former
+/// members.
 fn folder(name: &str) -> Result<PathBuf> {
     let folder = std::env::temp_dir().join(format!("rondache-bench-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&folder).context(|| format!("making {}", folder.display()))?;

@@ -65,7 +65,8 @@ pub struct Engine {
     /// The connection that gets the next request of an open loop.
     turn: usize,
     buffer: Vec<u8>,
-    /// Never written to, so it takes no memory: the kernel wants a buffer as long as what it discards.
+    /// The buffer for discarding reads. The kernel requires its length but never writes to it, so it takes no resident
+    /// memory.
     discarded: Vec<u8>,
 }
 
@@ -73,9 +74,9 @@ pub struct Engine {
 struct Connection {
     stream: mio::net::TcpStream,
     out: Vec<u8>,
-    /// Sent after `out`.
+    /// A shared value that is sent after `out`, without being copied.
     body: Option<Arc<[u8]>>,
-    /// Bytes of the two that are already written to the socket.
+    /// Bytes of `out` and `body` that are already written to the socket.
     written: usize,
     skipper: ReplySkipper,
     /// Send times in nanoseconds, each with the replies still due for it.
@@ -282,7 +283,7 @@ impl Engine {
                 Ok(n) => {
                     self.outcome.bytes_in += n as u64;
                     self.digest(index, n)?;
-                    // The socket is drained when a read comes back short; more data raises a new edge.
+                    // A short read means that the socket is drained. Edge-triggered epoll reports any further data.
                     if n < self.buffer.len() {
                         return Ok(());
                     }

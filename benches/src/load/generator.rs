@@ -48,7 +48,7 @@ pub struct Generator {
     ttl_arguments: Option<Vec<u8>>,
     /// The value of every SET with its line end, if all values are the same.
     shared_value: Option<Arc<[u8]>>,
-    /// Whether the last encoded request ends with that value.
+    /// Whether the last encoded request ends with `shared_value`.
     ends_in_shared_value: bool,
     /// The number of requests of the last operation.
     requests: u64,

@@ -57,11 +57,11 @@ pub struct Outcome {
     pub requests: u64,
     /// From the first request to the last reply.
     pub elapsed: Duration,
-    /// Send (or, in an open loop, intended send) to reply.
+    /// The times from send to reply. An open loop measures from the scheduled send time.
     pub latencies: Latencies,
-    /// Null replies among them.
+    /// The number of null replies.
     pub nulls: u64,
-    /// Error replies among them, by their first word.
+    /// The number of error replies, by their first word.
     pub errors: BTreeMap<String, u64>,
     /// Bytes written to the sockets.
     pub bytes_out: u64,

@@ -27,7 +27,7 @@ const FILL_BYTES_MAX: u64 = 256 << 10;
 /// SETs every key of the keyspace once.
 ///
 /// # Errors
-/// Those of the engine; error replies are an error too, since a partly filled server would skew every figure.
+/// The load fails, or the server returns an error reply: a partly filled server would skew every figure.
 pub fn fill(plan: &LoadPlan, config: &GeneratorConfig, on_progress: impl FnMut(u64)) -> Result<Outcome> {
     let pipeline = (FILL_BYTES_MAX / config.value_size.max.max(1) as u64).clamp(1, plan.pipeline.max(64));
     let plan = LoadPlan { pipeline, stop: Stop::Requests(config.keys), rate: None, ..plan.clone() };

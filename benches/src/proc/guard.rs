@@ -36,7 +36,7 @@ pub fn end(pid: u32) {
 }
 
 fn end_child(child: &mut Child) {
-    // An error means that it has already ended. The wait below collects it either way.
+    // An error means that the process has already ended. The wait below collects it either way.
     let _ = child.kill();
     let _ = child.wait();
 }
@@ -52,7 +52,7 @@ pub fn end_all() {
 pub fn ask_to_end(pid: u32) {
     let registered = children().iter().any(|child| child.id() == pid);
     if let (true, Some(pid)) = (registered, i32::try_from(pid).ok().and_then(Pid::from_raw)) {
-        // It may have ended meanwhile.
+        // The process may have ended meanwhile.
         let _ = kill_process(pid, Signal::TERM);
     }
 }

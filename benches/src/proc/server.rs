@@ -33,7 +33,7 @@ pub struct ServerSpec {
     pub name: String,
     /// The program.
     pub program: PathBuf,
-    /// Its arguments as given; more are added by dialect.
+    /// The program's arguments as given; more are added by dialect.
     pub arguments: Vec<String>,
     /// How the port and the settings are passed.
     pub dialect: Dialect,
@@ -138,9 +138,9 @@ impl ServerSpec {
 pub struct Server {
     /// The program.
     pub spec: ServerSpec,
-    /// Where it listens.
+    /// Where the server listens.
     pub addr: SocketAddr,
-    /// Its process.
+    /// The server's process id.
     pub pid: u32,
 }
 
@@ -155,7 +155,7 @@ impl Server {
     /// generator's cores.
     ///
     /// # Errors
-    /// [`BenchError::Server`] when it does not start, ends early or stays silent.
+    /// [`BenchError::Server`] when the server does not start, ends early or stays silent.
     pub fn start(spec: &ServerSpec, placement: &Placement) -> Result<Self> {
         Self::start_at(spec, placement, free_address()?)
     }

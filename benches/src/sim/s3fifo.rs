@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 
 use super::Policy;
 
-/// The largest value of two bits.
+/// The largest value of the two-bit access counter.
 const FREQUENCY_MAX: u8 = 3;
 /// Accesses in the small queue beyond which a key moves to main: "more than once", counted after its insertion.
 const PROMOTE_ABOVE: u8 = 1;

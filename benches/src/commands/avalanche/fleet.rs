@@ -1,4 +1,4 @@
-//! The fleet: all its clients' reads, merged into ticks of one pipeline.
+//! The simulated fleet of clients. All their reads of one tick are sent as one pipeline.
 
 use std::time::{Duration, Instant};
 

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub(super) struct Origin {
     latency_ns: u64,
-    /// When each of the parallel places becomes free, earliest first. All requests take the same time, so places become
-    /// free in the order in which they were taken.
+    /// When each of the origin's workers becomes free, earliest first. All requests take the same time, so workers
+    /// become free in the order in which they were taken.
     free_at: VecDeque<u64>,
     /// Requests in the order of their completion: time of completion, and key.
     pending: VecDeque<(u64, u64)>,
@@ -54,7 +54,7 @@ impl Origin {
         self.longest_wait_ns
     }
 
-    /// The most requests that waited for a place so far.
+    /// The most requests that waited for a free worker so far.
     pub(super) fn longest_queue(&self) -> u64 {
         self.longest_queue
     }

@@ -16,7 +16,7 @@ pub(super) enum Contender {
 }
 
 impl Contender {
-    /// Its name in reports and on the command line.
+    /// The client's name in reports and on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Rondache => "rondache",

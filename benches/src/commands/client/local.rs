@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::output::{Cell, Table};
 use crate::stats::median;
 
-/// More than the first levels of the processor's caches hold.
+/// Enough keys to exceed the processor's first cache levels.
 const KEYS: u64 = 10_000;
 const ROUNDS: u64 = 200;
 const TTL: Duration = Duration::from_secs(3600);

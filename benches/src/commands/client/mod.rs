@@ -92,7 +92,7 @@ fn block_on<T>(threads: usize, work: impl Future<Output = Result<T>>) -> Result<
     runtime.map_err(|error| BenchError::Io { context: "starting a runtime".into(), source: error })?.block_on(work)
 }
 
-/// A client's error, as this program's.
+/// Converts a client's error to a `BenchError`.
 fn failed(client: &str, error: impl std::fmt::Display) -> BenchError {
     BenchError::Server { name: client.to_owned(), reason: error.to_string() }
 }

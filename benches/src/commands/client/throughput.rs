@@ -28,7 +28,7 @@ pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
     let mut samples: Vec<Samples> = contenders.iter().map(|_| Samples::default()).collect();
     for round in 0..args.rounds {
         for step in 0..contenders.len() {
-            // Every client starts a round in its turn, so that none always runs after the same other one.
+            // Rotate the order in each round, so that no client always runs first.
             let at = (step + round as usize) % contenders.len();
             samples[at].add(&turn(args, &cluster, contenders[at])?, args.requests);
         }

@@ -11,7 +11,7 @@ use crate::load::prepare::QUEUE_ENTRIES;
 /// Longer values are rejected: several of them must fit into memory.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// All connections come from one address, which has fewer ports than this.
+/// The limit on connections. They all come from one IP address, which has only about this many ephemeral ports.
 const CONNECTIONS_MAX: usize = 28_000;
 
 /// One thing to measure on every server.

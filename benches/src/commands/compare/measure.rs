@@ -15,7 +15,7 @@ use super::Setting;
 use super::cell::Cell;
 use super::values::ValueResult;
 
-/// Checks, 50 ms apart, that a server gets to finish earlier work before a round.
+/// How many times, 50 ms apart, a server is checked for being idle before a round starts anyway.
 const IDLE_LOOKS_MAX: u32 = 60;
 
 /// The figures of one server in one round of one cell.

@@ -35,7 +35,7 @@ pub(super) enum Language {
 pub(super) struct Plan {
     pub(super) keys: u32,
     pub(super) ttl_s: u32,
-    /// Each writes ten times a second.
+    /// The number of writers. Each writes ten times a second.
     pub(super) writers: u32,
 }
 

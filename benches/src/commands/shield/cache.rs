@@ -46,7 +46,7 @@ impl Cache {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        // Values are in doubt for this time after their slot has moved.
+        // Wait one lease: the shield distrusts values for that long after their slot has moved.
         std::thread::sleep(LEASE);
         Ok(cache)
     }
@@ -80,7 +80,7 @@ impl Cache {
     pub(super) fn count_wrong(&self, versions: &str) -> Result<u64> {
         let (mut client, mut wrong) = (self.client()?, 0);
         for (id, version) in versions.lines().enumerate() {
-            // GET would hide a value that is due.
+            // Use GETRANGE, because GET may return nil for a value that is due.
             let cached = client.call_ok(&["GETRANGE", &format!("page:{id}"), "0", "-1"])?;
             wrong += u64::from(matches!(cached, Value::Bulk(text) if !text.is_empty() && text != version.as_bytes()));
         }

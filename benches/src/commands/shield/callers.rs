@@ -66,7 +66,7 @@ impl Origin {
 /// The callers of one cell.
 pub(super) struct Callers {
     kind: Kind,
-    /// Has no expiry, and is read together with the cell's key.
+    /// A key without a TTL, which is read together with the cell's key.
     other_key: String,
     connections: Vec<MultiplexedConnection>,
     /// The indexes of a pool's free connections.
@@ -143,7 +143,7 @@ impl Callers {
 
     pub(super) async fn store(&self, caller: usize, key: &str, value: &String) -> Fallible<()> {
         match self.kind {
-            // Only its loader writes to a table.
+            // Delete instead: only a table's loader can write its values.
             Kind::Rust => self.query(caller, pipe().del(key)).await,
             Kind::Hash => self.query(caller, pipe().hset(key, "value", value).cmd("EXPIRE").arg(key).arg(TTL_S)).await,
             _ => self.query(caller, pipe().set_ex(key, value, TTL_S)).await,

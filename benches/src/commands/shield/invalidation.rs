@@ -1,4 +1,4 @@
-//! What INVALIDATE costs other clients.
+//! Measures how much INVALIDATE delays other clients.
 
 use std::time::{Duration, Instant};
 

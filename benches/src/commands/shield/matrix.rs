@@ -1,4 +1,4 @@
-//! The matrix: each kind of client meets each event, at each time that a load takes.
+//! The matrix: measures every combination of client kind, event and load time.
 //!
 //! A cell has one key, a rule of its own, and a hundred callers. They all read at once, twice a second, unless they are
 //! still loading. The origin is a timer. The cells of one load time run together.
@@ -53,7 +53,7 @@ struct Seen {
     loads: u64,
     /// Requests that ended with an error.
     failures: u64,
-    /// The longest time that a request took beyond a load, from the second second on.
+    /// The longest time by which a request exceeded the load time, ignoring the first second.
     delay: Duration,
     /// Whether a caller got an outdated value three `LEASE`s after the last write.
     is_wrong: bool,
@@ -125,7 +125,7 @@ async fn run_all(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool)
             prepared.push((Cell { kind, event: *event, load_time, is_shielded }, prefix + "key", callers));
         }
     }
-    // The waves of the cells take turns.
+    // Stagger the cells, so that their waves of reads do not coincide.
     let (began, step) = (Instant::now() + WAVE, WAVE / prepared.len() as u32);
     let spawn = |(nth, (cell, key, callers)): (u32, (Cell, _, _))| {
         tokio::spawn(cell.run(key, callers, control.clone(), began + step * nth))
@@ -138,7 +138,7 @@ async fn run_all(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool)
 }
 
 impl Cell {
-    /// The time from one deletion by the writers to the next: whole waves, in which a load ends.
+    /// The interval between two deletions by the writers: a whole number of waves, long enough for a load to finish.
     fn round(self) -> Duration {
         WAVE * (self.load_time.div_duration_f64(WAVE) as u32 + 2)
     }
@@ -159,7 +159,7 @@ impl Cell {
         let origin = Arc::new(Origin { load_time: self.load_time, ..Origin::default() });
         sleep_until(at).await;
         origin.is_absent.store(self.event == Event::Absent, Relaxed);
-        // The shield has seen one load, except of a key that is cold or absent.
+        // Warm up with one load, unless the event needs a cold or absent key.
         if !matches!(self.event, Event::Cold | Event::Absent) {
             callers.remember(0, &key, &origin).await?;
             origin.loads.store(0, Relaxed);

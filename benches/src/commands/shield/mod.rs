@@ -161,7 +161,8 @@ impl Scenario {
         cache.fill(plan)?;
         let mut ports = cache.ports();
         if self == Self::Writers {
-            // The third node will die. A DEL that never reaches the cache is the application's problem.
+            // Connect only to the first two nodes, because the third will die. A DEL that never reaches the cache is
+            // the application's problem.
             ports.truncate(2);
         }
         let mut application = Application::start(args, plan, &ports)?;
