@@ -135,7 +135,7 @@ pub enum Standing {
     Alive,
     /// The member is dead, and may come back with its data.
     Missing,
-    /// As [`Health::Ended`].
+    /// The member is dead, and its address has refused a connection. Its process has most likely ended.
     Ended,
     /// The member has left, or was replaced.
     Gone,

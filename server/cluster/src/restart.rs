@@ -66,7 +66,7 @@ impl Run {
 pub struct Header {
     /// The cluster whose keys the file has.
     pub cluster: ClusterId,
-    /// Unix time in ms.
+    /// When the snapshot was saved (Unix time in ms).
     pub saved_ms: u64,
     /// Whether all members had stopped serving. Otherwise clients may have changed its keys since.
     pub is_of_stop: bool,

@@ -135,7 +135,8 @@ pub trait Storage {
     /// This node's data of the slot. `None`: another thread holds its shard, or orders for the slot are still queued.
     fn held(&self, slot: u16) -> Option<Held>;
 
-    /// This node's latest changes of the slot, at most `len_max`. `None`: as for [`Storage::held`].
+    /// This node's latest changes of the slot, at most about `len_max`. `None`: another thread holds its shard, or
+    /// orders for the slot are still queued.
     fn changes(&self, slot: u16, len_max: usize) -> Option<ChangeList>;
 
     /// Members that have acknowledged nothing for some seconds.

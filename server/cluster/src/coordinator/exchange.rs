@@ -16,7 +16,7 @@ use crate::{
     table::{Row, exchange::RANGES, supersedes},
 };
 
-/// How often this node asks for tables as long as it does not know all slots.
+/// The interval between table exchanges while some slot has no row yet.
 const DIGEST_HURRY_MS: u64 = 200;
 /// The largest number of new members that this node exchanges tables with at once. Every node starts such exchanges, so
 /// a few are enough.

@@ -52,7 +52,7 @@ use crate::{
 struct Members {
     /// Each member's generation and standing.
     standings: HashMap<NodeId, (u64, Standing)>,
-    /// The live members without this node.
+    /// The live members except this node.
     others: Vec<Identity>,
     quorum: usize,
     misses_members: bool,
@@ -192,7 +192,8 @@ impl Coordinator {
         self.reconsider_all();
     }
 
-    /// Takes a new view of the members, which must contain this node.
+    /// Replaces the view, which must contain this node, and schedules a new placement. If a member's standing has
+    /// changed, also steps the affected slots and sends their messages.
     pub fn view_changed(&mut self, io: &mut Io<'_>, view: Arc<View>) {
         let before = std::mem::replace(&mut self.members, Members::of(&view, self.me));
         let view_before = std::mem::replace(&mut self.view, view);
@@ -256,8 +257,8 @@ impl Coordinator {
         self.slots.is_urgent
     }
 
-    /// Whether no member is suspect or missing, and no slot waits for another node. Only then is it certain that no
-    /// other node will need the older entries of this node's change lists.
+    /// Whether no member is suspect or missing, this node is not thawing, and no slot waits for anything but a handoff.
+    /// Only then is it certain that no other node will need the older entries of this node's change lists.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
@@ -355,7 +356,7 @@ impl Coordinator {
         self.placement.as_ref()
     }
 
-    /// Sets how many replicas each slot should have.
+    /// Sets how many replicas each slot should have, and schedules a new placement.
     pub fn set_replicas(&mut self, now_ms: u64, replicas: usize) {
         self.settings.replicas = replicas;
         self.publishing.put_off(now_ms);

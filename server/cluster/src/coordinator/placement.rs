@@ -110,7 +110,7 @@ impl Placement {
         run.map_or(&[], |run| &run.nodes)
     }
 
-    /// All nodes in the placement, by identity.
+    /// All nodes in the placement, sorted by identity.
     #[must_use]
     pub(super) fn all_nodes(&self) -> &[Identity] {
         &self.nodes
@@ -180,14 +180,16 @@ impl Publishing {
         self.due_ms = Some(due_ms);
     }
 
-    /// Expects another placement, because members came or went.
+    /// Expects a new placement until `until_ms`. Meanwhile no slot moves by a placement that omits a live member,
+    /// unless this node is leaving.
     pub(super) fn await_another(&mut self, until_ms: u64) {
         self.awaited_until_ms = until_ms;
     }
 }
 
 impl Coordinator {
-    /// Makes a placement if this node is the oldest member and it is due.
+    /// Publishes a placement if one is due, this node is the oldest member, and every slot's owner is known. Also
+    /// checks from time to time whether rebalancing is stuck.
     pub(super) fn tick_publishing(&mut self, io: &mut Io<'_>) {
         if io.now_ms >= self.publishing.check_ms {
             self.publishing.check_ms = io.now_ms + self.settings.placement_check_ms;
@@ -249,7 +251,7 @@ impl Coordinator {
         self.learn_placement(io, placement);
     }
 
-    /// Schedules a new placement if no slot has moved since the last check: the current placement may be unreachable.
+    /// Schedules a new placement if rebalancing is stuck: as many slots have the wrong owner as at the last check.
     fn check_placement(&mut self, now_ms: u64) {
         let drifted = self.survey().slots_to_move();
         if drifted > 0 && drifted == self.publishing.drifted {

@@ -81,7 +81,7 @@ impl Survey<'_> {
 }
 
 impl Coordinator {
-    /// The present table and placement.
+    /// Returns a comparison of the present table with the placement.
     #[must_use]
     pub fn survey(&self) -> Survey<'_> {
         let mut nodes = self.table.nodes().to_vec();
@@ -106,7 +106,7 @@ pub struct Failovers {
     pub provisional: u64,
     /// Slots that started empty, with or without a quorum. Their keys are lost.
     pub cold: u64,
-    /// Whole databases that are served although their data may be outdated.
+    /// Slots that kept their whole database although its data may be outdated.
     pub unproven: u64,
     /// Slots that this node gave up because another claim was better.
     pub lost: u64,

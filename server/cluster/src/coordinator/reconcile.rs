@@ -18,7 +18,7 @@ use crate::{
     table::{HOLDERS_MAX, Row},
 };
 
-/// How often this node's share of the handoffs is computed.
+/// The interval at which this node recomputes its share of the cluster's handoff budget.
 const HANDOFFS_SHARED_MS: u64 = 200;
 /// The lower bound of an owner's budget of handoffs per tick.
 const HANDOFFS_MIN: usize = 4;
@@ -46,7 +46,7 @@ pub(super) struct Reconcile {
     unreachable: BTreeSet<Identity>,
     /// When survivors without a quorum start to make replicas, unless the members change before.
     alone_from_ms: u64,
-    /// Whether `alone_from_ms` has passed and there is still no quorum.
+    /// Whether replicas are made without a quorum: the policy is `Available`, and `alone_from_ms` has passed.
     is_alone: bool,
 }
 
@@ -85,7 +85,7 @@ impl Reconcile {
 }
 
 impl Coordinator {
-    /// Compares all own slots with the placement.
+    /// Queues all own slots to be compared with the placement.
     pub(super) fn reconsider_all(&mut self) {
         for slot in 0..self.settings.slots {
             if self.owns(slot) {
@@ -115,7 +115,7 @@ impl Coordinator {
         }
     }
 
-    /// Compares these slots with the placement before all others.
+    /// Moves these slots one step towards the placement now, ahead of the queue. Skips slots that are not queued.
     pub(super) fn reconcile_first(&mut self, io: &mut Io<'_>, slots: &[u16]) {
         slots.iter().take(self.settings.steps_per_tick_max).for_each(|slot| self.step_todo(io, *slot));
     }
@@ -230,7 +230,7 @@ impl Coordinator {
         }
     }
 
-    /// Starts replicas of a slot. Returns whether all of them are being made.
+    /// Starts replicas on the `missing` nodes, except on dead or leaving ones. Returns `false` if one must be retried.
     fn start_replicas(&mut self, io: &mut Io<'_>, row: &Row, missing: Vec<Identity>) -> bool {
         let able: Vec<Identity> = missing.into_iter().filter(|to| self.may_receive(to)).collect();
         let mut are_under_way = true;
@@ -241,7 +241,8 @@ impl Coordinator {
         are_under_way
     }
 
-    /// For a slot that stays here: makes the wanted replicas, then drops the others.
+    /// Handles a slot that this node keeps. Starts the `wanted` replicas that are missing. If none is missing, drops
+    /// all other replicas, unless too few would remain. Returns `false` if the step must be retried later.
     fn step_keeping(&mut self, io: &mut Io<'_>, row: Row, wanted: &[Identity]) -> bool {
         let missing: Vec<Identity> = wanted.iter().copied().filter(|node| !row.replicas.contains(node)).collect();
         if !missing.is_empty() {
@@ -256,7 +257,8 @@ impl Coordinator {
         true
     }
 
-    /// For a slot on a leaving node: hands it off to a replica, preferably to the planned owner.
+    /// Hands a slot of this leaving node off. Prefers a replica, then a planned holder, then any member. Returns
+    /// `false` if the step must be retried later.
     fn step_leaving(&mut self, io: &mut Io<'_>, row: &Row, nodes: &[Identity]) -> bool {
         let planned = nodes.iter().find(|node| **node != self.me && self.may_receive(node)).copied();
         let in_sync = row.replicas.iter().find(|replica| self.may_receive(replica)).copied();
@@ -269,7 +271,8 @@ impl Coordinator {
         new_owner.is_some_and(|new_owner| self.hand_off(io, row, new_owner))
     }
 
-    /// Hands the slot off to a node, after making a replica there.
+    /// Begins the handoff if `new_owner` is a replica. Otherwise only starts a replica there, and a later step hands
+    /// the slot off. Returns `false` if the step must be retried later.
     fn hand_off(&mut self, io: &mut Io<'_>, row: &Row, new_owner: Identity) -> bool {
         if !row.replicas.contains(&new_owner) {
             return self.start_replica(io, row, new_owner);
@@ -285,7 +288,8 @@ impl Coordinator {
         true
     }
 
-    /// Starts a replica if there is room for it. Returns whether it is being made.
+    /// Starts a replica on `to`. Returns `false` if that must be retried: the node is paused or at its limit of copies,
+    /// or the row is full. A full row loses one unplanned replica.
     fn start_replica(&mut self, io: &mut Io<'_>, row: &Row, to: Identity) -> bool {
         let filling = self.slots.get(row.slot).filling();
         // A learner needs no full copy: it asks the owner for the keys that it has missed.
@@ -319,7 +323,8 @@ impl Coordinator {
         self.reconcile.is_alone = false;
     }
 
-    /// Checks which members can hold replicas now.
+    /// Updates which members are unreachable, and whether replicas are made without a quorum. After a change, queues
+    /// all own slots to be compared with the placement.
     pub(super) fn tick_members(&mut self, io: &mut Io<'_>) {
         let unreachable: BTreeSet<Identity> =
             io.storage.unreachable().into_iter().filter(|member| self.view.is_alive(member)).collect();
@@ -346,7 +351,7 @@ impl Coordinator {
         self.reconcile.is_alone || !self.reconcile.unreachable.is_empty()
     }
 
-    /// The replicas that an own slot should have, given the planned `nodes`.
+    /// The replicas that an own slot should have: the `planned` nodes, with a substitute for each unreachable one.
     fn wanted_replicas(&self, row: &Row, planned: &[Identity]) -> Vec<Identity> {
         let others = planned.iter().copied().filter(|node| *node != self.me);
         let mut wanted: Vec<Identity> = others.take(planned.len().saturating_sub(1)).collect();

@@ -31,7 +31,8 @@ pub struct Settings {
     /// How long handoffs to a member pause after it has handed off a slot that the placement assigns to it. This keeps
     /// the slot from bouncing back.
     pub hand_back_pause_ms: u64,
-    /// The largest number of replicas that are being made on one member.
+    /// The largest number of slots that this node copies to one member at a time. A slot may exceed the limit if
+    /// another slot of its shard is already being copied there.
     pub copying_per_peer_max: usize,
     /// The number of the store's shards. Slots that are equal modulo this number share a shard, and are copied
     /// together.

@@ -76,7 +76,8 @@ impl Coordinator {
         }
     }
 
-    /// Passes an input to a slot. Until its first row has come, a slot takes no other input.
+    /// Passes an input to a slot, updates the table and the counters, and carries out the outputs. Ignores an input
+    /// with an invalid row, and an input without a row if the slot has no row yet.
     pub(super) fn input(&mut self, io: &mut Io<'_>, slot: u16, input: Input) {
         let told = match &input {
             Input::Row(_, row) => Some(row),
@@ -277,7 +278,7 @@ impl SlotSet {
     }
 }
 
-/// The slots in the word with this index.
+/// The slots whose bits are set in `word`, which is the set's word at index `at`.
 fn slots_of(at: usize, mut word: u64) -> impl Iterator<Item = u16> {
     std::iter::from_fn(move || {
         let bit = word.trailing_zeros();

@@ -95,7 +95,8 @@ impl Membership {
         self.end_call();
     }
 
-    /// Handles another member's report that `of` refuses connections.
+    /// Handles another member's report that `of` refuses connections. Declares `of` dead if enough members agree.
+    /// Otherwise this node may be chosen at random to probe the address.
     pub(super) fn on_reported_refusal(&mut self, of: Identity) {
         if !self.is_live(&of) {
             return;
@@ -121,7 +122,7 @@ impl Membership {
         self.declare_dead(gossip_id);
     }
 
-    /// Sends every suspect a message that it is suspected. A live one refutes that at once.
+    /// Notifies up to `NOTIFIED_MAX` suspects that they are suspected. A live one refutes that at once.
     pub(super) fn notify_suspects(&mut self) {
         let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
         let messages = suspects.take(NOTIFIED_MAX).map(|member| {
@@ -177,7 +178,7 @@ impl ReportedDeaths {
         self.living = living.collect();
     }
 
-    /// Whether the reported death of a member is to be treated as a suspicion.
+    /// Returns whether a reported death counts only as a suspicion. If so, remembers the report for `take_confirmed`.
     pub(super) fn is_only_suspicion(&mut self, dead: GossipId, now_ms: u64) -> bool {
         let suspicion_ms_min = self.suspicion_ms_min;
         let Some(living) = self.living.get(&dead.identity.id) else { return false };

@@ -185,7 +185,7 @@ pub(super) struct MemberStates {
 }
 
 impl MemberStates {
-    /// Whether anything has changed since the last call.
+    /// Returns whether any state has changed since the last call, and clears that flag.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }

@@ -36,7 +36,7 @@ pub struct MemberRecord {
 pub struct Summary {
     /// The node and its generation.
     pub identity: Identity,
-    /// As in [`MemberRecord`].
+    /// How often this run of the member came back after it had been declared dead.
     pub renewal: u32,
     /// The version of the member's info.
     pub version: u32,
@@ -153,7 +153,7 @@ impl Membership {
         entries
     }
 
-    /// Merges what another member knows about a member. If it `is_new`, also gossips it.
+    /// Merges another member's record of a member. With `is_new`, also gossips whether that member is alive.
     pub(super) fn merge(&mut self, entry: MemberRecord, is_new: bool) {
         let MemberRecord { info, renewal, dead_for_ms } = entry;
         let now_ms = self.runtime.now_ms;

@@ -31,7 +31,7 @@ pub(super) struct GossipId {
 }
 
 impl GossipId {
-    /// Decides which of two ids of the same node is newer: by generation, then by renewal.
+    /// The generation and the renewal. Of two ids of the same node, the one with the greater value is newer.
     pub(super) fn age(&self) -> (u64, u32) {
         (self.identity.generation, self.renewal)
     }

@@ -389,7 +389,8 @@ impl Membership {
         }
     }
 
-    /// Forgets members that died long ago, adapts foca's settings to the cluster's size, and requests missing infos.
+    /// Does the periodic work: forgets members that died long ago, adapts foca's settings to the cluster's size,
+    /// requests missing infos, contacts suspect and dead members, and starts a push-pull if one is due.
     fn maintain(&mut self) {
         let now_ms = self.runtime.now_ms;
         // Without a quorum, keep the missing members. A cut-off node that forgot them would form a quorum of its own.
@@ -427,8 +428,8 @@ impl Membership {
         }
     }
 
-    /// Foca announces itself to dead members now and then, but not while it knows no live member, and not after
-    /// `forget-after`. A node without a quorum then finds the others through this function.
+    /// Announces this node to some members while it is alone or has no quorum, so that it finds them after a partition.
+    /// Foca does not do that while it knows no live member, nor after `forget-after`.
     fn announce_to_dead(&mut self) {
         let now_ms = self.runtime.now_ms;
         if now_ms < self.announce_due_ms || self.view.has_quorum() && self.states.live().next().is_some() {

@@ -53,10 +53,9 @@ const TAG_LEN: usize = 16;
 const NUMBERS_PER_MS: u64 = 1 << 20;
 /// The size of the replay window: by how many sequence numbers datagrams may be reordered.
 const WINDOW: u64 = 128;
-/// Keys that a node remembers. At most this many parts of a cluster may be started again separately.
+/// The largest number of keys that a node keeps. At most this many parts of a cluster may be restarted separately.
 const KEYS_MAX: usize = 8;
-/// Senders that are remembered. Only members get an entry, and a node cannot know more members: see
-/// `Routing::put_peer`.
+/// The largest number of senders with a replay window. Datagrams of further senders are rejected as replays.
 const SENDERS_MAX: usize = 1 << 16;
 
 /// The key of a cluster's datagrams.
@@ -149,7 +148,7 @@ impl Sealer {
         self.keys.iter().map(|(key, _)| *key)
     }
 
-    /// Adds a key for decryption and returns whether it is new. Beyond the limit the oldest key is dropped.
+    /// Adds a key for decryption and returns whether it is new. At the limit, drops the oldest key except its own.
     pub fn learn(&mut self, key: &DatagramKey) -> bool {
         if self.keys().any(|known| known == *key) {
             return false;

@@ -74,7 +74,8 @@ impl Step<'_> {
         }
     }
 
-    /// Serves the slot again in a new epoch, which voids any decision that the rival has made meanwhile.
+    /// Serves the slot again in a new epoch, which voids any decision that the rival has made meanwhile. If the data is
+    /// unproven after a freeze, drops the replicas and all keys except those of a whole database.
     pub(super) fn resume(&mut self, rival: &Row) {
         let provisional = self.row.claim.max(rival.claim).raised().provisional;
         let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
@@ -123,7 +124,8 @@ impl Step<'_> {
         }
     }
 
-    /// Handles a node that returns with data and asks to be admitted. If `row` names it as owner, it is a rival.
+    /// Handles a node that returns with data. Deletes the keys that its changes outdate, then admits it as a learner or
+    /// dismisses it. If `row` names it as owner, it is a rival, and this node yields if the rival is stronger.
     pub(super) fn take_in(&mut self, from: Identity, row: &Row, theirs: Arc<ChangeList>, mine: &ChangeList) {
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);

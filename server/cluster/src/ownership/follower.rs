@@ -36,7 +36,7 @@ impl Step<'_> {
         (begins_empty && has_data && start != Start::Empty && self.may_fail_over()).then_some(start)
     }
 
-    /// Follows a better row.
+    /// Adopts a row that supersedes the known one. A replica that the row no longer lists has fallen behind.
     pub(super) fn follow(&mut self, row: Row) {
         let me = self.context.me;
         let before = std::mem::replace(self.row, row);
@@ -151,6 +151,7 @@ impl Step<'_> {
     }
 
     /// Whether the failover waits for a missing holder, which may return with more data than the live nodes have.
+    /// `is_empty` means that the slot would start without data.
     fn awaits_holders(&self, is_empty: bool) -> bool {
         let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_MS;
         let in_sync = std::iter::once(&self.row.owner).chain(&self.row.replicas);
@@ -183,7 +184,7 @@ impl Step<'_> {
         }
     }
 
-    /// The nodes whose answers this node needs. `None`: it waits for nothing.
+    /// The nodes that this follower has to ask. Empty: it waits, but asks no node. `None`: it waits for nothing.
     pub(super) fn awaited_by_follower(&self) -> Option<Vec<Identity>> {
         let (me, row) = (self.context.me, &*self.row);
         if self.slot.is_orphan() {

@@ -69,13 +69,13 @@ pub enum PartitionPolicy {
 pub struct Context<'a> {
     /// This node.
     pub me: Identity,
-    /// Whether a node is alive.
+    /// Returns a node's standing, such as alive, missing or gone.
     pub standing: &'a dyn Fn(&Identity) -> Standing,
     /// The other live members.
     pub others: &'a [Identity],
     /// How many members make a quorum.
     pub quorum: usize,
-    /// Whether a member is dead, and neither replaced nor forgotten.
+    /// Whether any member is dead, and has neither left nor been replaced or forgotten.
     pub misses_members: bool,
     /// The behaviour without a quorum.
     pub policy: PartitionPolicy,
@@ -169,7 +169,7 @@ pub enum Input {
     Thaw,
     /// This many ms have passed since [`Output::Wake`]. 0 means a routine check, not a timer.
     Timer(u32),
-    /// Make a replica on this node, which the row does not name. Needs [`Slot::is_serving`].
+    /// Start a replica on the given node, which the row must not name. Needs [`Slot::is_serving`].
     Replicate(Identity),
     /// Keep only these of the row's replicas, in this order. Needs [`Slot::is_serving`].
     Keep(Vec<Identity>),
@@ -225,7 +225,7 @@ enum Role {
 }
 
 impl Slot {
-    /// Makes this node the first owner of a slot, with the keys that it has.
+    /// Makes this node the first owner of a slot, with the keys that it has. Returns the order for the storage.
     pub fn found(&mut self, row: &Row) -> Order {
         self.role = Role::Owner(Box::default());
         Order::Own { epoch: row.epoch, start: Start::Continued, replicas: Vec::new() }
@@ -338,7 +338,7 @@ struct Step<'a> {
     context: &'a Context<'a>,
     /// The state of the data once the orders so far are carried out.
     data: Option<Data>,
-    /// See [`Proof::Admitted`].
+    /// Whether this step has settled the slot with a live owner or rival, which proves the data after a freeze.
     is_admitted: bool,
     out: Vec<Output>,
 }
@@ -400,7 +400,7 @@ impl Step<'_> {
         }
     }
 
-    /// Whether this node may serve its data, if the row lets it.
+    /// Decides whether this node's data may be served. Only data from before a freeze can fail.
     fn verdict(&self) -> Verdict {
         if !self.slot.lacks_proof {
             return Verdict::Serve(Proof::InSync);

@@ -28,7 +28,7 @@ pub(super) struct Owner {
     pub(super) is_confirmed: bool,
     /// Whether this node has taken the slot over, and the members have not agreed yet.
     is_claimant: bool,
-    /// The last [`Order::Doubt`] of this epoch.
+    /// The value of the last [`Order::Doubt`] in this epoch: whether the storage ignores replicas' acknowledgements.
     doubt: Option<bool>,
     /// For each node that came back with data, the position up to which its changes were merged.
     pub(super) merged: Vec<(Identity, SlotPosition)>,
@@ -180,7 +180,8 @@ impl Step<'_> {
         self.out.extend(dropped.into_iter().map(|node| Output::Send(node, Message::Dismiss(self.row.clone(), None))));
     }
 
-    /// Parks the slot until the replicas have all effects.
+    /// Pauses the slot's commands until the replicas have all effects. Then `to` becomes the owner or, if it has sent
+    /// the change list `theirs`, is admitted as a learner.
     pub(super) fn park(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>) {
         assert!(self.slot.is_serving() && (theirs.is_some() || self.row.replicas.contains(&to)));
         let behind = self.row.replicas.clone();
@@ -325,8 +326,8 @@ impl Step<'_> {
         is_complete && count(Some(false)) == 0 && count(Some(true)) + 1 >= self.context.quorum
     }
 
-    /// Confirms the claim after a quorum has agreed. The claim now wins over every claim that was made from an earlier
-    /// row, so the learners that get no effects can no longer take the slot over.
+    /// Handles a quorum's agreement: removes the learners that get no effects, and makes the claim firm unless
+    /// `yields_to_data` holds. A firm claim wins over any claim that those learners could make from an earlier row.
     fn confirm(&mut self) {
         self.idle_learners().into_iter().for_each(|learner| self.unname(learner));
         let yields = self.yields_to_data();
@@ -337,7 +338,7 @@ impl Step<'_> {
         (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
     }
 
-    /// The nodes whose answers this node needs. `None`: it waits for nothing.
+    /// The nodes that this owner has to ask. Empty: it waits, but asks no node. `None`: it waits for nothing.
     pub(super) fn awaited_by_owner(&self) -> Option<Vec<Identity>> {
         let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
         match self.slot.owner().and_then(|owner| owner.wait.as_ref()) {

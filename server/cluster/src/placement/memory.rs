@@ -23,7 +23,7 @@ fn are_limited(members: &[&MemberInfo]) -> bool {
     members.iter().all(|member| !holds(member) || member.capacity.bytes > 0)
 }
 
-/// Returns `weight` × `part` ÷ `all`. A weight above 0 is never rounded down to 0.
+/// Returns `weight` × `part` ÷ `all`, at most `WEIGHT_MAX`. A weight above 0 is never rounded down to 0.
 fn scaled(weight: u32, part: u64, all: u64) -> u32 {
     let scaled = u128::from(weight) * u128::from(part) / u128::from(all.max(1));
     scaled.clamp(u128::from(weight.min(1)), u128::from(WEIGHT_MAX)) as u32
@@ -43,7 +43,7 @@ pub fn weights(members: &[&MemberInfo]) -> Vec<u32> {
     members.iter().map(weight).collect()
 }
 
-/// The result of [`divide`].
+/// The holders of the large whole databases, and the weights that result for all other slots.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Division {
     /// Each member's weight for all other slots.
@@ -52,7 +52,8 @@ pub struct Division {
     pub whole_databases: Vec<(u16, Vec<Identity>)>,
 }
 
-/// Places the large whole databases. `holders` returns a slot's present owner and replicas.
+/// Places the large whole databases, and reduces their holders' weights by the memory that they take. `holders` returns
+/// a slot's present owner and replicas.
 #[must_use]
 pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, replicas: usize) -> Division {
     let able: Vec<usize> = (0..members.len()).filter(|at| holds(members[*at])).collect();

@@ -90,8 +90,8 @@ fn latest_generations(nodes: &[Candidate]) -> Vec<&Candidate> {
     nodes
 }
 
-/// The nodes that may hold slots, oldest first, with their present and planned slots. Other fields refer to nodes by
-/// their index in this list.
+/// A placement that is being computed. `nodes` are the nodes that may hold slots, oldest first. All other fields refer
+/// to a node by its index in `nodes`.
 struct Draft {
     nodes: Vec<Identity>,
     weights: Vec<u32>,
@@ -187,7 +187,7 @@ impl Draft {
     }
 }
 
-/// Gives each zone a number. A node without a zone gets a number of its own.
+/// Returns each node's zone number, and whether any two nodes share a zone. A node without a zone gets its own number.
 fn number_zones(candidates: &[&Candidate]) -> (Vec<u16>, bool) {
     let mut first_of: BTreeMap<&str, u16> = BTreeMap::new();
     let mut zones = Vec::with_capacity(candidates.len());

@@ -80,7 +80,7 @@ pub enum Facts<'a> {
         row: &'a Row,
         /// Whether the node is the row's owner and knows no rival, or is its replica and has all keys.
         is_in_sync: bool,
-        /// See [`Proof::Admitted`].
+        /// Whether the node has compared its changes with those of a live owner since the freeze.
         is_admitted: bool,
     },
     /// The whole cluster stops, and the data is about to be saved.

@@ -37,7 +37,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// A firm claim.
+    /// A claim that is not provisional. `firm` is the number of confirmations by a quorum.
     #[must_use]
     pub const fn firm(firm: u64) -> Self {
         Self { firm, provisional: 0, is_empty: false }
@@ -55,7 +55,7 @@ impl Claim {
 pub struct Row {
     /// The slot.
     pub slot: u16,
-    /// Changes each time the slot gets another owner: see [`Row::next_epoch`].
+    /// Changes each time the slot gets another owner, or its owner resumes after a dispute: see [`Row::next_epoch`].
     pub epoch: u64,
     /// Counts the owner's changes of the row within the epoch. 0: the owner has not accepted its handoff yet.
     pub version: u32,
@@ -115,7 +115,7 @@ impl Row {
     }
 }
 
-/// How many owners a slot has had up to an epoch.
+/// The counter in an epoch's high 32 bits. Each new epoch of a slot raises it.
 #[must_use]
 pub const fn epoch_count(epoch: u64) -> u64 {
     epoch >> u32::BITS

@@ -3,8 +3,8 @@
 use super::*;
 
 impl<'s> Keyspace<'s> {
-    /// Finds a key for a write, and deletes it first if it has expired. Every write must begin here, even one that
-    /// creates the key.
+    /// Finds a key for a write. Deletes an expired key, and returns `None` for it. Saves the old value for a running
+    /// snapshot, so every write must begin here, even one that creates the key.
     #[inline]
     pub(crate) fn locate(&mut self, key: &Key<'_>) -> Option<Location> {
         if self.store.snapshot.is_on() {
@@ -23,7 +23,7 @@ impl<'s> Keyspace<'s> {
         Some(place)
     }
 
-    /// Like [`Keyspace::locate`], and counts as an access.
+    /// Finds a key for a write with [`Keyspace::locate`], and records an access for eviction.
     #[inline]
     pub(crate) fn locate_and_touch(&mut self, key: &Key<'_>) -> Option<Location> {
         let place = self.locate(key)?;
@@ -44,7 +44,7 @@ impl<'s> Keyspace<'s> {
         self.put_payload(key, Payload::Shared(value), ttl);
     }
 
-    /// Stores a collection, and replaces any old value. If the collection is empty, deletes the key instead.
+    /// Stores a collection, and replaces any old value. It does not check whether the collection is empty.
     pub fn put_object(&mut self, key: &Key<'_>, object: Object, ttl: Ttl) {
         self.put_payload(key, Payload::Object(object), ttl);
     }
@@ -179,7 +179,8 @@ impl<'s> Keyspace<'s> {
         is_empty
     }
 
-    /// Deletes a key. Reports nothing: the caller must call [`Keyspace::changed`].
+    /// Deletes a key, and returns whether it existed. If so, the caller must call [`Keyspace::changed`]. The shield is
+    /// notified in either case, and the deletion of a missing key is added to the change list.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
         if self.is_shielding() {
             self.note_removal(key);
@@ -232,8 +233,7 @@ impl<'s> Keyspace<'s> {
         true
     }
 
-    /// Sets the access clock and the shield's marks that a replica received from the owner. See `Entry::access` in the
-    /// protocol.
+    /// Sets the access clock and the shield's marks, which a replica receives from the owner in `KeyRecord::access`.
     pub fn set_history(&mut self, key: &Key<'_>, history: u32) {
         if let Some(entry) = self.peek(key) {
             entry.set_history(history);

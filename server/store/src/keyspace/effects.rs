@@ -81,7 +81,8 @@ impl<'s> Keyspace<'s> {
         self.list_change(key, ChangeKind::Absent);
     }
 
-    /// Counts changes of a key that no client can watch, wait for or cache.
+    /// Counts `count` changes, and adds the key to the change list. Does not notify watching, blocked or caching
+    /// clients, so it suits changes such as those of a stream's consumer groups.
     pub fn count_changes(&mut self, key: &Key<'_>, count: u64) {
         if count > 0 {
             self.counts.changes += count;
@@ -89,7 +90,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Records that the command has no effect on replicas.
+    /// Keeps the command itself from being replicated. Effects that its handler records are still sent.
     pub fn no_effect(&mut self) {
         self.effects.pending.is_explicit = true;
     }
@@ -252,8 +253,8 @@ impl<'s> Keyspace<'s> {
         self.effects.written.clear();
     }
 
-    /// Takes the written slots whose shards are locked. `visit` gets each with the replicas that must acknowledge the
-    /// write: their streams, and the position of the write in each stream.
+    /// Empties the list of written slots. `visit` gets each slot whose shard is locked, with the replicas that must
+    /// acknowledge the write: their streams, and the position of the write in each stream.
     pub fn take_written_to(&mut self, mut visit: impl FnMut(Written, Vec<(Arc<Outgoing>, u64)>)) {
         for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;

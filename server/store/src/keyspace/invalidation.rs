@@ -73,7 +73,8 @@ impl Keyspace<'_> {
         self.shield.is_invalidating
     }
 
-    /// Visits a part of the locked shard. Returns the work done.
+    /// Deletes the matching keys in the next part of the locked shard, and advances `walk`. Returns the work done, in
+    /// the unit of `STEP_ENTRIES`.
     fn invalidate_in_shard(&mut self, walk: &mut Invalidation, work_max: usize) -> usize {
         let (db, shard) = (self.circumstances.db, walk.shard);
         let owned = walk.slots.keep_owned(shard, self.shard(shard));

@@ -18,7 +18,7 @@ enum Held<'s> {
     Many(Vec<(usize, ShardGuard<'s>)>),
 }
 
-/// Not inlined, so that the search does not lengthen the code of commands on one key.
+/// The index of a shard's guard. Not inlined, so that the search does not lengthen the code of commands on one key.
 #[inline(never)]
 fn index_among(guards: &[(usize, ShardGuard<'_>)], shard: usize) -> usize {
     guards
@@ -62,7 +62,7 @@ impl<'s> Keyspace<'s> {
     /// Locks shards for a client's command, and releases all others.
     ///
     /// # Errors
-    /// [`Busy`]
+    /// A script has held one of the shards for too long. No shard is locked then.
     #[inline(always)]
     pub fn lock(&mut self, shards: Shards<'_>) -> Result<(), Busy> {
         match shards {
@@ -79,7 +79,7 @@ impl<'s> Keyspace<'s> {
         let _ = self.lock_one(shard, Patience::Unlimited);
     }
 
-    /// Locks the given shards, however long that takes. They need not be sorted or distinct.
+    /// Locks exactly the given shards, however long that takes. They need not be sorted or distinct.
     pub fn hold_many(&mut self, shards: &mut Vec<usize>) {
         let _ = self.lock_many(shards, Patience::Unlimited);
     }
@@ -118,7 +118,7 @@ impl<'s> Keyspace<'s> {
         self.holds(shard)
     }
 
-    /// As [`Keyspace::try_hold_one`], but waits up to `patience` for the lock.
+    /// Releases all shards, then waits up to `patience` to lock this one. Returns whether it is locked.
     pub fn try_hold_one_for(&mut self, shard: usize, patience: Duration) -> bool {
         self.release();
         self.locks.held = self.store.lock_for(shard, patience).map_or(Held::None, |guard| Held::One(shard, guard));
@@ -175,7 +175,7 @@ impl<'s> Keyspace<'s> {
         true
     }
 
-    /// Releases all shards, then frees large values.
+    /// Appends the pending effects to their streams, releases all shards, and then frees large values.
     #[inline]
     pub fn release(&mut self) {
         // Send the effects that belong to no command (evictions and expiries) while their shards are still locked.
@@ -209,7 +209,7 @@ impl<'s> Keyspace<'s> {
         self.for_each_shard_of(None, visit);
     }
 
-    /// As [`Keyspace::for_each_shard`], for the shards that may hold keys of one database (`None`: of any).
+    /// Calls `visit` with each shard that may hold keys of `db` (`None`: every shard), and locks it for the call.
     pub(crate) fn for_each_shard_of(&mut self, db: Option<usize>, mut visit: impl FnMut(usize, &mut Shard)) {
         for shard in db.map_or(0..SHARDS, |db| self.shards_of(db)) {
             self.with_shard(shard, |guarded| visit(shard, guarded));

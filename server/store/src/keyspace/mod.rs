@@ -105,7 +105,7 @@ pub struct Circumstances {
     pub db: usize,
     /// The time of the command (Unix time in ms).
     pub now_ms: u64,
-    /// The client's id, for NOLOOP of client-side caching. 0 for none.
+    /// The client's id. 0 marks work that no client requested, such as expiry and eviction.
     pub client_id: u64,
     /// Whether reads count as accesses (CLIENT NO-TOUCH disables it).
     pub touch: bool,
@@ -184,7 +184,7 @@ struct Lookups {
     random: Cell<u64>,
     hits: Cell<u64>,
     misses: Cell<u64>,
-    /// See [`Keyspace::take_missed`].
+    /// Whether a read has missed a key or a field since the last [`Keyspace::take_missed`].
     has_missed: Cell<bool>,
     /// Whether a read has found an expired key, which a read cannot delete.
     met_expired: Cell<bool>,
@@ -440,7 +440,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// The access clock of an entry that is new or was just accessed.
+    /// The initial access clock of a new entry: the present second or, under LFU, the minute and the initial counter.
     fn fresh_access(&self) -> u32 {
         match self.options.access_policy {
             AccessPolicy::Clock => (self.circumstances.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
@@ -460,8 +460,8 @@ impl<'s> Keyspace<'s> {
         self.read_with(key, self.circumstances.touch)
     }
 
-    /// As [`Keyspace::read`], but counts as an access only if `touch` is set. EXISTS and TTL do not set it, TOUCH
-    /// always does.
+    /// The entry of `key`, unless it has expired. Counts as a hit or a miss, and as an access only if `touch` is set.
+    /// EXISTS and TTL do not set it, TOUCH always does.
     #[inline]
     pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let found = self.look(key, touch);
@@ -478,13 +478,13 @@ impl<'s> Keyspace<'s> {
         None
     }
 
-    /// As [`Keyspace::read`], but counts neither as an access nor as a hit or a miss (OBJECT, TTL, SCAN …).
+    /// The entry of `key`, unless it has expired. Counts neither as an access nor as a hit or a miss.
     #[inline]
     pub fn peek(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
         self.look(key, false)
     }
 
-    /// As [`Keyspace::peek`], and counts as an access if `touch` is set. A write is neither a hit nor a miss.
+    /// The entry of `key`, unless it has expired. Counts as an access if `touch` is set, but never as a hit or a miss.
     #[inline(always)]
     #[must_use]
     pub fn look(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
@@ -525,7 +525,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// A string's bytes in one contiguous slice. A long string is copied.
+    /// A string's bytes in one slice, or `None` if the key does not exist. A split or compressed string is copied.
     ///
     /// # Errors
     /// The key holds a collection.
@@ -570,15 +570,16 @@ impl<'s> Keyspace<'s> {
         self.event(key, class, event);
     }
 
-    /// As [`Keyspace::changed`], for a change during a client's command that the command did not cause, such as an
-    /// expiry. Even a client that wants no invalidations for its own writes gets this one.
+    /// Reports a change that no client caused, such as an expiry or an eviction. Even the running command's client gets
+    /// an invalidation, although it may have turned off those for its own writes.
     pub(crate) fn changed_without_client(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         let met_by = std::mem::take(&mut self.circumstances.client_id);
         self.changed(key, class, event);
         self.circumstances.client_id = met_by;
     }
 
-    /// As [`Keyspace::changed`], without an event.
+    /// Reports a change to watching, blocked and caching clients, but publishes no event. The change is listed as one
+    /// that outdates no value on another node.
     #[inline]
     pub fn touched(&mut self, key: &Key<'_>) {
         self.touched_as(key, ChangeKind::Touch);
@@ -614,7 +615,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Called after a command: deletes those of its keys that a read found expired. Returns whether there were any.
+    /// Deletes the expired ones among `keys`, if a read has found any expired key since the last call. Returns whether
+    /// a read has. On a replica it deletes nothing, and returns `false`.
     pub fn expire_met(&mut self, keys: &[Key<'_>]) -> bool {
         if !self.lookups.met_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
             return false;

@@ -78,7 +78,7 @@ pub(super) struct Shield<'s> {
     near_end_ms: u64,
     /// The protected keys that the running transaction has deleted, with their load records from before the deletion.
     pub(super) replaced: Vec<(u64, Load)>,
-    /// See [`Keyspace::take_invalidating`].
+    /// Whether a command has deleted or replaced a protected value since the last [`Keyspace::take_invalidating`].
     pub(super) is_invalidating: bool,
     /// The rule under which a lease ended most recently, among rules that limit concurrent loads. Its queued keys are
     /// offered the free lease.
@@ -95,14 +95,15 @@ impl Shield<'_> {
 }
 
 impl<'s> Keyspace<'s> {
-    /// Whether any keys are protected.
+    /// Whether the shield is on: a rule protects some keys, or a client has used lease tokens.
     #[inline]
     #[must_use]
     pub fn is_shielding(&self) -> bool {
         self.shield.near_end_ms != 0
     }
 
-    /// Whether the shield may change a read's reply, because the key is missing, near expiry or possibly outdated.
+    /// Whether the shield may change a read's reply, because the key is missing, near expiry or possibly outdated. Also
+    /// counts a sample of the hits for the key's rule.
     #[inline]
     #[must_use]
     pub fn is_shield_concerned(&self, key: &Key<'_>, found: Option<EntryRef<'_>>) -> bool {
@@ -241,7 +242,7 @@ impl<'s> Keyspace<'s> {
         self.read_under(rule, key, found, client, None)
     }
 
-    /// As [`Keyspace::read_protected`], for FETCH. The key need not have a rule.
+    /// Decides the reply to a FETCH. The key need not have a rule. Returns `None` if the normal reply applies.
     pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: Fetch) -> Option<Verdict> {
         self.use_tokens();
         let rule = self.rule_of_fetched(key)?;
@@ -260,7 +261,8 @@ impl<'s> Keyspace<'s> {
         self.shield.near_end_ms = self.shield.near_end_ms.max(1);
     }
 
-    /// Decides the reply to a read of a key under `rule`. `fetch` is set if the command is FETCH.
+    /// Decides the reply to a read under `rule`, and grants a lease or queues the key for one. `fetch` is set if the
+    /// command is FETCH. Returns `None` if the normal reply applies, because the shard's loads are not fully tracked.
     fn read_under(
         &mut self,
         rule: &Rule,
@@ -356,13 +358,13 @@ impl<'s> Keyspace<'s> {
         self.load_of(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
     }
 
-    /// Whether SET NX may replace the present value: the key is due, and a client is loading it.
+    /// Whether SET NX may replace the present value: it is due or possibly outdated, and a client is loading the key.
     #[must_use]
     pub fn is_being_replaced(&mut self, key: &Key<'_>) -> bool {
         self.being_replaced(key).is_some()
     }
 
-    /// As [`Keyspace::is_being_replaced`], but only if the reason for the reload is that the value is due.
+    /// Whether a client is reloading the key because its value is due, not because it may be outdated.
     #[must_use]
     pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
         self.being_replaced(key) == Some(Found::Due)
@@ -376,8 +378,9 @@ impl<'s> Keyspace<'s> {
         self.load_of(key).is_some_and(|load| load.may_be_loading_string(rule.times().lease_ms, now))
     }
 
-    /// Decides how to store a value of a protected key, just before that happens. `None`: the key has no rule. `value`
-    /// is compared with the present one; `None` counts as a different value.
+    /// Records a write of a string just before it happens, ends the key's lease, and returns the TTL and marks to
+    /// store. `None`: no rule protects the key. `value` is compared with the present one; a missing `value` counts as
+    /// different.
     pub fn fill_protected(
         &mut self,
         key: &Key<'_>,
@@ -419,7 +422,8 @@ impl<'s> Keyspace<'s> {
         old.is_some_and(|old| old.equals(value))
     }
 
-    /// Shortens the TTL of a value that may be outdated. `doubt_ms`: see [`Fill`].
+    /// Returns the TTL and marks for a value. With `doubt_ms` above 0 the value may be outdated, and its TTL is
+    /// shortened. Otherwise the TTL stays, and the value is marked if the TTL is too short for an early refresh.
     fn protect(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> Protected {
         let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
         if doubt_ms > 0 {
@@ -449,7 +453,8 @@ impl<'s> Keyspace<'s> {
         self.append_own_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
-    /// [`Records::lag_gap_ms`] for a load that may be older than its `LEASE`.
+    /// For how long an untracked change puts loaded values in doubt (ms). At least 1 if that applied when this load
+    /// `began`, because the load may have taken longer than its `LEASE`.
     fn lag_gap_ms(&self, rule: &Rule, key: &Key<'_>, began: Moment) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] = [began, self.moment()].map(|at| loads.lag_gap_ms(rule.times(), at));
@@ -560,7 +565,7 @@ impl<'s> Keyspace<'s> {
         Some(self.protect(rule, key, ttl, fill.doubt_ms.max(self.lag_gap_ms(rule, key, token.leased()))))
     }
 
-    /// Deletes a key. The reply waits for a replica, as if the key had a rule.
+    /// Deletes a key and invalidates all of its lease tokens. The reply waits for a replica, as if the key had a rule.
     pub fn release_all(&mut self, key: &Key<'_>) {
         self.use_tokens();
         if self.remove(key) {

@@ -85,7 +85,8 @@ impl<'s> Keyspace<'s> {
         snapshot
     }
 
-    /// Called before a key is changed or created: saves its present value if the snapshot still needs it.
+    /// Called before a key is changed or created: saves its present value if the snapshot still needs it. Aborts the
+    /// snapshot if the value is too large to copy.
     #[cold]
     pub(crate) fn save_ahead(&mut self, key: &Key<'_>) {
         let (db, running) = (self.circumstances.db, &self.store().snapshot);
@@ -106,10 +107,11 @@ impl<'s> Keyspace<'s> {
 }
 
 impl Snapshot<'_> {
-    /// Appends the next keys. Returns `false` when the walk has ended. [`Snapshot::take_ahead`] must follow then, too.
+    /// Appends the next keys to `records`. Returns `false` when the walk has ended. Call [`Snapshot::take_ahead`] even
+    /// after the last step.
     ///
     /// # Errors
-    /// [`Disturbed`]
+    /// The snapshot was aborted, and has to be taken again.
     pub fn step(&mut self, records: &mut Records) -> Result<bool, Disturbed> {
         let saved_ahead = self.store.snapshot.compressed_ahead.lock().pop_if(|_| !self.is_inside_value);
         if let Some((db, entry)) = saved_ahead {
@@ -209,8 +211,8 @@ impl Shard {
         true
     }
 
-    /// Call before a key is changed or removed, so that the snapshot keeps a large collection that it has not finished.
-    /// A `key` of `None` means any key of the database.
+    /// Call before a key is changed or removed (`None`: any key of the database). If the snapshot has queued the key as
+    /// a large collection, saves all queued collections now. The snapshot fails if they are too large to copy.
     #[cold]
     pub(crate) fn save_pieces_ahead(&mut self, db: usize, key: Option<&[u8]>) {
         let is_meant = |(of, large): &(usize, Box<[u8]>)| *of == db && key.is_none_or(|key| *key == **large);

@@ -72,8 +72,9 @@ impl Span<'_> {
 }
 
 impl Shard {
-    /// Appends the effects of one slot to the streams of its replicas, as one piece. Returns the slot's new position,
-    /// or `None` if the node was never in a cluster.
+    /// Appends the slot's effects in `pending` to its replicas' streams as one unit, and remembers a `forwarded` write
+    /// for retries. Returns the slot's new position. `None`: the slot has no effect, or the node was never in a
+    /// cluster.
     pub(crate) fn append_effects(
         &mut self,
         slot: u16,
@@ -125,7 +126,8 @@ impl Shard {
         });
     }
 
-    /// As `append_effects`, for a slot with a replica that is still being filled, which may need other records.
+    /// Appends effects while a replica of the slot is being filled. That replica may get present values or nothing
+    /// instead of an effect. Removes and reports the replicas whose streams have overflowed.
     #[cold]
     fn append_as_needed(&mut self, span: &Span<'_>, pending: &PendingEffects, now_ms: u64, wakes: &mut Wakes) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
@@ -169,7 +171,8 @@ impl Shard {
         }
     }
 
-    /// Writes the present state of a key: its value, or its deletion. A large collection is deleted, and sent later.
+    /// Writes a record with the key's present value, or a DEL if the key is missing. A large collection also gets a
+    /// DEL, and is sent later in pieces.
     fn put_state(&self, buf: &mut Vec<u8>, head: &EffectHead<'_>, db: usize, key: &[u8]) {
         match self.db(db).and_then(|content| content.get(key)).filter(|entry| entry.value().as_large().is_none()) {
             Some(entry) => filling::put_table_entry(buf, (head.slot, head.at.epoch, db), entry),
@@ -249,8 +252,8 @@ impl SlotState {
         self.replicas.iter().filter(|link| link.stage == Stage::Complete)
     }
 
-    /// Those complete replicas that the slot table lists, and that could therefore take the slot over. None while the
-    /// ownership is provisional.
+    /// The complete replicas that the slot table lists, and that could therefore take the slot over. The result is
+    /// empty while the ownership is provisional.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &ReplicaLink> {
         self.complete().filter(|link| link.is_listed && !self.is_in_doubt)
     }

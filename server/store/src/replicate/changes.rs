@@ -28,12 +28,12 @@ const LEN_MIN: usize = 16;
 /// The maximum length of a shard's change list. One command may have to scan the whole list.
 const LEN_MAX: usize = 256 * 1024;
 
-/// After a partition, a key survives the other node's change only if this node overwrote it at least this much later.
-/// Ages come from a coarse clock, and shrink each time their slot moves. If the order of two changes is uncertain, the
-/// key is deleted.
+/// The safety margin when two nodes have changed the same key during a partition. This node keeps its value only if it
+/// replaced the key more than this long after the other node's change. Otherwise it deletes the key. The margin is
+/// needed because the changes' ages are inexact: the clock is coarse, and time on the network is not counted.
 const MARGIN_MS: u64 = 1000;
 
-/// The flag bit that freezes a slot's count of confirmed effects.
+/// The bit in `ChangeLimits::confirmed` that marks a slot as sealed: no further write of it can be confirmed.
 const SEALED: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct Listed {
     pub(crate) kind: Kind,
 }
 
-/// The clock and the limits of all shards' change lists.
+/// The state that all shards' change lists share: their clock, their limits, and each slot's last confirmed write.
 #[derive(Debug)]
 pub struct ChangeLimits {
     now_ms: AtomicU32,
@@ -182,8 +182,9 @@ impl Shard {
         }
     }
 
-    /// The slot's latest changes, at most about `len_max`. Changes of whole databases outdate nothing. Nor do writes
-    /// that wait for replicas, once the slot is sealed: their clients will never get replies.
+    /// The slot's latest changes, at most about `len_max`. Changes of single keys are weakened, so that they delete no
+    /// key on another node, in two cases: the database is whole, or the slot was sealed while the write was still
+    /// waiting for replicas. The client of such a write never gets a reply.
     pub(super) fn changes_of(&mut self, slot: u16, limits: &ChangeLimits, len_max: usize, now_ms: u32) -> ChangeList {
         let (whole, slots) = (self.whole_databases(), self.slots.get_or_insert_default());
         let confirmed = limits.confirmed[usize::from(slot)].load(Relaxed);
@@ -342,7 +343,7 @@ impl SlotControl<'_> {
         self.confirmed_seq().load(Relaxed) & SEALED != 0
     }
 
-    /// Records that clients may have the replies to all effects so far, because another node has executed them.
+    /// Marks all effects so far as confirmed, because their former owner may have replied to clients. Unseals the slot.
     pub(super) fn confirm_all(&mut self) {
         let seq = self.position().seq;
         self.confirmed_seq().store(seq, Relaxed);
@@ -371,7 +372,8 @@ impl SlotControl<'_> {
         changes
     }
 
-    /// As [`Self::merge`], for the changes of another cluster, whose keys have hashes by `their_seed`.
+    /// Deletes the keys that another cluster's changes have outdated, and returns their number. That cluster hashes its
+    /// keys with `their_seed`.
     pub fn merge_other_cluster(&mut self, their_seed: u64, theirs: &[Change], now_ms: u64, now_boot_ms: u64) -> usize {
         let (mut changes, of_keys): (Vec<Change>, Vec<Change>) =
             theirs.iter().partition(|change| change.kind == Kind::Flush);
@@ -387,7 +389,7 @@ impl SlotControl<'_> {
         self.merge(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
     }
 
-    /// Adds changes that the owner has listed.
+    /// Adds the owner's changes to this replica's list. Does nothing unless this node replicates the slot in `epoch`.
     pub fn inherit(&mut self, epoch: u64, changes: &[Change]) {
         if matches!(self.role(), Role::Replica | Role::Filling) && self.follows(epoch) {
             let (slot, limits) = (self.slot, &self.store.changes);
@@ -443,7 +445,7 @@ impl SlotControl<'_> {
         effects.items().len()
     }
 
-    /// Removes keys of the slot.
+    /// Removes keys without recording effects, and aborts the transactions that watch any key of the slot.
     pub(super) fn drop_keys(&mut self, db: usize, keys: &[Box<[u8]>]) {
         if keys.is_empty() {
             return;

@@ -22,7 +22,7 @@ const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
 pub(crate) struct Dropped {
     pub(crate) databases: Vec<Db>,
     pub(crate) entries: Vec<EntryBox>,
-    /// The number of keys.
+    /// The total number of keys that `drop_slots` has removed, including those that a snapshot has taken over.
     pub(crate) len: usize,
 }
 
@@ -91,8 +91,8 @@ impl Shard {
 }
 
 impl Db {
-    /// Divides the hashes into ranges with about [`DIGEST_KEYS`] keys, and visits the keys of one. The table must not
-    /// be empty.
+    /// Divides the hashes into ranges with about [`DIGEST_KEYS`] keys, and visits the keys of the range `number`,
+    /// modulo the number of ranges. The table must not be empty.
     fn visit_range(&self, number: u64, mut visit: impl FnMut(EntryRef<'_>)) {
         let ranges = self.table.len().div_ceil(DIGEST_KEYS) as u64;
         let [from, to] = [0, 1].map(|edge| ((number % ranges + edge) << 32) / ranges);

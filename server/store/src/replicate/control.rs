@@ -36,7 +36,7 @@ pub struct SlotControl<'a> {
 pub(crate) type LostReplica = (u64, Identity);
 
 impl Store {
-    /// Locks a slot's shard and calls `change`.
+    /// Locks a slot's shard and calls `change`. After unlocking, frees the removed keys and wakes the streams' senders.
     pub fn control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
         self.control_locked(slot, self.lock(usize::from(slot) % SHARDS), change)
     }
@@ -87,7 +87,7 @@ impl SlotControl<'_> {
         self.slots().set_role(slot, role);
     }
 
-    /// This node's role in the slot. A slot without state belongs to a node that was never in a cluster.
+    /// This node's role in the slot. A node that was never in a cluster is the owner.
     pub fn role(&mut self) -> Role {
         self.state().role
     }
@@ -294,7 +294,7 @@ impl SlotControl<'_> {
         self.shard.fill_chunk(slot, to, changes, now_ms, self.wakes)
     }
 
-    /// Removes a replica.
+    /// Stops replicating the slot to `to`, and notifies that node.
     pub fn stop_replica(&mut self, to: Identity, now_ms: u64) {
         let state = self.state();
         let epoch = state.at.epoch;
@@ -318,9 +318,9 @@ impl SlotControl<'_> {
         self.state().replicas.iter_mut().filter(|link| link.to() == to).for_each(|link| link.is_listed = true);
     }
 
-    /// Handles a replica's refusal of a record in the frame at `position`. Returns the lost replica, or `None` if the
-    /// refusal concerns an earlier one on the same node. One frame can contain the end of the earlier replica and the
-    /// whole new one. Then the new one is intact, and must be notified that it was removed.
+    /// Removes and notifies a replica that has refused a record in the frame at `position`, and returns it. `None`: no
+    /// replica on that node had been started by then. The notification is needed because the refused record may belong
+    /// to an earlier replica in the same frame, so that the present one is still running.
     pub fn refused(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
         let state = self.state();
         let at = state.replicas.iter().position(|link| link.to() == to && link.began <= position)?;
@@ -329,7 +329,7 @@ impl SlotControl<'_> {
         Some((epoch, to))
     }
 
-    /// Removes replicas whose streams have overflowed, or are closed.
+    /// Removes the replicas whose streams have overflowed or are closed, and appends them to `lost`.
     pub fn forget_lost(&mut self, lost: &mut Vec<LostReplica>) {
         let Some(slots) = self.shard.slots.as_deref_mut() else { return };
         let state = slots.state_mut(self.slot);
@@ -392,7 +392,8 @@ impl SlotControl<'_> {
         handed_off.epoch == written.epoch && handed_off.seq >= written.seq
     }
 
-    /// Sends the slot's digest to its replicas, which compare it with their own.
+    /// Sends the slot's digest to its complete replicas, which compare it with their own. Does nothing if this node is
+    /// not serving the slot, or a value is too large to digest.
     pub fn compare(&mut self, now_ms: u64) {
         let (slot, state) = (self.slot, self.state());
         if state.role != Role::Owner || state.complete().next().is_none() {
@@ -408,7 +409,7 @@ impl SlotControl<'_> {
         self.state().replicas = replicas;
     }
 
-    /// Whether the write at a position is part of the slot's present content.
+    /// Whether this node owns the slot, and the write at a position is part of the slot's present content.
     pub fn holds(&mut self, written: SlotPosition) -> bool {
         let state = self.state();
         matches!(state.role, Role::Owner | Role::Parked) && state.holds(written)

@@ -63,7 +63,7 @@ impl ReplicaLink {
         &mut self.rare.get_or_insert_default().deferred
     }
 
-    /// Whether the replica has a key with this hash.
+    /// Whether the replica has the key's present state, and so can apply effects on it. `hash` is the key's hash.
     fn has_key(&self, key: &KeyName, hash: u64) -> bool {
         let Stage::Filling(cursor) = self.stage else { return true };
         let at = FillCursor { db: key.0 as u32, position: (hash >> 32) as u32 };
@@ -221,7 +221,7 @@ impl Shard {
         if is_done { FillStep::Done(bytes) } else { FillStep::More(bytes) }
     }
 
-    /// Writes the first of the keys that a replica lacks, and returns the position of the next.
+    /// Passes the entries at the first position in `lacking` to `put`. Returns the second position, or `END`.
     fn fill_lacking(
         &self,
         slot: u16,
@@ -234,7 +234,7 @@ impl Shard {
         lacking.get(1).copied().unwrap_or(END)
     }
 
-    /// Writes the entries of some slots in one bucket, and returns the next position.
+    /// Passes the entries of `slots` in the bucket at `cursor` to `put`. Returns the next cursor.
     fn fill_bucket(
         &self,
         slots: ShardSlots,

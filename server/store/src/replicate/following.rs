@@ -9,8 +9,8 @@ use super::{Role, changes::Listed, control::SlotControl, recent::Retention};
 use crate::shard::Shard;
 
 impl Shard {
-    /// Checks that an effect is the next one of the slot, and records its position. After an error the effect must not
-    /// be applied, and the node is no longer a replica.
+    /// Checks that an effect is the slot's next one, records its position, and remembers `write` for retries. After an
+    /// error the caller must not apply the effect. This function never changes the node's role.
     #[inline]
     pub fn accept_effect(
         &mut self,
@@ -53,8 +53,9 @@ impl Shard {
 }
 
 impl SlotControl<'_> {
-    /// Starts a new replica. `is_owners`: the sender owns the slot, as far as this node knows. Only such a sender may
-    /// replace data. Data in the role `Behind` is kept until the owner has received its change list.
+    /// Starts to receive a slot, and deletes the local keys: all of them, or for a rejoin those that differ.
+    /// `is_owners` means that the sender is the known owner. Only that sender may replace a replica's data with a full
+    /// copy. Data in the role `Behind` accepts only a rejoin, so that the owner gets its change list first.
     pub fn fill_begins(&mut self, fill: &Fill<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {
@@ -136,8 +137,8 @@ impl SlotControl<'_> {
         epoch == state.at.epoch && epoch >= state.epoch_min
     }
 
-    /// Stops following the slot's owner. Does nothing if this node owns the slot. Keeps the data of a complete replica,
-    /// unless it `is_wrong`. Returns the replica's position, and whether there was one.
+    /// Stops replicating the slot. Discards the data if it is incomplete or `is_wrong`. Returns the slot's position,
+    /// and whether this node was a replica, complete or not. If it was not, nothing changes.
     pub fn abandon(&mut self, is_wrong: bool) -> (SlotPosition, bool) {
         let (role, at) = (self.role(), self.position());
         match role {
@@ -155,7 +156,8 @@ impl SlotControl<'_> {
         state.at.epoch == epoch && (listed || !state.is_listed) && self.abandon(false).1
     }
 
-    /// Compares the replica's content with its owner's digest at the same position.
+    /// Compares the replica's content with its owner's digest at the same position. A slot with a value that is too
+    /// large to digest counts as equal.
     pub fn matches(&mut self, at: SlotPosition, digest: u128) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Replica || state.at.epoch != at.epoch {

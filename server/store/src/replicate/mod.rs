@@ -114,7 +114,8 @@ pub(crate) struct Waited {
 }
 
 impl ReplicaLink {
-    /// Whether the replica has the slot's effects up to `seq` (`None`: all). `slot_seq` is the slot's present count.
+    /// Whether the replica has acknowledged the slot's effects up to `seq` (`None`: all). `slot_seq` is the slot's
+    /// latest sequence number. Also hurries the stream's sender if any record of the slot is unacknowledged.
     fn has_confirmed(&mut self, seq: Option<u64>, slot_seq: u64) -> bool {
         let acked = self.outgoing.acked();
         if acked >= self.last {
@@ -242,7 +243,7 @@ pub(crate) struct SlotsHint {
 }
 
 impl SlotsHint {
-    /// Publishes the present addresses.
+    /// Publishes the address of the shard's slot states, or 0 if it has none.
     #[inline]
     pub(crate) fn publish(&self, slots: Option<&Slots>) {
         let address = slots.map_or(0, |slots| std::ptr::from_ref(slots).addr());

@@ -5,7 +5,7 @@ use rondache_protocol::bus::replicate::{put_word, put_words_count};
 /// The capacity of the argument buffer that is kept between commands.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
-/// Each batch begins without a buffer. With this room it need not grow for each word of the first effect.
+/// The free space that each effect reserves in the buffer, so that the buffer does not grow once per argument.
 const RESERVED_BYTES: usize = 512;
 
 /// One effect.

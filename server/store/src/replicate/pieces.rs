@@ -81,7 +81,7 @@ impl Deferred {
 }
 
 impl Shard {
-    /// Sends the next piece of a deferred collection. Returns its bytes, or `None` if the replica is lost.
+    /// Sends the next piece of a deferred collection. Returns its size in bytes, or `None` if the replica is lost.
     pub(super) fn send_piece(
         &self,
         slot: u16,
@@ -96,7 +96,8 @@ impl Shard {
         bytes
     }
 
-    /// Sends all pieces of a deferred collection at once. Returns `false` if the replica is lost.
+    /// Sends a deferred collection at once, from its first piece on. Does nothing if the key is not deferred. Returns
+    /// `false` if the replica is lost.
     pub(super) fn send_all_pieces(
         &self,
         slot: u16,
@@ -116,7 +117,7 @@ impl Shard {
         true
     }
 
-    /// Sends one piece, and ends the transfer after the last.
+    /// Sends one piece, and clears `transfer` after the last. Returns the bytes sent, or `None` if the replica is lost.
     fn advance(
         &self,
         slot: u16,
@@ -186,7 +187,7 @@ fn first_of(object: &Object) -> Option<Object> {
     }
 }
 
-/// Writes the effects that add some elements from an index on. Returns their number.
+/// Writes the effects for one piece, from the index `from` on. Returns the number of its elements, or of stream nodes.
 fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &Object, from: usize) -> usize {
     let (words, digits, mut deadlines) = (&mut Vec::new(), &mut itoa::Buffer::new(), Vec::new());
     let (name, words_each, count) = match object {

@@ -65,7 +65,7 @@ pub(crate) struct RecentWrites {
 }
 
 impl RecentWrites {
-    /// Remembers a write.
+    /// Remembers a write. Removes the oldest writes if they have expired or a limit is reached.
     pub(crate) fn put(&mut self, slot: u16, retention: Retention, write: &Write<'_>) {
         let Retention { now_boot_ms, kept_ms } = retention;
         let reply = write.reply.filter(|reply| reply.len() <= REPLY_LEN_MAX);
@@ -169,7 +169,7 @@ impl RecentWrites {
         remembered.has_reply.then(|| self.replies.range(from..to).copied().collect())
     }
 
-    /// The writes, and the position of each reply.
+    /// The writes, each with the offset of its reply in `replies`.
     fn iter(&self) -> impl Iterator<Item = (&Remembered, usize)> {
         let mut at = 0;
         self.writes.iter().map(move |remembered| {

@@ -148,8 +148,9 @@ impl Families {
         self.known().find(|(_, known)| has(known)).map(|(index, _)| index)
     }
 
-    /// The family of a key. If families are merged for it, `on_merge` gets their indexes, and that of the result.
-    /// `may_displace`: in a full table a new family takes the place of the one with the fewest reads.
+    /// Returns the index of the key's family, and adds the family if it is new. A full table merges siblings into their
+    /// parent. If there are too few siblings, the key goes to the catch-all family or, with `may_displace`, the least
+    /// read family does. `on_merge` gets the indexes of the merged families, and the index that replaces them.
     pub(super) fn index_of(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
         let prefix = prefix_of(key);
         if let Some(index) = self.find(prefix) {

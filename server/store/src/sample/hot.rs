@@ -58,7 +58,7 @@ impl HotKeys {
         }
     }
 
-    /// Ends the window if its time is over.
+    /// Once per `WINDOW_MS`, stores the most read keys in `latest`, and clears the counters.
     pub(super) fn advance(&mut self, now_ms: u64) {
         let elapsed_ms = now_ms.abs_diff(self.began_ms);
         if elapsed_ms < WINDOW_MS {

@@ -270,8 +270,8 @@ impl Miniatures {
         self.records[at] = Record { in_small, in_main, ..Record::default() };
     }
 
-    /// Scales the miniatures after the sample has grown or shrunk by `factor`. Keeps the keys for which `stays` returns
-    /// true.
+    /// Multiplies the miniatures' capacities by `factor`, after the sample has grown or shrunk by that much. Forgets
+    /// the keys for which `stays` returns false.
     pub(super) fn scale(&mut self, factor: f64, stays: impl Fn(Id) -> bool) {
         for at in 0..self.records.len() {
             if !stays(self.records[at].id) {
@@ -283,7 +283,8 @@ impl Miniatures {
         }
     }
 
-    /// Sets the policy, and each miniature's capacity relative to the real cache's content.
+    /// Sets the policy, and each miniature's capacity relative to the real cache's content. Evicts keys that do not
+    /// fit.
     pub(super) fn configure(&mut self, policy: Policy, rooms: &[f64; SIZES]) {
         self.policy = policy;
         for size in each(LIMITED) {
@@ -341,7 +342,7 @@ impl Miniatures {
         (record.family, if record.present & 1 << UNLIMITED != 0 { Cause::Evicted } else { record.cause })
     }
 
-    /// Records that the real cache holds the key. If that was not known, stores the key in all miniatures.
+    /// Records that the real cache holds the key. If that was not known, simulates a write of the key.
     #[inline]
     pub(super) fn confirm(&mut self, at: usize, found: impl FnOnce() -> Stored, now_ms: u64) {
         self.records[at].censuses = 0;
@@ -400,8 +401,8 @@ impl Miniatures {
         }
     }
 
-    /// Forgets the keys whose slots have moved to other nodes. One missed census is not enough, because the key may
-    /// have been written just after it.
+    /// Forgets the stored keys that two censuses in a row have not seen, such as those of slots that have moved. One
+    /// census is not enough, because a key may be written just after the census has passed it.
     pub(super) fn end_census(&mut self) {
         for at in 0..self.records.len() {
             let record = &mut self.records[at];
@@ -479,8 +480,8 @@ impl Miniatures {
         !self.policy.is_volatile_only || self.records[at].ttl_ms != 0
     }
 
-    /// Moves a key to a random position in the main queue. In the real table, its distance from the clock hand is
-    /// random too.
+    /// Moves a key to the main queue, unless it cannot be evicted. With a small queue its position is random, like its
+    /// distance from the clock hand in the real table. Otherwise it goes to the end.
     fn promote(&mut self, at: usize, size: usize) {
         let is_evictable = self.is_evictable(at);
         let (record, main, bit) = (&mut self.records[at], &mut self.sizes[size].main, 1 << size);

@@ -175,7 +175,7 @@ impl Sampler {
         state.resized_ms = now_ms;
     }
 
-    /// Begins a period. All counts are those of the present period and the one before.
+    /// Begins a new period, and drops the counts of the older one. Reports cover the present and the previous period.
     pub fn begin_period(&self) {
         let state = &mut *self.state.lock();
         state.misses = [[0.0; SIZES], state.misses[0]];
@@ -223,7 +223,8 @@ impl Sampler {
         self.state.lock().miniatures.delete_all(|id| db.is_none_or(|db| db == id.db()));
     }
 
-    /// The record of a sampled key. A new one is made if there is room.
+    /// Returns the index of a sampled key's record, and creates the record if needed. That may shrink the sample.
+    /// `None`: the key is no longer in the sample, or no record is free.
     fn record_of(&self, state: &mut State, id: Id, key: &[u8], now_ms: u64) -> Option<usize> {
         if let Some(at) = state.miniatures.find(id) {
             return Some(at);
@@ -269,7 +270,7 @@ impl Keyspace<'_> {
         }
     }
 
-    /// As [`Keyspace::sample_read`], for a key that is missing.
+    /// Records a miss for the detection of stampedes, and in the samples if the read or its key is sampled.
     pub(crate) fn sample_miss(&self, key: &Key<'_>, touch: bool, count: u64) {
         let is_repeated = self.store().latest_miss(key).note_miss(key.hash, self.now_ms());
         // Skip a repeated miss of a protected key: that client waits for the first client's load, and is counted when
@@ -314,7 +315,7 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Records that a key was written, or has gone.
+    /// Records a write or a removal of a sampled key. Also counts a stampede if a SET of any key reveals one.
     #[inline]
     pub(crate) fn sample_change(&self, key: &Key<'_>, class: EventClass, event: &str) {
         let latest_miss = self.store().latest_miss(key);
@@ -386,7 +387,8 @@ impl Store {
         self.sampler.state.lock().miniatures.end_census();
     }
 
-    /// Visits some sampled keys of a shard, from a database and a position on. Returns where to go on.
+    /// Adds the sampled keys in a few buckets to the census, from a database and a table position on. Returns the
+    /// database and position at which to continue, or `None` if the shard is done.
     fn count_from(
         &self,
         shard: &crate::shard::Shard,

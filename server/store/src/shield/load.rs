@@ -44,7 +44,7 @@ impl Moment {
         Self((unix_ms as u32).max(1))
     }
 
-    /// The time since this moment. `None` for never. A moment that is still to come counts as now.
+    /// The time since this moment, or 0 if it is in the future. `None` for `NEVER`.
     fn age_ms(self, now: Self) -> Option<u32> {
         (self != Self::NEVER).then(|| now.0.wrapping_sub(self.0).cast_signed().max(0).cast_unsigned())
     }
@@ -54,7 +54,7 @@ impl Moment {
         self.age_ms(now).map_or(0, |age_ms| window_ms.saturating_sub(age_ms))
     }
 
-    /// The time from `earlier` to this moment. 0 if it was later.
+    /// The time from `earlier` to this moment. 0 if `earlier` is in fact later, or is `NEVER`.
     pub(super) fn since_ms(self, earlier: Self) -> u32 {
         earlier.age_ms(self).unwrap_or(0)
     }
@@ -108,7 +108,7 @@ bitflags! {
 /// The shield's load record for one key: its lease, and its recent misses and changes. It takes 36 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
-    /// When the last lease was given. For a hash: when its present load began.
+    /// When the last lease was granted, or when a miss began a load without a lease.
     leased: Moment,
     /// When nil was last returned to a client that may load and SET. For a blocked client: the end of its wait.
     nil: Moment,
@@ -118,7 +118,7 @@ pub struct Load {
     settled: Moment,
     /// When a reply last showed that the key exists: see [`SHOWN_MS`].
     shown: Moment,
-    /// The client that holds the lease: see [`Reader::id`].
+    /// The connection id of the lease holder. While `ABSENT` is set: the time until which the absence is cached.
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
     version: u32,
@@ -310,9 +310,9 @@ impl Load {
         self.is_leased(lease_ms.saturating_mul(4), now) && !self.is_leased(lease_ms, now)
     }
 
-    /// How long a missing key is worth waiting for (ms). If the origin has no value, a plain client never reports that.
-    /// So all waits end `WAIT` after the lease was granted, and plain clients do not wait after a lease that expired
-    /// without a value.
+    /// Returns how long a missing key is worth waiting for (ms), and records whether other connections want the key.
+    /// FETCH waits until the lease expires. A plain client never reports that the origin has no value. So plain reads
+    /// wait until `WAIT` after the lease was granted at most, and not at all after a lease that brought no value.
     fn useful_wait_ms(&mut self, reader: Reader, times: Times, now: Moment) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
             // The client waits for its turn under the limit on loads.
@@ -356,8 +356,8 @@ impl Load {
         Some(lease)
     }
 
-    /// Ends a lease that a deletion makes useless: its token is invalid, or no client waits for it any more. The origin
-    /// may now have a value that it lacked.
+    /// Ends and returns the lease if a deletion makes it useless: its token becomes invalid, or clients have stopped
+    /// waiting for it. The next read then gets a new lease.
     pub fn take_useless_lease(&mut self, times: Times, now: Moment) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
@@ -371,7 +371,7 @@ impl Load {
         self.marks |= Marks::WANTS_STRING;
     }
 
-    /// Records a miss of a read other than GET, such as EXISTS or a read of a hash.
+    /// Records a miss of any read, after which the client may load the key. `until` is the end of its wait.
     pub fn note_miss(&mut self, until: Moment, now: Moment) {
         if !self.is_expected(LEASE_MS_MAX, now) && self.lease().is_none() {
             self.leased = self.leased.later(now);
@@ -385,7 +385,8 @@ impl Load {
         }
     }
 
-    /// Records that the key was deleted or changed. Loads that are under way may carry the old value.
+    /// Records that the key was deleted or changed, so that running loads may carry the old value. Invalidates all
+    /// tokens, and forgets a cached absence.
     pub fn note_change(&mut self, times: Times, now: Moment) {
         self.old_nil = self.nil;
         self.settled = self.settled.later(times.settled(now));
@@ -399,7 +400,8 @@ impl Load {
         self.version = self.version.wrapping_add(1);
     }
 
-    /// Records a SET. `is_same`: the key had this value before.
+    /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load counts as a change,
+    /// unless it stores the value that the key already has (`is_same`).
     pub fn fill(&mut self, is_same: bool, times: Times, now: Moment) -> Fill {
         // Clients that were waiting get the value. They do not load.
         self.nil = self.nil.earlier(now);
@@ -424,7 +426,8 @@ impl Load {
         Fill { doubt_ms, lease: self.end_lease(), load_ms }
     }
 
-    /// [`Fill::doubt_ms`] of the result of a load with a valid token.
+    /// For how long the value loaded with `token` is in doubt (ms). 0: its load began late enough to see the last
+    /// change.
     #[must_use]
     pub fn token_doubt_ms(&self, token: Token, times: Times, now: Moment) -> u32 {
         if !self.settled.is_after(token.leased()) {
@@ -438,8 +441,9 @@ impl Load {
         if self.settled.is_after(now) { self.settled.since_ms(now) } else { 0 }
     }
 
-    /// Records a write of a hash. A hash is loaded by any number of commands, so their count says nothing. The hash may
-    /// be outdated only if the key was deleted during a load, or a load began within `LAG` after a change.
+    /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write does not count
+    /// as a change. The hash may be outdated only if it was deleted during a load, or a load began within `LAG` after a
+    /// change.
     pub fn fill_hash(&mut self, times: Times, now: Moment) -> Fill {
         let is_first = !self.marks.contains(Marks::SPENT) && self.leased.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.marks.contains(Marks::OVERTAKEN) || times.lag_ms > 0;
@@ -474,13 +478,13 @@ impl Load {
         self.holder = until.0;
     }
 
-    /// Ends the present lease if the token belongs to it, also if the token is invalid by now.
+    /// Ends and returns the present lease if the token belongs to it, even if a write has invalidated the token.
     pub fn release(&mut self, token: Token) -> Option<Lease> {
         self.lease().filter(|lease| lease.has_token && lease.given == token.leased())?;
         self.end_lease()
     }
 
-    /// The lease that has not brought a value yet.
+    /// The last lease, unless it was ended. It may have timed out.
     #[must_use]
     pub fn lease(&self) -> Option<Lease> {
         let has_token = self.marks.contains(Marks::TOKEN);

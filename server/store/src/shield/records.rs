@@ -99,7 +99,8 @@ impl Records {
         }
     }
 
-    /// Returns a key's load record, and creates it if needed. Returns `None` if the table is full.
+    /// Returns a key's load record, and creates it if needed. If there is no room, returns `None`, and records that
+    /// loads and changes of this shard have gone untracked.
     pub fn get_or_add(&mut self, name: u64, rule: &Rule, new: impl FnOnce() -> Load, now: Moment) -> Option<&mut Load> {
         self.lease_ms = self.lease_ms.max(rule.times().lease_ms).max(SKEW_MS);
         if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned.is_within(CLEAN_INTERVAL_MS, now) {
@@ -127,14 +128,15 @@ impl Records {
         self.gap.map_or(0, |gap| gap.left_ms(times.lease_ms, now)).max(self.lag_gap_ms(times, now))
     }
 
-    /// For how long a load may still arrive that began within `LAG` after an unknown change. A token cannot rule that out.
+    /// For how long a value may still arrive whose load began within `LAG` after an untracked change (ms). Even a value
+    /// with a valid token is in doubt until then. 0 without a `LAG`.
     #[must_use]
     pub fn lag_gap_ms(&self, times: Times, now: Moment) -> u32 {
         let change = self.unlisted_change.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
-    /// Records that another node has served some of the keys. Nothing is known of its loads and its writes.
+    /// Records that another node has served some keys, so that loads and writes are untracked. Invalidates all tokens.
     pub fn note_gap(&mut self, now: Moment) {
         (self.gap, self.unlisted_change) = (Some(now), Some(now));
         self.by_key.values_mut().for_each(Load::void_tokens);
@@ -147,13 +149,15 @@ impl Records {
         self.unlisted_change = Some(now);
     }
 
-    /// As [`Records::clean`], but does nothing if a cleanup ran recently. The sweep calls it regularly, because a
-    /// [`Moment`] wraps after some weeks.
+    /// Runs [`Records::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no state.
+    /// The sweep calls this regularly, because a [`Moment`] wraps after some weeks.
     pub fn clean_sometimes(&mut self, now: Moment) -> bool {
         !self.cleaned.is_within(self.lease_ms, now) && self.clean(now)
     }
 
-    /// Removes the expired records. Returns whether nothing is left.
+    /// Removes expired records, and unexpired ones if room is short. A half-full table drops cached absences and loads
+    /// that are older than their `LEASE`. A full table also drops the records that only wait for a `LAG` to pass.
+    /// Returns whether no state is left, so that the caller can drop `self`.
     pub fn clean(&mut self, now: Moment) -> bool {
         // Older records serve late SETs and negative caching. Keep them only while the table is less than half full, to
         // leave room for new loads.

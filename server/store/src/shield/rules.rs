@@ -85,11 +85,11 @@ impl Options {
 /// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// See [`Options::lease_ms`].
+    /// `LEASE`: the time in which a client should load a value and SET it (ms).
     pub lease_ms: u32,
-    /// See [`Options::wait_ms`].
+    /// `WAIT`: the longest time that a read waits for another client's load (ms).
     pub wait_ms: u32,
-    /// See [`Options::lag_ms`].
+    /// `LAG`: how long after a change the origin may still return the old value (ms).
     pub lag_ms: u32,
 }
 
@@ -127,7 +127,7 @@ impl Rule {
         self.options.times(self.tally.pace())
     }
 
-    /// Suggests a `WAIT` (ms) that would have avoided duplicate loads, if the rule uses `WAIT auto`.
+    /// Suggests a `WAIT` (ms) if `WAIT auto` is shorter than the slow loads, and has let duplicate loads through.
     #[must_use]
     pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
         let slow_ms = self.tally.pace().slow_ms;
@@ -196,20 +196,20 @@ impl Rules {
         self.near_end_ms
     }
 
-    /// The rule for a key.
+    /// The rule with the longest prefix of the key, even if its `LEASE 0` turns the shield off.
     #[must_use]
     pub fn of(&self, key: &[u8]) -> Option<&Rule> {
         self.rules.get(longest_match(&self.rules, key)?)
     }
 
-    /// The rule that protects a key.
+    /// The rule with the longest prefix of the key. `None` if there is none, or if its `LEASE 0` turns the shield off.
     #[inline]
     #[must_use]
     pub fn protecting(&self, key: &[u8]) -> Option<&Rule> {
         self.of(key).filter(|rule| rule.options.lease_ms != Some(0))
     }
 
-    /// The rule for a key that a client FETCHes.
+    /// The rule for a FETCH of the key: the rule that protects it, or else the default rule.
     #[must_use]
     pub fn of_fetched(&self, key: &[u8]) -> &Rule {
         self.protecting(key).unwrap_or(&self.fallback)

@@ -36,7 +36,7 @@ pub struct Tally {
     in_doubt: AtomicU64,
     unleased: AtomicU64,
     waiting: AtomicU64,
-    /// The [`Pace`], which commands read without the lock.
+    /// The median and (in `slow_ms`) the 99th percentile of the load times. Commands read them without the lock.
     median_ms: AtomicU32,
     slow_ms: AtomicU32,
     /// Guards the leases. Locked when a load begins or ends, and while a shard is locked. No other lock is taken
@@ -79,7 +79,7 @@ pub enum LoadEnd {
     Loaded,
     /// The lease ended without a value.
     Fruitless,
-    /// The same client gets another lease.
+    /// A FETCH replaces the lease of a plain GET. The two leases count as one load.
     Exchanged,
 }
 
@@ -165,7 +165,7 @@ impl Tally {
         self.slow_ms.store(times.ranked_ms(times.total() * 99 / 100), Relaxed);
     }
 
-    /// Counts a waiting client.
+    /// Counts a client as waiting until the returned guard is dropped.
     #[must_use]
     pub fn wait(self: &Arc<Self>) -> Wait {
         self.waiting.fetch_add(1, Relaxed);

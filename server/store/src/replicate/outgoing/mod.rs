@@ -163,7 +163,8 @@ struct Buffer {
     /// The allocated bytes of `frames`, and how many of them are counted in the backlog.
     held_bytes: usize,
     counted_bytes: usize,
-    /// The longest record since the stream was last empty. It may exceed the backlog's limit.
+    /// The length of the longest multi-frame record or value since the stream was last empty. The stream may exceed its
+    /// limits to make room for it.
     record_len_max: usize,
     /// The number of overflows.
     generation: u64,
@@ -242,7 +243,8 @@ impl Outgoing {
         self.buffer.lock().generation
     }
 
-    /// Appends a record. `generation` is the value when the replica was started.
+    /// Appends the records that `write` produces. Fails if the stream has overflowed since `generation` was read. If
+    /// the stream is over its limit, it overflows now: all waiting records are discarded.
     pub(crate) fn append(
         &self,
         generation: u64,
@@ -310,7 +312,7 @@ impl Outgoing {
         self.wake();
     }
 
-    /// Ends the stream, because its peer will not return.
+    /// Ends the stream and discards all waiting records, because its peer will not return.
     pub fn close(&self) {
         self.buffer.lock().is_closed = true;
         self.break_off();
@@ -397,7 +399,8 @@ impl Outgoing {
         self.take_frames_with(frames, bytes_max, false);
     }
 
-    /// As [`Outgoing::take_frames`]. Returns whether the replica may delay their acknowledgement, which `may_delay` allows.
+    /// Appends the unsent frames to `frames`, oldest first, up to about `bytes_max` bytes. Returns whether the replica
+    /// may delay its acknowledgement: `may_delay` is set, nothing waits for it, and few bytes are unacknowledged.
     pub fn take_frames_with(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize, may_delay: bool) -> bool {
         let mut buffer = self.buffer.lock();
         let is_awaited = buffer.is_awaited();
@@ -435,7 +438,8 @@ impl Outgoing {
         buffer.sent = buffer.frames.front().map_or(buffer.next - 1, |frame| frame.position - 1);
     }
 
-    /// Records that the replica has applied everything up to `position`.
+    /// Handles the replica's acknowledgement up to `position`: frees those frames, queues the events that were waiting
+    /// for them, and wakes the waiting tasks.
     pub fn acknowledge(&self, position: u64) {
         let mut ready = Vec::new();
         {
@@ -498,7 +502,7 @@ impl Outgoing {
         self.acked.load(Ordering::Acquire)
     }
 
-    /// Ready when everything up to `position` was applied.
+    /// Ready when the replica has acknowledged `position`. It may have refused records: check with `is_applied`.
     pub fn poll_acked(&self, position: u64, cx: &Context<'_>) -> Poll<()> {
         let mut buffer = self.buffer.lock();
         if position <= self.acked() {
