@@ -180,7 +180,7 @@ pub struct Settings {
     pub ttl_jitter_min_ms: u64,
     /// `ttl-jitter-min-size`: the TTLs of shorter values are not changed, unless a rule applies.
     pub ttl_jitter_min_bytes: usize,
-    /// `shield-rules`
+    /// `shield-rules`: the key prefixes that are protected against stampedes, with their options.
     pub shield: Rules,
     /// `maxmemory` in bytes; 0: no limit.
     pub maxmemory_bytes: u64,
@@ -188,9 +188,9 @@ pub struct Settings {
     pub maxmemory_clients: i64,
     /// `maxmemory-policy`
     pub maxmemory_policy: EvictionPolicy,
-    /// `lfu-log-factor`
+    /// `lfu-log-factor`: the higher it is, the more accesses a key needs to raise its LFU counter.
     pub lfu_log_factor: u32,
-    /// `lfu-decay-time` in minutes.
+    /// `lfu-decay-time`: the minutes without an access that lower a key's LFU counter by one.
     pub lfu_decay_minutes: u32,
     /// `maxclients`
     pub clients_max: usize,
@@ -208,13 +208,13 @@ pub struct Settings {
     pub acl_log_len_max: usize,
     /// `audit-log`: a path, or `stdout`; empty: none.
     pub audit_log: String,
-    /// `audit-log-keys`
+    /// `audit-log-keys`: whether the audit log names the key, channel or database of a denied command.
     pub audits_keys: bool,
     /// `protected-mode`
     pub protected_mode: bool,
     /// `enable-debug-command`
     pub debug_command: DebugCommand,
-    /// `admin-hosts`: patterns of host names.
+    /// `admin-hosts`: glob patterns of further names that the admin port accepts in a `Host` header.
     pub admin_hosts: Vec<String>,
     /// `proto-max-bulk-len` in bytes.
     pub bulk_len_max: usize,
@@ -228,15 +228,15 @@ pub struct Settings {
     pub request_log: LogLimits,
     /// `commandlog-reply-larger-than` in bytes, and `commandlog-large-reply-max-len`.
     pub reply_log: LogLimits,
-    /// `busy-reply-threshold` in ms; 0: off.
+    /// `busy-reply-threshold`: after this many ms a script can be killed, and causes BUSY errors; 0: off.
     pub busy_reply_ms: u64,
     /// `latency-monitor-threshold` in ms; 0: off.
     pub latency_threshold_ms: u64,
-    /// `compression`
+    /// `compression`: whether strings are compressed when memory is nearly full.
     pub compresses: bool,
     /// The keys that are never evicted.
     pub keep: Keep,
-    /// `lazyfree-lazy-expire`
+    /// `lazyfree-lazy-expire`: whether large expired keys are freed in the background.
     pub frees_expired_lazily: bool,
     /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
     pub payload_checks: rdb::Checks,
@@ -250,7 +250,7 @@ pub struct Settings {
     pub snapshots: SnapshotSettings,
     /// `daemonize`, `pidfile` and `logfile`. Only the program uses them.
     pub process: ProcessSettings,
-    /// Set if the node was started in the place of a Redis.
+    /// Set if the node was started as `redis-server`, as `valkey-server`, or with a redis.conf.
     pub as_redis: Option<AsRedis>,
     /// Values of the file that were accepted, but may not mean what their author thinks.
     pub warnings: Vec<String>,
@@ -259,17 +259,18 @@ pub struct Settings {
 /// The settings of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotSettings {
-    /// `save`: pairs of seconds and changes.
+    /// `save`: pairs of seconds and changes. A snapshot is due when both numbers of a pair are reached.
     pub points: Vec<(u64, u64)>,
-    /// `appendonly`
+    /// `appendonly`: asks for a snapshot about every ten seconds. There is no append-only file.
     pub wants_log: bool,
     /// `dbfilename`
     pub file_name: String,
-    /// `restore-wait` in ms.
+    /// `restore-wait`: how long a restarting cluster waits for members that may have snapshots, in ms.
     pub restore_wait_ms: u64,
-    /// `restore-max-age` in ms.
+    /// `restore-max-age`: the snapshot of a planned stop is not loaded if it is older (ms). 0: none is written.
     pub restore_age_ms_max: u64,
-    /// `restore-prefixes`
+    /// `restore-prefixes`: the prefixes of keys that are loaded even from a snapshot that may be outdated. Keys of
+    /// whole databases need no prefix for that.
     pub restore_prefixes: Vec<String>,
 }
 
@@ -315,7 +316,7 @@ impl fmt::Debug for Settings {
 pub(crate) const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
 
 impl Settings {
-    /// The index of the command that clients call by this name.
+    /// The table index of the command that clients call by this name, after `rename-command`. `None`: there is none.
     #[inline]
     pub fn command(&self, name: &[u8]) -> Option<u16> {
         match &self.as_redis {
@@ -450,7 +451,7 @@ impl Default for Settings {
     }
 }
 
-/// The settings in force. If nothing has changed, reading them is one relaxed load.
+/// The settings in force. `load` takes a lock, so workers keep a `SettingsView`, which one relaxed load validates.
 #[derive(Debug)]
 pub struct SettingsCell {
     version: AtomicU64,

@@ -118,7 +118,7 @@ pub struct Observed {
     pub(crate) misses: u64,
     pub(crate) evicted: u64,
     pub(crate) simulated: Simulated,
-    /// The memory in use.
+    /// The node's memory in use, including buffers.
     pub(crate) used_bytes: u64,
     /// `maxmemory`. 0: no limit.
     pub(crate) limit_bytes: u64,
@@ -234,10 +234,10 @@ pub struct Advice {
     pub window_s: u64,
     /// The number of reads during `window_s`.
     pub reads: u64,
-    /// The number of nodes.
+    /// The number of live nodes that hold keys.
     pub nodes: usize,
     pub(crate) replicas: usize,
-    /// The memory that the nodes have.
+    /// The sum of the nodes' `maxmemory`. Equals `used_bytes` unless `is_limited`.
     pub memory_bytes: u64,
     /// The memory that the nodes use.
     pub used_bytes: u64,
@@ -267,7 +267,7 @@ pub struct Advice {
 
 /// The context that is needed to write a report for one user.
 pub(crate) struct Reader<'a> {
-    /// Whether the user may see this name.
+    /// Whether the user may see the key family with this name.
     pub(crate) may_see: &'a dyn Fn(&str) -> bool,
     /// Whether a rule of the shield protects the keys with this prefix.
     pub(crate) is_shielded: &'a dyn Fn(&str) -> bool,
@@ -276,7 +276,8 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Advice {
-    /// Predicts the hit ratio at each size. The key families and the advice texts are left empty.
+    /// Predicts the hit ratio at each size, or sets `lacking` to the reason why it cannot. `explain` adds the key
+    /// families and the advice texts.
     pub fn predict(shape: Shape, members: &[Observed]) -> Self {
         let sum = |of: fn(&Observed) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
         let (hits, reads) = (sum(|it| it.hits), sum(|it| it.hits.saturating_add(it.misses)));

@@ -7,7 +7,8 @@ const GAIN_MIN: f64 = 0.01;
 /// This smaller gain is enough if the change also cuts the origin's load by the fraction `RELIEF_MIN`.
 const SMALL_GAIN_MIN: f64 = 0.002;
 const RELIEF_MIN: f64 = 0.2;
-/// A smaller cache is advised only after this time. Until then, the cache may still be filling.
+/// The observation time after which a cache counts as warm. Until then it may still be filling, so no advice suggests a
+/// smaller cache or reports unread keys.
 const SETTLED_S: u64 = 15 * 60;
 /// A young cache is reported as warming up if more than this fraction of its misses are for keys that were never
 /// stored.
@@ -19,7 +20,7 @@ const SHARE_MIN: f64 = 0.15;
 /// The largest number of families whose stampedes are named.
 const STAMPEDES_NAMED_MAX: usize = 3;
 
-/// A number with separators, such as `12,345`.
+/// Formats a number with thousands separators, such as `12,345`.
 pub fn count(number: u64) -> String {
     match number / 1000 {
         0 => number.to_string(),
@@ -27,12 +28,12 @@ pub fn count(number: u64) -> String {
     }
 }
 
-/// A share from 0 to 1, such as `91.4 %`.
+/// Formats a fraction from 0 to 1 as a percentage, such as `91.4 %`.
 pub fn percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
 
-/// Bytes, such as `1.5 GiB`.
+/// Formats a number of bytes, such as `1.5 GiB`.
 pub fn size(bytes: u64) -> String {
     let unit = (bytes.max(1).ilog2() as usize / 10).min(4);
     let number = bytes as f64 / 1024_f64.powi(unit as i32);

@@ -55,21 +55,21 @@ pub struct Client {
     pub wants_topology: AtomicBool,
     /// Whether the client is connected to the redirect port.
     pub is_redirecting: AtomicBool,
-    /// Whether the client has to use the nodes' ports with TLS.
+    /// Whether the node addresses that this client gets must be those of the TLS ports.
     pub uses_tls: AtomicBool,
     /// Whether the client is logged in, gets all replies, and has neither subscriptions nor tracking.
     pub(crate) is_plain: AtomicBool,
     /// Whether earlier requests of the client still wait for their replies, for example from other nodes.
     pub awaits_replies: AtomicBool,
-    /// Whether the client's transaction was ended, opened or broken while a script blocked the worker.
-    /// `net/standin.rs` defines these bits.
+    /// Bits that record whether the client's transaction was ended, opened or broken while a script blocked the worker.
+    /// `net/standin.rs` defines them, and applies them to the session afterwards.
     pub missed_steps: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
     /// Whether the client's invalidations were redirected to a connection that has ended.
     pub has_broken_redirect: AtomicBool,
-    /// Whether the client's command is blocked at another node, and whether that wait is to be ended: see
-    /// [`RemoteWait`].
+    /// A [`RemoteWait`] as a number: whether the client's command is blocked at another node, and whether CLIENT
+    /// UNBLOCK has asked to end that wait.
     pub(crate) remote_wait: AtomicU8,
     /// Dropped when the wait at another node has ended. No other lock is taken while this one is held.
     wait_guard: Mutex<Option<Arc<DropGuard>>>,
@@ -187,7 +187,8 @@ impl Clients {
         client
     }
 
-    /// A client that is not registered: another node, or a client of another node.
+    /// Creates a client that CLIENT LIST does not show: another node, a client of another node, or the embedding
+    /// service.
     #[must_use]
     pub fn unlisted(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
         self.create(addr, local_addr, -1, now_ms)
@@ -272,7 +273,8 @@ impl Client {
         self.remote_wait.store(RemoteWait::Waiting as u8, Ordering::Release);
     }
 
-    /// Records that the reply has arrived, whether or not the command was ever blocked.
+    /// Records that the reply from another node has arrived, and drops the guard of `hold_during_remote_wait`. Does
+    /// nothing if the command was not blocked.
     pub fn end_remote_wait(&self) {
         if self.remote_wait.load(Ordering::Relaxed) != RemoteWait::None as u8 {
             self.remote_wait.store(RemoteWait::None as u8, Ordering::Release);
@@ -289,7 +291,8 @@ impl Client {
         }
     }
 
-    /// Ends a wait at another node (CLIENT UNBLOCK). Returns `false` if there is none.
+    /// Asks the connection to end its wait at another node (CLIENT UNBLOCK). Returns `false` if there is no such wait,
+    /// or if its end was already requested.
     pub fn unblock_remotely(&self, with_error: bool) -> bool {
         let wanted = if with_error { RemoteWait::EndAsError } else { RemoteWait::EndAsTimeout };
         let (waiting, wanted) = (RemoteWait::Waiting as u8, wanted as u8);
@@ -301,7 +304,7 @@ impl Client {
     }
 
     /// Takes a pending CLIENT UNBLOCK for a command that is blocked at another node. `Some(true)`: unblock with an
-    /// error.
+    /// error. `Some(false)`: unblock as if by timeout. `None`: nothing is pending.
     pub fn take_unblock(&self) -> Option<bool> {
         let found = self.remote_wait.load(Ordering::Acquire);
         if found <= RemoteWait::Ending as u8 {
@@ -336,7 +339,7 @@ impl Client {
         self.is_resp3.load(Ordering::Relaxed)
     }
 
-    /// Whether the client has to use the nodes' ports with TLS.
+    /// Whether the node addresses that this client gets must be those of the TLS ports.
     #[must_use]
     pub fn uses_tls(&self) -> bool {
         self.uses_tls.load(Ordering::Relaxed)
@@ -354,9 +357,9 @@ impl Client {
         if self.is_subscribed() { ClientClass::PubSub } else { ClientClass::Normal }
     }
 
-    /// The limit for bytes that wait to be sent. A client that only gets replies has the limit of the normal class,
-    /// which by default is none: it is not served while its socket is full. A client that gets messages, including
-    /// those of MONITOR and invalidations, has the limit of subscribers, because nothing else would bound them.
+    /// The limit for bytes that wait to be sent. Subscribers, monitors and tracking clients get the `pubsub` limit,
+    /// because nothing else bounds their messages. Other clients get the `normal` limit, which is off by default: their
+    /// requests do not run while their socket is full.
     #[must_use]
     pub fn output_limit<'a>(&self, limits: &'a OutputLimits) -> &'a OutputLimit {
         let is_sent_to = self.is_subscribed() || {
@@ -366,7 +369,7 @@ impl Client {
         if is_sent_to { &limits.pubsub } else { &limits.normal }
     }
 
-    /// The last command.
+    /// The client's last command. `None`: it has sent none yet.
     #[must_use]
     pub(crate) fn last_command(&self) -> Option<LastCommand> {
         LastCommand::unpack(self.last_command.load(Ordering::Relaxed))
@@ -386,8 +389,8 @@ impl Client {
     }
 }
 
-/// Appends the line for `client` to `out`, without a line end. `running` is the current command, if `client` is the
-/// calling client.
+/// Appends the CLIENT LIST line for `client` to `out`, without a line end. `running` is the current command, if
+/// `client` is the calling client.
 pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
     let (addr, local_addr) = client.shown_addrs();
     let facts = client.facts.lock().clone();

@@ -39,7 +39,7 @@ pub struct Mailbox {
 #[derive(Debug, Default)]
 struct Inner {
     messages: VecDeque<Bytes>,
-    /// See [`Mailbox::received`].
+    /// The number of messages that were queued since the connection began.
     received: u64,
     close: Option<CloseReason>,
     waker: Option<Waker>,
@@ -52,7 +52,7 @@ struct Inner {
 /// Why a connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    /// CLIENT KILL, or maxclients eviction.
+    /// CLIENT KILL, or an ACL change that has deleted the client's user or denies one of its subscriptions.
     Killed,
     /// The output buffer has exceeded its limit, or the buffers of all clients have exceeded theirs.
     OutputLimit,
@@ -80,7 +80,7 @@ impl Mailbox {
         }
     }
 
-    /// Closes the client if it exceeds `limit`. Returns whether it does.
+    /// Orders the connection to close if its waiting bytes exceed `limit`. Returns whether this call gave that order.
     pub fn enforce(&self, limit: &OutputLimit) -> bool {
         let mut inner = self.inner.lock();
         let is_over = inner.close.is_none() && !inner.is_shut && self.is_over(&mut inner, limit);
@@ -103,7 +103,7 @@ impl Mailbox {
         since.elapsed() > Duration::from_secs(limit.soft_s)
     }
 
-    /// Orders the connection to close. Only the first reason is kept.
+    /// Orders the connection to close. Only the first reason is kept. `OutputLimit` also discards the queued messages.
     pub fn close(&self, reason: CloseReason) {
         self.close_with(self.inner.lock(), reason);
     }
@@ -178,7 +178,7 @@ impl Mailbox {
         }
     }
 
-    /// Whether [`Mailbox::take`] has something.
+    /// Whether a message or an order to close is waiting.
     #[inline]
     #[must_use]
     pub fn is_filled(&self) -> bool {
@@ -233,6 +233,7 @@ impl Mailbox {
     }
 
     /// Moves messages to `out` while `goes_on` returns true. Its second argument is the number of bytes moved so far.
+    /// Returns the reason if the connection must close.
     fn take_while(&self, out: &mut Vec<u8>, goes_on: impl Fn(&Inner, usize) -> bool) -> Option<CloseReason> {
         if !self.is_filled() {
             return None;

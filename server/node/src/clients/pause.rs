@@ -17,7 +17,7 @@ pub struct Pause {
     holds_all: AtomicBool,
     /// Makes a change of the two fields above atomic.
     change: Mutex<()>,
-    /// Notified if the pause ends early, or becomes less strict.
+    /// Notified when CLIENT UNPAUSE ends the pause.
     relaxed: Notify,
     /// The number of connections with a delayed command.
     waiting: AtomicUsize,
@@ -48,7 +48,7 @@ impl Pause {
         self.until_ms.load(Ordering::Relaxed) != 0
     }
 
-    /// The remaining time in ms, or `None` if there is no pause.
+    /// Returns the remaining time in ms, or `None` if there is no pause. Clears a pause that has expired.
     pub fn remaining_ms(&self, now_ms: u64) -> Option<u64> {
         let until_ms = self.until_ms.load(Ordering::Acquire);
         if until_ms > now_ms {
@@ -62,7 +62,7 @@ impl Pause {
         None
     }
 
-    /// Whether a command must wait.
+    /// Whether the pause delays a command. `writes`: the command may write.
     #[must_use]
     pub fn holds(&self, writes: bool, now_ms: u64) -> bool {
         self.is_set() && self.remaining_ms(now_ms).is_some() && (writes || self.holds_all.load(Ordering::Relaxed))

@@ -46,8 +46,8 @@ const REQUEST_SHARE: u64 = 32;
 /// The memory that a process needs beside its keys and its budget.
 pub const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How many copies of large values can be in a node's buffers at once. A member is an entry node, an owner and a
-/// replica at the same time.
+/// How many copies of a large value can be in a single node's buffers at once. `COPIES_OF_MEMBER` is higher, because a
+/// member is an entry node, an owner and a replica at the same time.
 const COPIES_ALONE: u64 = 3;
 const COPIES_OF_MEMBER: u64 = 10;
 
@@ -91,7 +91,8 @@ impl Charge {
         }
     }
 
-    /// As [`Charge::set`], for a buffer whose size changes with every request. It does not count while it is small.
+    /// Sets the buffer's size, but counts 0 up to `SMALL_BYTES_MAX`. This spares the shared counter for a buffer whose
+    /// size changes with every request.
     #[inline]
     pub fn set_if_large(&mut self, bytes: usize) {
         self.set(if bytes > SMALL_BYTES_MAX { bytes } else { 0 });
@@ -122,7 +123,7 @@ impl Memory {
         self.budget.bytes.store(lower.into_iter().filter(|bytes| *bytes > 0).fold(bytes, u64::min), Relaxed);
     }
 
-    /// Counts a buffer of this size.
+    /// Counts `bytes` as in-flight memory until the returned value is dropped.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
         let mut charge = Charge { memory: self.clone(), bytes: 0 };
         charge.set(bytes);
@@ -186,7 +187,8 @@ impl Memory {
         self.len_with_copies(COPIES_ALONE)
     }
 
-    /// Like `buffer_len_max`, for a buffer that passes through several nodes and so has more copies.
+    /// The length of the longest forwarded buffer whose copies fit into the container. A node that holds replicas
+    /// allows for more copies than `buffer_len_max` does.
     pub fn forwarded_len_max(&self) -> usize {
         self.len_with_copies(if self.pressure.has_owners() { COPIES_OF_MEMBER } else { COPIES_ALONE })
     }

@@ -30,7 +30,7 @@ const STEP_BYTES: u64 = 1024 * 1024;
 /// The ceiling for resident memory, and the growth since the last measurement.
 #[derive(Debug, Default)]
 pub(super) struct Ceiling {
-    /// Not set if the node has no container, or shares its process.
+    /// The ceiling, and the reserve above it, in bytes. Not set if the node has no container, or shares its process.
     bytes_and_reserve: OnceLock<(u64, u64)>,
     is_breached: AtomicBool,
     /// The memory of the keys at the last measurement, and the bytes that were written since.
@@ -50,8 +50,8 @@ impl Ceiling {
 }
 
 impl Memory {
-    /// Counts bytes that were written beyond the limit or received from an owner. Measures resident memory again after
-    /// every `STEP_BYTES`.
+    /// Counts bytes that were written beyond the limit or received from an owner. After every `STEP_BYTES` it measures
+    /// resident memory, wakes the compactor, and reduces an expired bonus (see `limit`).
     pub fn note_written(&self, bytes: u64) {
         let ceiling = &self.ceiling;
         let has_grown = || {
@@ -66,7 +66,7 @@ impl Memory {
     }
 
     /// Called when a buffer was resized. A large buffer leaves free pages that the allocator cannot always reuse. Near
-    /// the ceiling these pages are returned to the system at once.
+    /// the ceiling this returns those pages to the system at once, and turns huge pages off.
     #[inline]
     pub(super) fn note_resized(&self, before: usize, now: usize) {
         if before.abs_diff(now) as u64 >= STEP_BYTES
@@ -85,7 +85,8 @@ impl Memory {
         self.ceiling.is_breached.load(Relaxed) && self.is_limited()
     }
 
-    /// Measures resident memory, and derives the cap on the keys' memory from it. A lower cap applies at once.
+    /// Measures resident memory, and updates `is_breached` and the cap on the keys' memory. A lower cap applies at
+    /// once. Above the ceiling it first turns huge pages off, and returns free pages to the system.
     pub(super) fn measure_ceiling(&self) {
         let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
             return;

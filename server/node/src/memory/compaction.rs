@@ -60,7 +60,8 @@ const MOVE_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const MOVE_STEP_BYTES_MAX: u64 = 16 * 1024;
 const TOLERATED_MS: u64 = 10_000;
 
-/// Each byte that compression saves earns credit to scan this many bytes at full speed, up to one pass over the store.
+/// Each byte that compression saves or samples earns credit to scan this many bytes at full speed, up to one pass over
+/// the store.
 const SAVE_CREDIT_FACTOR: u64 = 40;
 /// Compression gets credit for another full pass when the keys have grown by the limit divided by this.
 const GROWTH_SHARE: u64 = 64;
@@ -106,14 +107,15 @@ impl Memory {
         self.compaction.is_overgrown.load(Relaxed)
     }
 
-    /// Waits for a moment, so that the compactor can catch up.
+    /// Waits until the compactor has caught up with the growth of the process, for about `SLOWED_MS_MAX` at most.
     pub async fn await_defragmentation(&self) {
         for _ in (0..SLOWED_MS_MAX).take_while(|_| self.is_overgrown()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
-    /// Whether transfers to this node should pause. The compactor may not have seen the latest writes yet.
+    /// Whether slot transfers to this node should pause until compression has made room. Wakes the compactor if the
+    /// node is nearly full, because it may not have seen the latest writes.
     pub fn is_compression_behind(&self) -> bool {
         let (state, limit_bytes) = (&self.compaction, self.limit_bytes.load(Relaxed));
         let is_full = limit_bytes > 0 && self.held().by_keys() * 100 / limit_bytes >= BEHIND_FROM_PERCENT;
@@ -121,8 +123,8 @@ impl Memory {
         is_full && state.may_gain.load(Relaxed) && !state.is_outrun.load(Relaxed)
     }
 
-    /// Blocks until there is room, or until the compactor finds nothing more to compress. Returns whether there is
-    /// room.
+    /// Blocks until there is room, or until the compactor finds nothing more to compress, for about ten seconds at
+    /// most. Returns whether there is room.
     pub fn await_compression(&self) -> bool {
         const WAITS_MAX: usize = 10_000;
         let (state, asked_at) = (&self.compaction, self.compaction.decisions.load(Acquire));
@@ -161,7 +163,8 @@ impl Pages for Memory {
 pub struct Policy {
     /// How many more bytes the compactor may scan at full speed without saving any by compression.
     save_credit: u64,
-    /// The lowest memory use of the keys, and whether compression has saved anything, since `save_credit` was refilled.
+    /// The lowest memory use of the keys since `save_credit` was refilled. `has_saved`: compression has saved memory
+    /// since then.
     least_bytes: u64,
     has_saved: bool,
     /// How many more bytes the compactor may scan without moving a block. `None`: it is not defragmenting.
@@ -180,7 +183,8 @@ fn round_bytes(limit_bytes: u64) -> u64 {
 }
 
 impl Policy {
-    /// Chooses the compactor's next task, and publishes its state.
+    /// Chooses the compactor's next task, and publishes its state. Also pauses or resumes slot transfers, and lowers
+    /// the effective limit after compression or to leave room for defragmentation.
     pub fn task(&mut self, memory: &Memory, settings: &Settings, now_ms: u64) -> Task {
         let (held, state) = (memory.held(), &memory.compaction);
         let (limit_bytes, is_capped) = {

@@ -54,7 +54,8 @@ impl Freeing {
 }
 
 impl Memory {
-    /// Frees keys on a separate thread, if that takes long. Otherwise frees them at once.
+    /// Hands the keys to the `free` thread, which is started on demand. Frees them on the calling thread if that is
+    /// quick, or if the queue is full.
     pub fn free_in_background(self: &Arc<Self>, flushed: Flushed) {
         if !flushed.is_slow_to_free() {
             return;

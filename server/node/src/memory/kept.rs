@@ -45,7 +45,7 @@ impl Memory {
         self.kept.bytes.load(Relaxed)
     }
 
-    /// Whether the kept keys have used up their half of `maxmemory`.
+    /// Whether the kept keys use more than half of `maxmemory`. Always `false` without a limit, or under `noeviction`.
     pub fn are_kept_keys_full(&self, settings: &Settings) -> bool {
         is_beyond_share(settings, self.kept_bytes())
     }
@@ -82,7 +82,7 @@ impl Memory {
         }
     }
 
-    /// Checks a write that adds `bytes` to the kept keys.
+    /// Checks a write that adds `bytes` to the kept keys, and counts these bytes towards the next scan steps.
     ///
     /// # Errors
     /// The kept keys would exceed their share and the reserve.
@@ -97,6 +97,7 @@ impl Memory {
     }
 
     /// Advances the scan that measures kept keys, in proportion to recent writes and by at least `steps_min` steps.
+    /// Does nothing while another thread scans.
     #[inline(never)]
     pub fn measure_kept(&self, store: &Store, settings: &Settings, steps_min: u64) {
         let Kept { tally, bytes, unpaid_bytes } = &self.kept;

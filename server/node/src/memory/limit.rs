@@ -71,7 +71,7 @@ impl Limit {
         self.tolerated_bytes = self.tolerated_bytes.max(self.goal());
     }
 
-    /// Sets `maxmemory`.
+    /// Sets `maxmemory`. A new value resets the excess and the bonus, and tolerates the memory that is resident now.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
             self.maxmemory_bytes = bytes;
@@ -80,7 +80,8 @@ impl Limit {
         }
     }
 
-    /// Records the resident memory. Called at regular intervals.
+    /// Updates the smoothed excess from a measurement of resident memory, and counts down the reserve's time. Called
+    /// once per tick.
     pub(super) fn look(&mut self, resident_bytes: u64) {
         self.resident_bytes = resident_bytes;
         self.reserve_looks = self.reserve_looks.saturating_sub(1);
@@ -96,8 +97,8 @@ impl Limit {
         self.reserve_looks = RESERVE_LOOKS;
     }
 
-    /// Raises the limit by `BONUS_BYTES` if the node is nearly full. On an emptier node only new keys would use the
-    /// bonus.
+    /// Raises the limit by `BONUS_BYTES` if the node is more than three quarters full. On an emptier node only new keys
+    /// would use the bonus.
     pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
         if used_bytes > self.maxmemory_bytes / 4 * 3 {
             (self.bonus_bytes, self.bonus_looks) = (BONUS_BYTES, BONUS_LOOKS);

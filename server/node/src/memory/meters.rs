@@ -28,8 +28,8 @@ use super::Memory;
 /// nested levels.
 const STACK_LEN: usize = 8 * 1024 * 1024;
 
-/// Within a batch, a thread publishes its count only when it has changed by this much. Every write reads the counts of all threads,
-/// and each publication takes a cache line away from them.
+/// Within a batch, a thread publishes its count only when it has changed by more than this. Every write reads the
+/// counts of all threads, and each publication invalidates a cache line for them.
 const DRIFT_BYTES_MAX: u64 = 4096;
 
 /// The number of threads with their own counters. Further threads share one.
@@ -149,7 +149,7 @@ impl Meters {
         self.drift().max(0) as u64
     }
 
-    /// As [`Meters::unpublished`], but negative if the thread has freed more than it has allocated.
+    /// The bytes that this thread has allocated minus those it has freed, since it last published its count.
     #[inline]
     fn drift(&self) -> i64 {
         match METER.get() {
@@ -233,7 +233,7 @@ impl Memory {
     }
 
     /// Meters a thread that does not belong to the node, as long as the returned value exists. Returns `None` if the
-    /// thread already has a meter.
+    /// thread already has a meter, or if jemalloc's counters are not available.
     pub fn visit(&self) -> Option<Visit<'_>> {
         if METER.get().is_some() {
             return None;
@@ -265,7 +265,7 @@ impl Memory {
         }
     }
 
-    /// The memory of the node in bytes. This is the whole process, unless a service embeds the node.
+    /// The bytes that the node's threads have allocated, including buffers. Resident memory can be higher.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.held().total
@@ -283,7 +283,8 @@ impl Memory {
         self.meters.sum()
     }
 
-    /// The memory that `maxmemory` limits, as each write asks for it. See [`DRIFT_BYTES_MAX`].
+    /// The memory that `maxmemory` limits. Cheap enough for every write, because it publishes this thread's count only
+    /// beyond [`DRIFT_BYTES_MAX`].
     #[inline]
     pub(super) fn key_bytes(&self) -> u64 {
         match self.meters.drift() {

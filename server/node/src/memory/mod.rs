@@ -114,13 +114,14 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// The highest use that `Memory::tick` has seen.
+    /// The highest memory use at any tick so far, or the current use if that is higher.
     #[must_use]
     pub fn peak_bytes(&self) -> u64 {
         self.peak_bytes.load(Relaxed).max(self.used_bytes())
     }
 
-    /// Applies `maxmemory` and its policy. Called at the start, and after every change of one of them.
+    /// Applies `maxmemory`, its policy and `maxmemory-clients`. Called at the start, and after changes of the settings.
+    /// If the policy evicts, a limit below the current use takes effect in steps: see `lower_limit`.
     pub fn apply(&self, store: &Store, settings: &Settings) {
         self.client_bytes_max.store(settings.client_bytes_max(), Relaxed);
         self.set_budget(settings);
@@ -146,8 +147,9 @@ impl Memory {
         store.set_evicting(scope.is_some() && settings.maxmemory_bytes > 0, scope.unwrap_or(Scope::All));
     }
 
-    /// The room for keys if `maxmemory` were multiplied by a factor, relative to what they use now. `empty_bytes` is
-    /// the node's use without keys. Without a limit a lower factor applies to the current use.
+    /// Returns the room for keys if `maxmemory` were multiplied by `factor`, as a multiple of the memory that keys use
+    /// now. `empty_bytes` is the node's use without keys. Without `maxmemory` the result is infinite, except that on a
+    /// large enough node a factor below 1 scales the current use.
     pub fn room_at(&self, factor: f64, empty_bytes: u64) -> f64 {
         let used = self.held().by_keys() as f64;
         let limit = self
@@ -212,8 +214,8 @@ impl Memory {
         ReplyWriter::new(out, version).limited(allowed, Some(self))
     }
 
-    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes`, or than the
-    /// container can bear.
+    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes` or more than
+    /// twice `buffer_len_max`. Batches of up to `MEDIUM_BYTES_MAX` never count.
     pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
         let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished());
         limit_bytes != 0
@@ -229,7 +231,8 @@ impl Memory {
         !self.has_room() && !self.freeing.is_running()
     }
 
-    /// Evicts keys until there is room. Returns `false` if the policy permits no further eviction. `ks` must not hold a
+    /// Evicts keys until there is room. Returns whether the write may proceed. It may also proceed without room if
+    /// flushed keys are about to be freed, or if the owners of this node's replicas will evict. `ks` must not hold a
     /// shard.
     pub fn make_room(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         if self.has_room() {
@@ -273,8 +276,8 @@ impl Memory {
         }
     }
 
-    /// Evicts one key, and backs off after a failure. If all keys have kept prefixes, a search scans the whole store in
-    /// vain, so failed searches get at most 10 % of the time.
+    /// Tries to evict one key, and returns whether it did. Backs off after a failure: if all keys have kept prefixes, a
+    /// search scans the whole store in vain, so failed searches get at most 10 % of the time.
     fn evict_unless_futile(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         if settings.keep.prefixes.is_empty() {
             return evict_one(ks, settings, None, rng);
@@ -369,7 +372,9 @@ impl Memory {
         }
     }
 
-    /// Lowers the effective limit by one step. Returns whether the caller has to evict, and then to call this again.
+    /// Lowers the effective limit by one step towards its target, unless compression may still make room. Returns
+    /// whether the caller has to evict, and then to call this again. A node with replicas always gets `false`, because
+    /// `pressure` evicts there.
     pub fn lower_limit(&self) -> bool {
         let limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
@@ -414,7 +419,8 @@ fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
     }
 }
 
-/// Evicts one key by the policy. `replica`: see [`Candidates`].
+/// Evicts one key by the policy, and returns whether it found one. With `replica`, only keys that this replica holds
+/// are candidates.
 fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identity>, rng: &mut fastrand::Rng) -> bool {
     use EvictionPolicy::*;
     let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };

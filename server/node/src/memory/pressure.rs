@@ -33,8 +33,8 @@ const SHARE_MIN: f64 = 0.001;
 const SHARE_MAX: f64 = 0.05;
 /// The maximum number of keys that are evicted in one round. It limits how long a worker is busy evicting.
 const ROUND_KEYS_MAX: f64 = 4096.0;
-/// The decay per tick of the number of evictions expected from owners. Some never arrive: an owner may have died, or
-/// have no key to evict.
+/// Each tick multiplies the number of evictions expected from owners by this. Some never arrive: an owner may have
+/// died, or have no key to evict.
 const AWAITED_PER_TICK: f64 = 0.95;
 /// From this percentage of its own limit on, an owner would soon have to evict anyway.
 const NEARLY_FULL_PERCENT: u64 = 90;
@@ -71,7 +71,8 @@ struct Balance {
 
 impl Balance {
     /// Starts an eviction round that frees the fraction `excess` of the memory. Returns the fraction of keys to evict,
-    /// and the number of this node's own keys to evict.
+    /// and the number of this node's own keys to evict. `None`: too little excess remains after the evictions that are
+    /// already expected.
     fn start_round(&mut self, excess: f64, own_keys: f64, held_keys: f64) -> Option<(f64, usize)> {
         let share_max = SHARE_MAX.min(ROUND_KEYS_MAX / held_keys);
         let share = (excess - self.awaited / held_keys).min(share_max);
@@ -116,7 +117,7 @@ impl Memory {
         self.pressure.demand.subscribe()
     }
 
-    /// Records that owners have deleted keys.
+    /// Subtracts keys that owners have deleted from the evictions that this node expects from them.
     pub fn note_deleted_by_owners(&self, keys: usize) {
         if keys > 0 && self.is_limited() {
             let mut balance = self.pressure.balance.lock();
@@ -124,7 +125,8 @@ impl Memory {
         }
     }
 
-    /// The fraction of the used memory that exceeds the limit minus the margin.
+    /// The fraction of the used memory that exceeds the limit minus the margin. `None`: there is no excess, or memory
+    /// is being freed in the background.
     fn excess(&self) -> Option<f64> {
         let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
         let used_bytes = self.held().by_keys();
@@ -132,7 +134,8 @@ impl Memory {
         (!self.freeing.is_running()).then(|| excess_bytes as f64 / used_bytes as f64)
     }
 
-    /// Wakes the incoming streams while memory is short, because they may all be idle.
+    /// Lets the expected evictions decay. Wakes the incoming streams while memory is short, because they may all be
+    /// idle.
     pub(super) fn tick_pressure(&self) {
         self.pressure.balance.lock().awaited *= AWAITED_PER_TICK;
         let is_short = self.excess().is_some();
@@ -156,7 +159,8 @@ impl Memory {
         });
     }
 
-    /// Runs one eviction round. Returns the fraction of keys to evict, or `None` if no round is needed.
+    /// Evicts this node's own part of one round. Returns the fraction of keys that the owners must evict, or `None` if
+    /// no round is needed.
     fn run_round(
         &self,
         scope: Scope,
@@ -175,7 +179,8 @@ impl Memory {
         Some(share)
     }
 
-    /// Evicts a share of the keys that `replica` holds for this node. Returns whether this node is less than half full.
+    /// Evicts the fraction `share` of the keys that `replica` holds for this node, or of all own keys if this node is
+    /// nearly full too. Returns `true` if the policy evicts, and this node is less than half full or has no limit.
     pub fn shed(
         &self,
         ks: &mut Keyspace<'_>,
@@ -203,7 +208,7 @@ impl Memory {
         self.pressure.has_full_replica.load(Relaxed)
     }
 
-    /// Records whether a replica of this node's slots is short of memory.
+    /// Records whether a replica of this node's slots is full, and eviction cannot help it.
     pub fn set_has_full_replica(&self, has_one: bool) {
         self.pressure.has_full_replica.store(has_one, Relaxed);
     }

@@ -116,7 +116,7 @@ pub struct Catalog {
     /// The time of the latest change.
     clock: u64,
     entries: BTreeMap<Item, Change>,
-    /// The node's own values at its start, and which of them its configuration names.
+    /// The items' values in this node's own configuration, including defaults. `configured` lists the explicit ones.
     own: BTreeMap<Item, String>,
     configured: Configured,
     /// Items that the node's configuration contained before the last restart or reload.
@@ -240,12 +240,12 @@ impl Catalog {
         self.entries.contains_key(&default_user())
     }
 
-    /// An item's value.
+    /// An item's value. `None`: the item is unknown or deleted.
     pub(crate) fn get(&self, item: &Item) -> Option<&str> {
         self.entries.get(item)?.value.as_deref()
     }
 
-    /// The names of the items of a kind.
+    /// The items of a kind, without deleted ones.
     pub(crate) fn names(&self, kind: Kind) -> impl Iterator<Item = &Item> {
         self.entries
             .values()
@@ -268,14 +268,14 @@ impl Catalog {
         }
     }
 
-    /// Stores the catalog of the node's previous run. The node's own settings then apply only if it restarts that
-    /// cluster.
+    /// Clears the entries, and sets the catalog of the node's previous run aside until `enter`.
     pub(super) fn remember(&mut self, remembered: Remembered) {
         self.entries.clear();
         self.remembered = Some(remembered);
     }
 
-    /// Notes that the node has joined or started a cluster. Returns the items that have to be applied.
+    /// Called when the node has joined or started a cluster. Drops a saved catalog of another cluster. A founder fills
+    /// the catalog from the saved one and from its configuration. Returns the items that have to be applied.
     pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<Item> {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
         self.formerly_named.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
@@ -298,7 +298,8 @@ impl Catalog {
         items
     }
 
-    /// Records a change on this node. Returns it for the other nodes.
+    /// Records a change on this node, and returns it for the other nodes. `None` deletes the item. A change that
+    /// exceeds the catalog's limits is returned too, but not stored.
     pub fn set(&mut self, item: Item, value: Option<String>, now_ms: u64) -> Change {
         self.clock = now_ms.max(self.clock.saturating_add(1)).max(2);
         let change = Change { item, value, version: Version { time: self.clock, node: self.node } };
@@ -310,7 +311,8 @@ impl Catalog {
         change
     }
 
-    /// Records the current value of these items of the settings, and of every rule that has changed.
+    /// Records the current values of these settings and users, and returns the changes. The item `shield-rules` stands
+    /// for every rule that has changed.
     pub(crate) fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
         let value_of = |(kind, name): &Item| match kind {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
@@ -389,8 +391,8 @@ impl Catalog {
         changes
     }
 
-    /// Changes the items for which all `others` have the same new value in their configuration as this node. One node
-    /// can remove the password, so one node can also bring that password back.
+    /// Applies each new configured value that all `others` have too, and returns the changes. A removed password of the
+    /// default user is restored without agreement, because a single node can also cause its removal.
     pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
         let is_undo = |(item, hash): &(Item, u64)| {
             let is_open =
@@ -458,7 +460,8 @@ impl Catalog {
         changes.filter(|change| version_in([change].into_iter()).is_none_or(|version| version <= version_max)).collect()
     }
 
-    /// Forgets the oldest tombstones. All nodes forget the same ones, so that they do not send them to each other again.
+    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind, and advances the marks for users and rules. All
+    /// nodes drop the same ones, so that they do not send them to each other again.
     pub(super) fn limit_tombstones(&mut self) {
         let tombstones = self.entries.values().filter(|change| change.value.is_none());
         let mut tombstones: Vec<_> =
@@ -501,7 +504,8 @@ impl Catalog {
         hash.digest()
     }
 
-    /// Applies items to the settings. A value that this version of the program cannot read is skipped with a warning.
+    /// Applies items to the settings. A value that this program cannot read causes a warning: a setting or rule is then
+    /// skipped, and a user loses all permissions.
     pub(crate) fn apply(&self, settings: &mut Settings, items: &[Item]) {
         for item @ (kind, name) in items {
             let applied = match (kind, self.get(item)) {

@@ -14,9 +14,9 @@ use super::bus::control::Introduction;
 #[derive(Debug, Default)]
 pub struct ControlRequests {
     is_leaving: AtomicBool,
-    /// Whether the other members have to stop, too.
+    /// Whether the whole cluster has to stop, and not only this node.
     pub stops_all: AtomicBool,
-    /// See [`ControlRequests::membership`].
+    /// The node's cluster and its live members. `None`: the node is in no cluster yet.
     pub membership: Mutex<Option<Membership>>,
     /// How often `/readyz` has said that the node is leaving.
     pub checks_refused: AtomicU64,
@@ -69,7 +69,7 @@ impl ControlRequests {
         std::mem::take(&mut self.kills.lock())
     }
 
-    /// Waits for a new request. Only one task may wait.
+    /// Waits for a request to leave or to forget a member, or for a change of the settings. Only one task may wait.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

@@ -61,7 +61,7 @@ pub struct Cluster {
     pub control: ControlRequests,
     /// The cluster's settings, users, rules and code.
     pub catalog: SharedCatalog,
-    /// Requests for slots that other nodes own.
+    /// The dialler with which workers open their links to other nodes.
     pub forwarding: Forwarding,
     /// Slots whose writes wait for replicas.
     pub awaited: AwaitedReplicas,

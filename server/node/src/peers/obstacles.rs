@@ -44,7 +44,8 @@ impl Cause {
     }
 }
 
-/// The obstacles since the node's start, or since `CONFIG RESETSTAT`.
+/// The obstacles since the node's start, or since `CONFIG RESETSTAT`. The map's key is the database, and whether the
+/// cause is `NeedsOneNode`.
 #[derive(Debug, Default)]
 pub struct Obstacles(Mutex<BTreeMap<(usize, bool), Group>>);
 
@@ -58,7 +59,7 @@ struct Group {
 }
 
 impl Obstacles {
-    /// Records a command. `is_refused`: the node is in a cluster.
+    /// Records a command and its client. If a cluster has really refused it (`is_refused`), also reports a problem.
     pub(crate) fn note(&self, db: usize, (name, cause): (&str, Cause), client: &str, is_refused: bool) {
         let [name, client] = [name, client].map(|text| text.chars().take(NAME_LEN_MAX).collect::<String>());
         let mut groups = self.0.lock();

@@ -77,7 +77,8 @@ impl Losses {
 }
 
 impl Problems {
-    /// Records a problem for some time. `what` identifies it, so it must not contain figures that change.
+    /// Shows a problem for the time `lasts`, and logs it if it is new. `what` identifies it, so it must not contain
+    /// figures that change.
     pub fn raise(&self, lasts: Duration, what: String, remedy: &'static str) {
         let (mut all, now) = (self.present.lock(), Instant::now());
         all.retain(|_, (_, until)| *until > now);
@@ -90,7 +91,8 @@ impl Problems {
         all.insert(what, (remedy, now + lasts));
     }
 
-    /// Records a loss of keys. It is shown for an hour, so that an operator can still find it after an alert.
+    /// Counts a loss of data, unless `count` is 0. It is shown as a problem for an hour, so that an operator can still
+    /// find it after an alert.
     pub fn raise_loss(&self, loss: Loss, count: u64, what: &str, remedy: &'static str) {
         if count == 0 {
             return;
@@ -124,12 +126,12 @@ impl Problems {
     }
 }
 
-/// A fault, with what an operator can do about it.
+/// Builds a `Problem` from its description and its remedy.
 pub fn problem(what: String, remedy: &str) -> Problem {
     Problem { what, remedy: remedy.to_owned() }
 }
 
-/// The problems that follow from comparing the members.
+/// Returns the problems that the cluster's status shows, such as dead members, missing replicas and clock skew.
 pub fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
     if status.is_searching() {

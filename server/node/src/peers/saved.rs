@@ -39,7 +39,7 @@ pub struct SavedCluster {
     pub name: String,
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
-    /// See [`MemberInfo::dir_id`].
+    /// The id of this node's directory, by which the members recognise it after a restart: see [`MemberInfo::dir_id`].
     #[serde(default)]
     pub dir_id: Option<u64>,
     /// The other members.
@@ -130,7 +130,8 @@ pub fn head_of(body: &str) -> String {
     format!("{MAGIC}{:016x}", xxhash_rust::xxh3::xxh3_64(body.as_bytes()))
 }
 
-/// Keeps the file up to date as long as the node runs. `before` is its content at the start.
+/// Keeps the file up to date as long as the node runs. `before` is its content at the start. Also gives this node a new
+/// directory id if a newer member has the same one.
 pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: PathBuf, before: Option<SavedCluster>) {
     let Ok(Some(joined)) = net.joined.wait_for(Option::is_some).await.map(|joined| *joined) else { return };
     // Members of another cluster are of no use.

@@ -68,10 +68,10 @@ struct State {
     unsent: BTreeMap<Item, Change>,
     /// Libraries and scripts that have not been applied yet. Bound: one entry per item.
     code: BTreeSet<Item>,
-    /// When each live member was first seen, and when each library was changed lately, by the boot clock.
+    /// When each live member was first seen, by the boot clock. `settling_ms` has the times of recent library changes.
     met_ms: BTreeMap<Identity, u64>,
     settling_ms: BTreeMap<Item, u64>,
-    /// The numbers of the latest quorum read that a command has requested, and of the latest that was sent.
+    /// The number of the latest quorum read that a command has requested. `sent_round` is the latest that was sent.
     round: u64,
     sent_round: u64,
     /// Each member's last answer: its round, and the member's configuration.
@@ -79,7 +79,7 @@ struct State {
     /// How many members make a quorum, and how many are alive, this node included.
     quorum: usize,
     live: usize,
-    /// See [`version::spoken_by_half`].
+    /// The highest cluster version that at least half of the live members support.
     version_of_half: u16,
     is_founder: bool,
     rise: Rise,
@@ -121,7 +121,7 @@ impl SharedCatalog {
         self.state.lock().catalog.remember(remembered);
     }
 
-    /// Notes that the node has joined or started a cluster.
+    /// Records that the node has joined or started a cluster. A founder also fills the catalog, and applies it.
     pub fn enter(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
         let mut state = self.state.lock();
         state.is_founder = is_founder;
@@ -136,7 +136,8 @@ impl SharedCatalog {
         self.apply(&mut state, items, cell);
     }
 
-    /// Records that a client has changed these settings or users. The changes are already applied.
+    /// Records that a client has changed these settings or users, and queues the changes for the other members. They
+    /// are already applied here.
     pub fn note(&self, items: &[Item], cell: &SettingsCell) {
         let mut state = self.state.lock();
         let changes = state.catalog.note(&cell.load(), items, clock::unix_ms());
@@ -207,7 +208,7 @@ impl SharedCatalog {
         self.has_changed.notify_one();
     }
 
-    /// Takes the messages that commands have caused.
+    /// Takes the messages for all other members: the unsent changes, and the request of a new quorum read.
     pub fn take_news(&self) -> Outbox {
         let state = &mut *self.state.lock();
         let mut news: Outbox = in_messages(state.unsent.values())
@@ -283,8 +284,9 @@ impl SharedCatalog {
         }
     }
 
-    /// Applies the configured values on which all members agree, and returns the names of the disputed items. Changes
-    /// nothing while a member is dead, or has not said what its configuration is.
+    /// Applies the configured values on which all members agree, and resets items that no member configures any more.
+    /// Changes nothing while a member is dead, or has not sent its configuration. Returns the names of the disputed
+    /// items, separated by commas, or an empty string until all live members have replied.
     pub fn agree(&self, view: &View, cell: &SettingsCell) -> String {
         let state = &mut *self.state.lock();
         let others: Vec<&Configured> = state.answers.values().map(|(_, configured)| configured).collect();

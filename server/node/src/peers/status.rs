@@ -41,9 +41,9 @@ pub struct ClusterStatus {
     pub cluster_id: String,
     /// The setting `cluster-name`.
     pub cluster_name: String,
-    /// See [`super::version`]. 0: not known yet.
+    /// The version of the messages and files that members may use: see [`super::version`]. 0: not known yet.
     pub cluster_version: u16,
-    /// `upgrade-delay`. `None`: the version is held.
+    /// `upgrade-delay`. `None`: the cluster version does not rise by itself.
     pub upgrade_delay_ms: Option<u64>,
     /// The index in `members` of the node that made this snapshot.
     pub myself: u16,
@@ -76,7 +76,7 @@ pub struct ClusterStatus {
     pub rebalancing: Rebalancing,
     /// Failovers since the node started.
     pub takeovers: Takeovers,
-    /// Connections of the bus.
+    /// One entry for each other live member.
     pub links: Vec<LinkStatus>,
     /// Free bytes that the other members would have left if the largest node died. Negative if they have too few.
     /// Absent if a node has no `maxmemory`.
@@ -262,7 +262,7 @@ pub struct Takeovers {
     pub cold: u64,
 }
 
-/// One connection of the bus.
+/// This node's connections to one other member, taken together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     /// The other node's id, as [`MemberStatus::id`].
@@ -391,7 +391,8 @@ impl ClusterStatus {
         short.map(SlotRange::len).sum()
     }
 
-    /// Why no further node should be stopped now. `None`: every slot has its owner and its replicas.
+    /// Why no further node should be stopped now. `None`: there is a quorum, all live members are active, and every
+    /// slot has its planned owner and replicas.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());

@@ -34,7 +34,7 @@ pub enum SurveyMessage {
     Details(Box<Details>),
     /// Asks the owner of a key for [`SurveyMessage::Found`]: the question's id, the database and the key.
     LookUp(u64, u8, Vec<u8>),
-    /// The question's id, and the key if it exists.
+    /// The question's id, and the key's type, TTL and size. `None`: the key does not exist.
     Found(u64, Option<KeyFacts>),
 }
 
@@ -70,7 +70,7 @@ pub struct RuleCounts {
 }
 
 impl RuleCounts {
-    /// Adds another member's counters.
+    /// Adds another member's counters. Of the median load times it keeps the higher one.
     pub fn add(&mut self, other: &Self) {
         self.prefix.clone_from(&other.prefix);
         self.hits += other.hits;

@@ -16,7 +16,7 @@ pub const FIRST: u16 = 1;
 /// Checks that a program with this range of versions can be a member.
 ///
 /// # Errors
-/// The reason why not, with the remedy.
+/// `version` is outside the range. The text includes the remedy.
 pub fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
     let (age, remedy) = match version {
         _ if version > max => ("old", "that cannot be undone, so start the release that the other members run"),

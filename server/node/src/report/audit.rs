@@ -202,7 +202,7 @@ impl Audit {
         self.shows_keys.load(Relaxed).then(|| cut(object).to_owned())
     }
 
-    /// Adds an event. Never waits.
+    /// Queues an event, if the log is on. Never waits: if the queue is full, the event is counted as lost.
     pub fn add(&self, event: &Event<'_>) {
         if self.is_on() && self.lines.try_send(line_of(event)).is_err() {
             self.lost.fetch_add(1, Relaxed);

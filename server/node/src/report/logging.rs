@@ -114,14 +114,14 @@ enum Incident {
     FailedHandshake,
 }
 
-/// Logs each kind at most once a minute per address.
+/// Logs misbehaving clients: each kind of incident at most once a minute per address.
 #[derive(Debug, Default)]
 pub struct Incidents {
     quiet: Mutex<Quiet<Incident>>,
 }
 
 impl Incidents {
-    /// A client has sent a request of another protocol, as browsers and programs for other servers do.
+    /// Logs that a client has sent a request of another protocol, such as HTTP.
     pub fn foreign_request(&self, client: SocketAddr) {
         if self.is_due(client.ip(), Incident::ForeignRequest) {
             tracing::warn!(
@@ -132,14 +132,14 @@ impl Incidents {
         }
     }
 
-    /// A client has failed to authenticate.
+    /// Logs that a client has failed to authenticate.
     pub(crate) fn wrong_password(&self, client: SocketAddr) {
         if self.is_due(client.ip(), Incident::WrongPassword) {
             tracing::warn!(%client, "a client gave a wrong user name or password; further attempts are not logged for a minute");
         }
     }
 
-    /// A client has connected to a port with TLS, and could not be served there.
+    /// Logs that a client's TLS handshake has failed.
     pub fn failed_handshake(&self, client: SocketAddr, error: &io::Error) {
         if self.is_due(client.ip(), Incident::FailedHandshake) {
             tracing::info!(%client, "a TLS handshake failed: {error}; further ones are not logged for a minute");
@@ -173,7 +173,8 @@ impl<K> Default for Quiet<K> {
 }
 
 impl<K: Copy + Eq + Hash> Quiet<K> {
-    /// Whether to log a problem of `source`. `now_ms` may come from any monotonic clock.
+    /// Returns whether to log a problem of `source` now. If so, suppresses that kind from that source for `SILENCE`.
+    /// `now_ms` may come from any monotonic clock.
     pub(crate) fn may_mention(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
         let source = (source, kind);
         let silence_ms = SILENCE.as_millis() as u64;

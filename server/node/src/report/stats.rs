@@ -30,7 +30,7 @@ impl Counter {
         self.0.load(Relaxed)
     }
 
-    /// Resets the counter. If its writer adds to it at the same moment, that may be lost.
+    /// Resets the counter. If its writer adds to it at the same moment, either the addition or the reset may be lost.
     pub fn reset(&self) {
         self.0.store(0, Relaxed);
     }
@@ -47,7 +47,7 @@ pub struct CommandCounters {
     pub rejected: Counter,
     /// How often the command's execution failed.
     pub failed: Counter,
-    /// The distribution of its execution times. Created at the first execution.
+    /// The distribution of its execution times. Created when the first time is recorded.
     pub(crate) times: OnceLock<Histogram>,
 }
 
@@ -127,7 +127,7 @@ impl WorkerStats {
         }
     }
 
-    /// Adds `times` executions of `ns` each to a command's time.
+    /// Adds `times` executions of `ns` each to a command's time. `slot` is an index into `commands`, not a hash slot.
     #[inline]
     pub fn add_time(&self, slot: u16, ns: u64, times: u64, to_histogram: bool) {
         let Some(counters) = self.commands.get(usize::from(slot)) else { return };
@@ -145,7 +145,8 @@ impl WorkerStats {
         self.count_error(error);
     }
 
-    /// Counts a script whose reply is an error; `error` is `None` where its code was counted already, with the command that failed.
+    /// Counts a script whose reply is an error. `error` is `None` if its code was already counted for the command that
+    /// failed inside the script.
     pub fn count_failed_reply(&self, index: u16, error: Option<&CommandError>) {
         if let Some(counters) = self.commands.get(usize::from(index)) {
             counters.failed.add(1);
@@ -255,14 +256,14 @@ impl Stats {
         self.workers.lock().iter().map(|worker| of(worker)).sum()
     }
 
-    /// The distribution of execution times for these counters, over all workers. `None`: the command was never
-    /// executed.
+    /// The distribution of one command's execution times, over all workers. `slot` is an index into
+    /// `WorkerStats::commands`. `None`: no time was recorded.
     #[must_use]
     pub fn times_of(&self, slot: usize) -> Option<Distribution> {
         Some(self.times_in(slot..slot + 1)).filter(|sum| sum.count() > 0)
     }
 
-    /// Like `times_of`, summed over a range of command counters.
+    /// The distribution of execution times for a range of indexes into `WorkerStats::commands`, over all workers.
     #[must_use]
     pub fn times_in(&self, slots: std::ops::Range<usize>) -> Distribution {
         let mut sum = Distribution::default();

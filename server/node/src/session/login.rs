@@ -57,8 +57,7 @@ impl Session {
         self.refresh_mode();
     }
 
-    /// Reloads the client's user after an ACL change. Called once per batch. Returns whether this user's permissions
-    /// have changed.
+    /// Reloads the client's user after an ACL change. Called once per batch. Returns whether this user has changed.
     #[inline]
     pub fn follow(&mut self, users: &Users) -> bool {
         self.login.users_version != users.version() && self.look_up_user(users)

@@ -66,8 +66,8 @@ pub struct Session {
     /// Deduplicates reports of commands that a cluster refuses: the second of the last report, and the hashes of the
     /// reports in that second.
     pub(crate) obstacles: (u64, Vec<u64>),
-    /// Whether none of the special states applies, so that the common path checks only one flag: see
-    /// [`Session::refresh_mode`].
+    /// Whether commands can skip the special checks: the client is logged in, gets all replies, is not at the sentinel
+    /// port, and has no transaction, subscriptions or tracking. [`Session::refresh_mode`] updates it.
     pub is_plain: bool,
 }
 
@@ -174,7 +174,7 @@ pub enum ReplyMode {
 }
 
 impl Session {
-    /// Removes all registrations of the connection, at its end and for RESET.
+    /// Ends the connection's subscriptions, tracking and MONITOR. Called at its end and for RESET.
     pub fn unregister(&mut self, hub: &Hub) {
         if let Some(subscriptions) = self.pushes.subscriptions.take() {
             self.channels(hub).forget(self.client.id, &subscriptions);
@@ -314,7 +314,8 @@ impl Session {
         self.pushes.subscriptions.is_some() && self.resp == RespVersion::V2
     }
 
-    /// Updates the number of subscriptions that other threads see. Must be called after a change.
+    /// Publishes the numbers of subscriptions to other threads, and updates `is_plain`. Must be called after every
+    /// change of the subscriptions.
     pub fn note_subscriptions(&mut self) {
         self.pushes.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
         let len_of = |kind| self.pushes.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
@@ -347,7 +348,8 @@ impl Session {
     }
 }
 
-/// Whether the client wants no reply to the current command (CLIENT REPLY). Call it once per command.
+/// Returns whether the client wants no reply to the current command, and advances CLIENT REPLY SKIP. Call it exactly
+/// once per command.
 pub fn take_silence(session: &mut Session) -> bool {
     let (is_silent, next) = match session.modes.reply_mode {
         ReplyMode::On => return false,

@@ -33,7 +33,7 @@ impl Transaction {
     /// Adds a command.
     ///
     /// # Errors
-    /// The queue would exceed `bytes_max`.
+    /// The queue would exceed `bytes_max`. The transaction is then marked as broken.
     pub fn queue(&mut self, index: u16, args: &Args<'_>, bytes_max: usize) -> CommandResult {
         let args = args.to_owned_args();
         if self.bytes + args.memory_usage() > bytes_max {

@@ -77,8 +77,8 @@ impl Node {
         }
     }
 
-    /// Logs a client in as the first user that its certificate names. If there is none, the client stays
-    /// unauthenticated.
+    /// Logs a client in as the first enabled user that its certificate names. If no name matches, records a failed
+    /// login and leaves the session unchanged.
     pub fn log_in_certified(&self, session: &mut Session, names: &[String]) {
         let users = self.settings.load().users.clone();
         if let Some(user) = names.iter().filter_map(|name| users.get(name)).find(|user| user.is_on()) {
@@ -106,7 +106,7 @@ impl Node {
         delay_ms
     }
 
-    /// As [`Node::note_failed_login`], for the console.
+    /// Records a failed login at the console. Returns how long the error must be delayed, in ms.
     pub fn note_failed_console_login(&self, addr: SocketAddr, name: &[u8]) -> u64 {
         let (user, delay_ms) = self.note_wrong_password(addr, name);
         let event = Event { reason: Reason::Auth, context: Context::TopLevel, object: "console".to_owned(), user };
@@ -114,7 +114,8 @@ impl Node {
         delay_ms
     }
 
-    /// Returns the name as it is recorded, and the delay of the error in ms.
+    /// Records a failed login in the log, the audit log and the count for its address. Returns the truncated user name,
+    /// and the delay of the error in ms.
     fn note_wrong_password(&self, addr: SocketAddr, name: &[u8]) -> (String, u64) {
         self.incidents.wrong_password(addr);
         let name = String::from_utf8_lossy(&name[..name.len().min(NAME_LEN_MAX)]).into_owned();

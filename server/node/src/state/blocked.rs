@@ -68,7 +68,7 @@ pub struct BlockedCommand {
     pub on_timeout: TimeoutReply,
     /// Set if the command waits for another client's load.
     pub load: Option<Wait>,
-    /// Cancelling this token ends the wait as if it had timed out.
+    /// Cancelling this token ends the wait as if it had timed out. It has no effect on a wait without a timeout.
     pub until: Option<CancellationToken>,
     /// Set when a retry has replaced this command, because the link that carried it broke.
     pub is_replaced: AtomicBool,
@@ -182,7 +182,8 @@ impl BlockedCommands {
         self.by_ticket.is_empty()
     }
 
-    /// How many keys the commands wait for, and how many of these must exist for a command to go on waiting.
+    /// Returns the number of distinct keys that commands wait for, and the number of those whose deletion wakes a
+    /// command.
     #[must_use]
     pub fn count_keys(&self) -> (usize, usize) {
         let all: Vec<Arc<BlockedCommand>> = self.by_ticket.iter().map(|entry| entry.value().clone()).collect();
@@ -245,7 +246,8 @@ impl BlockedCommands {
         self.by_ticket.get(&ticket).map(|entry| entry.value().clone())
     }
 
-    /// Sends `answer`, and what `write` appends to it, to a blocked client. The caller has taken its `sender`.
+    /// Unregisters a blocked command, and sends its client `answer` with what `write` appends. The caller has taken its
+    /// `sender`.
     pub fn answer(
         &self,
         ticket: Ticket,
@@ -374,7 +376,8 @@ impl Blocked {
         self.waiting.is_resolved
     }
 
-    /// Encodes the command as a request with the remaining time as its timeout.
+    /// Encodes the command as a request with `rest_ms` as its timeout. A read that waits for a load is encoded
+    /// unchanged.
     #[must_use]
     pub fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
         if self.yields_to_input() {

@@ -36,8 +36,8 @@ impl Node {
         status::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
     }
 
-    /// Like `cluster_status`, with the node's own keys, memory and problems. `keys` is the number of keys in slots that
-    /// it owns.
+    /// The cluster's status, with this node's current reads, memory, problems and hints. `keys` is the number of keys
+    /// in slots that it owns.
     #[must_use]
     pub fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
@@ -94,7 +94,8 @@ impl Node {
         Some(counts)
     }
 
-    /// Whether the node should get requests: it has got its share of the data, may write, and is not about to stop.
+    /// Whether the node should get requests: it has the catalog and its share of the data, may write, and is not
+    /// stalled, loading or about to stop.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.shutdown.is_cancelled()

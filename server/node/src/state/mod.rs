@@ -235,7 +235,8 @@ impl Node {
         self.hub.has_monitors() || self.pause.is_set() || self.scripts.busy.is_busy() || self.snapshots.is_loading()
     }
 
-    /// Sends a command to MONITOR, before it runs.
+    /// Sends a command to MONITOR before it runs, unless it is an admin command or flagged to be skipped. RESET first
+    /// ends the client's own MONITOR.
     #[cold]
     pub fn observe_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
         if spec.connection == ConnectionEffect::Resets {
@@ -293,7 +294,7 @@ impl Node {
 /// Switches and statistics of the background sweep for expired keys.
 #[derive(Debug)]
 pub struct Housekeeping {
-    /// Whether expired keys are deleted before a command accesses them (DEBUG SET-ACTIVE-EXPIRE).
+    /// Whether the sweep deletes expired keys, without waiting for an access (DEBUG SET-ACTIVE-EXPIRE).
     pub expires_actively: AtomicBool,
     /// Whether the sweep is suspended (DEBUG PAUSE-CRON).
     pub is_paused: AtomicBool,

@@ -71,7 +71,7 @@ pub async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat
 /// frozen, or the machine asleep.
 #[derive(Debug, Default)]
 pub struct StallWatch {
-    /// For each worker: its beats and commands at the last call, and the number of calls since they last changed.
+    /// For each worker: its beats and commands at the last check, and the number of checks since they last changed.
     seen: Vec<([u64; 2], u64)>,
 }
 
@@ -94,7 +94,7 @@ impl StallWatch {
         is_stalled
     }
 
-    /// Blocks the calling thread, and everything that runs on it, while a worker is stalled.
+    /// Checks the workers. While one is stalled, blocks the calling thread and all its tasks, unless `replicas` is 0.
     pub fn stand_still_while_stalled(&mut self, node: &Node) {
         // Idle workers beat only once in a round. One that misses its beat wakes the node.
         if node.activity.is_idle() {

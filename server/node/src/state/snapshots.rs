@@ -68,7 +68,7 @@ pub struct State {
     pub expired_keys: u64,
     /// The run that the `.run` file recorded at startup. The file still has this run if it cannot be written.
     pub run_at_start: Option<Run>,
-    /// SHUTDOWN SAVE or NOSAVE.
+    /// `Some(true)` after SHUTDOWN SAVE, `Some(false)` after SHUTDOWN NOSAVE, and `None` if neither was given.
     pub saves_at_end: Option<bool>,
     /// How the node has left its cluster.
     pub parting: Option<Parting>,
@@ -119,12 +119,14 @@ impl Snapshots {
         state.wanted
     }
 
-    /// Requests a save on a client's first call. Later calls return the result once the save has ended.
+    /// Requests a save on a client's first call. Returns `None` until that save has ended, and then the result of the
+    /// latest save.
     pub fn poll(&self, client: u64) -> Option<Result<(), String>> {
         self.poll_until(client, |state| state.ended)
     }
 
-    /// As [`Snapshots::poll`], but ready as soon as the snapshot's point in time is fixed.
+    /// Requests a save on a client's first call. Returns `None` until the snapshot's point in time is fixed, or the
+    /// save has ended.
     pub fn poll_begin(&self, client: u64) -> Option<()> {
         self.poll_until(client, |state| state.fixed.max(state.ended)).map(drop)
     }

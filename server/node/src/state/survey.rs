@@ -225,7 +225,8 @@ impl Node {
         }
     }
 
-    /// Returns the members' details. `None`: their replies are still outstanding, so the caller must retry shortly.
+    /// Returns the members' details, and asks for them if no recent answers are cached. `None`: replies are still
+    /// outstanding, so the caller must retry shortly.
     pub fn try_gather(&self) -> Option<Gathered> {
         let peers = self.cluster.routing.peers();
         let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
@@ -271,7 +272,8 @@ impl Node {
         advice
     }
 
-    /// Describes a key, without counting as an access. `None`: this node does not own it, or a long command holds its shard.
+    /// Describes a key, without counting as an access. `Some(None)`: the key does not exist. `None`: this node does not
+    /// own it, or a long command holds its shard.
     #[expect(clippy::option_option, reason = "an answer, which may be that there is no such key")]
     fn find_own(&self, db: usize, name: &[u8]) -> Option<Option<KeyFacts>> {
         let mut ks = self.keyspace();
@@ -287,7 +289,7 @@ impl Node {
         }))
     }
 
-    /// Asks a key's owner for the key's type, TTL and size.
+    /// Asks a key's owner for the key's type, TTL and size. `Ok(None)`: the key does not exist.
     ///
     /// # Errors
     /// The slot has no owner, or the owner has not answered.

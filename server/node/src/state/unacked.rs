@@ -57,7 +57,8 @@ impl UnackedWrite {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
     }
 
-    /// Returns whether enough replicas have the write. If so, also marks the write as confirmed in the store.
+    /// Marks the write as confirmed in the store if enough replicas have it. Returns `false` if they do not, or if this
+    /// node has already reported the write to a competing owner as unconfirmed.
     fn confirm(&self, node: &Node) -> bool {
         let slots = || std::iter::once(&self.written).chain(&self.others);
         let has_all =
@@ -107,7 +108,8 @@ impl UnackedWrite {
         groups
     }
 
-    /// Checks the slot again, because replicas may have been lost or added.
+    /// Updates the replicas that may confirm the write, and returns the writes that are still unconfirmed. For each
+    /// slot:
     ///
     /// - This node still owns the slot: its current replicas count.
     /// - This node has handed the slot off: the new owner had all writes by then, and counts as one confirmation. If
@@ -142,7 +144,7 @@ impl UnackedWrite {
 }
 
 /// Waits up to `patience` until enough replicas have confirmed the writes, or their slots are lost. Afterwards
-/// `unacked` contains the writes that were not confirmed.
+/// `unacked` contains the writes that were not confirmed, without the optional ones.
 pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Duration) {
     unacked.retain(|write| !write.confirm(node));
     if unacked.is_empty() {

@@ -35,7 +35,8 @@ impl Node {
     /// applies to all connections of this node.
     ///
     /// # Errors
-    /// The error of `change`, or the other members could not trust this node any more. Then nothing has changed.
+    /// `change` has failed, a required quorum is missing, or the new users would make this node refuse the other
+    /// members. Then nothing has changed.
     pub fn change_users<T>(
         &self,
         session: &mut Session,
@@ -65,7 +66,7 @@ impl Node {
         if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Checks that the current members would be admitted with these settings.
+    /// Checks that these settings still admit other members, if there are any. Tests only the loopback address.
     ///
     /// # Errors
     /// The reason why the members would be refused.

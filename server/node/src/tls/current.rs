@@ -45,7 +45,7 @@ impl Source {
 }
 
 impl FileState {
-    /// `None`: there is no such file.
+    /// The fingerprint of the file at `path`. `None`: its metadata cannot be read.
     fn of(path: &str) -> Option<Self> {
         let metadata = fs::metadata(path).ok()?;
         let changed = (metadata.ctime(), metadata.ctime_nsec());
@@ -75,7 +75,7 @@ impl CurrentTls {
         *self.0.lock() = loaded;
     }
 
-    /// The configuration for a new connection.
+    /// The configuration for a new connection. `None`: no port uses TLS.
     pub fn config(&self) -> Option<Arc<ServerConfig>> {
         self.0.lock().as_ref().map(|loaded| loaded.config.clone())
     }

@@ -68,7 +68,7 @@ impl Broadcasts {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Sends a message to the subscribers of all other nodes.
+    /// Queues a message for the subscribers of all other nodes. If the queue is full, drops the message and counts it.
     pub fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) {
         if !self.is_on() {
             return;
@@ -106,13 +106,13 @@ impl Broadcasts {
         std::mem::take(&mut *self.queue.lock())
     }
 
-    /// Records that no peer waits for these messages any more.
+    /// Records that these messages were sent to every peer or dropped, and wakes the publishers that wait.
     pub fn note_sent(&self, messages: &Messages) {
         self.unsent_bytes.fetch_sub(messages.frames.len(), Ordering::Relaxed);
         self.sent.notify_waiters();
     }
 
-    /// Waits until all peers have caught up.
+    /// Waits until at most `UNSENT_BYTES_MAX` bytes remain to be sent to peers.
     pub async fn wait_for_peers(&self) {
         loop {
             let sent = self.sent.notified();

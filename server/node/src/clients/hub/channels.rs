@@ -165,8 +165,8 @@ impl Channels {
         self.publish_where(channel, message, |_| true)
     }
 
-    /// As [`Channels::publish`], for a keyspace event of another node. Clients at the redirect port do not get it: as
-    /// in Redis Cluster, they subscribe to events at every node.
+    /// Publishes a keyspace event of another node, and returns the number of receivers. Skips clients at the redirect
+    /// port: as in Redis Cluster, they subscribe to events at every node.
     pub fn publish_event_of_peer(&self, channel: &[u8], message: &[u8]) -> usize {
         self.publish_where(channel, message, |client| !client.is_redirecting.load(Ordering::Relaxed))
     }
@@ -249,7 +249,7 @@ impl Channels {
         }
     }
 
-    /// The number of subscribers of a channel.
+    /// The number of clients that have subscribed to exactly this channel or pattern.
     #[must_use]
     pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
         match self.registry(kind) {

@@ -61,7 +61,8 @@ impl Late {
         wake(queue);
     }
 
-    /// Queues an invalidation for the peer's clients, which use client-side caching.
+    /// Queues an invalidation for the peer's tracking clients. If the queue is full, one invalidation of all keys
+    /// replaces the queued ones.
     pub fn invalidate(&self, stale: Invalidation<'_>) {
         let mut queue = self.0.lock();
         let queue_len = queue.invalidations.len();
@@ -90,7 +91,7 @@ fn wake(mut queue: MutexGuard<'_, Queue>) {
     }
 }
 
-/// Appends a frame.
+/// Appends an invalidation to `out` as a frame.
 pub fn write_invalidation(stale: Invalidation<'_>, out: &mut Vec<u8>) {
     let begun = frame::begin(out, kind::INVALIDATE, 0);
     stale.encode(out);

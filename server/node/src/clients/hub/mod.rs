@@ -50,7 +50,7 @@ pub struct Hub {
     live: Arc<Live>,
 }
 
-/// Settings and state that are needed often, in a form that is fast to read.
+/// The state that the hub's registries share: copies of the settings that each message needs, and the memory meter.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
     interest: Interest,

@@ -35,7 +35,7 @@ impl Monitors {
         self.len.load(Ordering::Relaxed)
     }
 
-    /// Adds a client.
+    /// Makes a client a monitor, unless it is one already.
     pub fn add(&self, client: &Arc<Client>) {
         let mut list = self.list.lock();
         if list.iter().all(|other| other.id != client.id) {
@@ -45,7 +45,7 @@ impl Monitors {
         self.len.store(list.len(), Ordering::Relaxed);
     }
 
-    /// Removes a client.
+    /// Ends a client's MONITOR, if it has one.
     pub(crate) fn remove(&self, client: &Client) {
         if !std::mem::take(&mut client.facts.lock().is_monitor) {
             return;

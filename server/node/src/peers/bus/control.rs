@@ -135,7 +135,7 @@ pub enum Question {
     Join(ClusterId, Box<MemberInfo>),
     /// Asks the receiver to delete these keys in the slots that it owns.
     Outdate(Outdated),
-    /// As [`Control::Datagram`], for a node to which there is no control link. It gets no answer.
+    /// The copy of a gossip datagram, for a node to which there is no control link. It gets no answer.
     Datagram(Vec<u8>),
     /// Whether the receiver currently sees this node, in this generation, as alive. Only release 0.1 asks this.
     IsAlive(Identity),
@@ -163,7 +163,7 @@ pub enum Answer {
     Refused(String),
     /// Whether the node is alive.
     IsAlive(bool),
-    /// As [`Answer::NoCluster`], from a node that was in a cluster before, and may have its keys.
+    /// The answering node is in no cluster now. It was in one before its restart, and may have that cluster's keys.
     Returning,
 }
 

@@ -56,7 +56,7 @@ impl Keys {
         self.0.iter().find(|(known, _)| known == key).map(|(_, token)| token)
     }
 
-    /// Returns whether the keys have changed.
+    /// Replaces the keys, and ends the connections that use a removed one. Returns whether the keys have changed.
     fn replace(&mut self, keys: &[ClusterKey]) -> bool {
         let has_changed = self.all() != keys;
         self.0.iter().filter(|(key, _)| !keys.contains(key)).for_each(|(_, token)| token.cancel());
@@ -100,7 +100,7 @@ impl Credentials {
         }
     }
 
-    /// Replaces the secrets. An empty second one counts as none.
+    /// Replaces the secrets, and ends the connections that use a removed one. An empty `second` counts as none.
     pub fn set_secrets(&self, cluster_name: &str, first: &str, second: &str) {
         let secrets = std::iter::once(first).chain((!second.is_empty()).then_some(second));
         let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(cut(cluster_name), secret)).collect();
@@ -122,7 +122,7 @@ impl Credentials {
     /// node's versions.
     ///
     /// # Errors
-    /// The reason why not, with the remedy.
+    /// The program does not support the cluster version. The text includes the remedy.
     pub(crate) async fn check_version(&self, of_program: (u16, u16)) -> Result<(), String> {
         let mut versions = self.versions.subscribe();
         let known = versions
@@ -165,7 +165,7 @@ impl Credentials {
     /// for everything that arrives from there.
     ///
     /// # Errors
-    /// The setting that is missing.
+    /// The address is not allowed. The refusal names the setting that it would need.
     pub(crate) fn admits(&self, addr: IpAddr) -> Result<(), Refusal> {
         (self.admits)(addr)
     }

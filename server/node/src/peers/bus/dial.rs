@@ -198,7 +198,7 @@ pub(crate) async fn tell(addr: SocketAddr, credentials: &Credentials, question: 
 /// Checks that a node can be reached at the address that it advertises.
 ///
 /// # Errors
-/// The reason why not, with the remedy.
+/// The node cannot be reached there. The text has the cause and the remedy.
 pub(crate) async fn check_advertised(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
     let (name, addr) = (&info.name, info.addrs.bus);
     let dialled = timeout(CHECK_DEADLINE, dial(addr, credentials, Purpose::Ask, Some(info.identity))).await;

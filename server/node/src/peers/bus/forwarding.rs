@@ -31,7 +31,7 @@ impl Forwarding {
         *self.dialler.write() = dialler;
     }
 
-    /// Sets the dialler for new links.
+    /// Returns the dialler for new links.
     pub fn dialler(&self) -> Arc<dyn Dial> {
         self.dialler.read().clone()
     }

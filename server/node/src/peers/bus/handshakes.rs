@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 
 /// The maximum number of concurrent handshakes. A legitimate handshake takes only two round trips.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
-/// The number of concurrent handshakes that one address may keep when the limit is reached. A node that opens all its
-/// links at once needs a few per thread.
+/// At the limit, addresses with more handshakes than this lose one first. A node that opens all its links at once needs
+/// a few per thread.
 const SHARE: usize = 32;
 
 /// The running handshakes, the oldest first.
@@ -39,7 +39,7 @@ struct Handshake {
 }
 
 impl Handshakes {
-    /// Like `default`, but allows at most `len_max` handshakes.
+    /// Allows at most `len_max` handshakes, or fewer if the default limit is lower.
     pub fn at_most(len_max: usize) -> Self {
         let all = Self::default();
         Self { len_max: all.len_max.min(len_max), ..all }

@@ -59,7 +59,7 @@ pub(super) async fn run(mut link: Link) {
             }
             Err(error) => {
                 if error.proves_absence() {
-                    // If the channel is full, the same report is in it already.
+                    // If the channel is full, the next failed attempt repeats the report.
                     let _ = link.absent.try_send(link.to);
                 }
                 if !error.is_of_joining() && !std::mem::replace(&mut is_reported, true) {
@@ -75,7 +75,8 @@ pub(super) async fn run(mut link: Link) {
 }
 
 impl Link {
-    /// The member's address. `None`: it is dead, or was never known.
+    /// Waits until the view has the member, and returns its bus address. `None`: it is dead, or has not appeared in
+    /// time.
     async fn addr(&mut self) -> Option<SocketAddr> {
         let to = self.to;
         let known = |view: &Arc<View>| view.members.get(&to.id).is_some_and(|member| member.info.identity >= to);

@@ -82,7 +82,8 @@ impl ControlLinks {
         self.send_all([to], message) == 1
     }
 
-    /// Queues a message for several members, encoding it once. Returns how many queues took it.
+    /// Queues a message for several members, encoding it once. Returns how many queues took it. A message that needs a
+    /// later cluster version is dropped.
     pub fn send_all(&self, to: impl IntoIterator<Item = Identity>, message: &Control) -> usize {
         if !message.is_known_in(self.shared.version.load(Ordering::Relaxed)) {
             return 0;

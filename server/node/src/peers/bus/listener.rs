@@ -64,7 +64,7 @@ pub(crate) struct BusListener {
     pub(crate) handshakes: Handshakes,
     /// The members.
     pub view: watch::Receiver<Arc<View>>,
-    /// Receives accepted connections for remote requests and replication.
+    /// Receives accepted connections for remote requests, replication and relaying.
     pub(crate) on_stream: OnStream,
     /// Reports refused connections to the audit log.
     pub(crate) on_refusal: OnRefusal,
@@ -138,8 +138,9 @@ impl BusListener {
         }
     }
 
-    /// Whether an authenticated peer is accepted. A member that was declared dead may still send control messages, so
-    /// that it can learn of that verdict.
+    /// Checks that an authenticated peer may connect for its purpose. Questions and control messages are also accepted
+    /// from unknown and dead nodes, so that they can join or learn that they count as dead. An outdated generation of a
+    /// member is always refused.
     fn gate(&self, peer: &Peer) -> Result<(), Refusal> {
         let view = self.view.borrow();
         let known = view.members.get(&peer.identity.id);
@@ -244,14 +245,14 @@ pub(crate) struct MessageReader {
 }
 
 impl MessageReader {
-    /// Reads frames of `kind` and skips others.
+    /// A reader that decodes only frames of `kind`.
     #[must_use]
     pub(crate) fn new(kind: u8) -> Self {
         Self { kind, buf: Vec::new() }
     }
 
-    /// The next message. `None`: the connection has ended. `Some(None)`: a frame without a message that this version
-    /// knows.
+    /// Reads the next frame. `None`: the connection has ended. `Some(None)`: the frame is of another kind, or this
+    /// version cannot decode it.
     ///
     /// # Errors
     /// The connection broke, or the bytes are not a frame.

@@ -71,7 +71,8 @@ impl Drop for Attempt<'_> {
     }
 }
 
-/// As [`dial_member`], but returns the path that was found. The path is `None` if either side rejected the handshake.
+/// Connects to a member directly, or through one of `others` if that is slow or fails. Returns the path with the
+/// connection, and does not report it. The path is `None` if either side rejected the handshake.
 pub(in crate::peers) async fn try_paths(
     addr: SocketAddr,
     credentials: &Credentials,
@@ -121,7 +122,8 @@ async fn dial_through(
     shake_hands(stream, credentials, purpose, Some(to)).await
 }
 
-/// Connects to a member for a node that cannot reach it, and copies bytes between the two until either of them ends.
+/// Connects to a member for a node that cannot reach it, and copies bytes between the two until they close, or for
+/// `PASSED_ON_MAX` at most.
 ///
 /// # Errors
 /// The member cannot be reached from here either, or a connection broke.

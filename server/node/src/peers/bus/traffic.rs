@@ -21,7 +21,7 @@ impl Traffic {
         meter
     }
 
-    /// Passes the bytes of each connection since the last call to `add`.
+    /// Passes the bytes of each connection since the last call to `add`, and drops the counters of closed connections.
     pub(in crate::peers) fn take(&self, mut add: impl FnMut(&Identity, u64)) {
         self.0.lock().retain(|(peer, meter)| {
             let is_open = Arc::strong_count(meter) > 1;

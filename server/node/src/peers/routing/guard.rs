@@ -64,8 +64,8 @@ impl Guard {
         self.beat_ms.store(now_boot_ms, Ordering::Release);
     }
 
-    /// Returns `true` once for each heartbeat gap of twice `gap_max_ms`. Other members may have declared this node dead
-    /// then. The caller may be the first to run after the gap, before the next heartbeat.
+    /// Returns `true` once for each heartbeat gap of more than twice `gap_max_ms`. Other members may have declared this
+    /// node dead then. The caller may be the first to run after the gap, before the next heartbeat.
     #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_from_ms(now_boot_ms);

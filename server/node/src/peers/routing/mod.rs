@@ -166,7 +166,8 @@ impl Routing {
         self.publish();
     }
 
-    /// Whether a request with this deadline has to give up.
+    /// Whether a waiting request has to give up: its deadline has passed, or the whole cluster has stopped. Always
+    /// `false` without a deadline.
     pub fn is_late(&self, deadline: Option<Instant>, now: Instant) -> bool {
         deadline.is_some_and(|deadline| deadline <= now || self.is_closed.load(Ordering::Relaxed))
     }
@@ -177,7 +178,7 @@ impl Routing {
         self.changed.notify_waiters();
     }
 
-    /// Counts the changes of routes: see [`Routing::wait_beyond`].
+    /// The number of published route changes so far. Pass it to [`Routing::wait_beyond`].
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
@@ -246,7 +247,7 @@ impl Routing {
         self.peers.read().iter().any(|peer| !peer.is_dead)
     }
 
-    /// Counts the changes of [`Routing::peers`].
+    /// A number that grows with each change of [`Routing::peers`].
     #[must_use]
     pub fn peers_version(&self) -> u64 {
         self.peers_version.load(Ordering::Acquire)

@@ -63,7 +63,8 @@ const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Another cluster is reported as a problem if it has not merged after this time. The report ends when that cluster has
 /// not been seen for the same time.
 const MERGE_PATIENCE: Duration = Duration::from_secs(15);
-/// The maximum number of open one-off TCP connections for probes and datagrams. Further datagrams travel only by UDP.
+/// While this many one-off TCP connections are open, datagrams to nodes without a control link travel only by UDP.
+/// Probes count towards this number, but are not limited by it.
 const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 
 /// The driver's ends of sockets and channels.
@@ -95,12 +96,13 @@ pub(super) struct Driver {
     other_clusters: HashMap<ClusterId, (Instant, Instant)>,
     /// Encrypts and decrypts datagrams. Set once the node is in a cluster.
     sealer: Option<Sealer>,
-    /// Limits log lines. `None`: datagrams from an address that is not admitted.
+    /// Limits log lines about dropped datagrams, by error. The kind `None` stands for an address that is not admitted.
     quiet: Quiet<Option<SealError>>,
     /// The instant from which the driver's clock counts.
     started: Instant,
     look_again_at: Instant,
-    /// While the node leaves: the channel to notify when the departure has been sent, and the time for that.
+    /// While the node leaves: the channel of the waiting caller, and when to notify it. The delay lets the departure
+    /// reach the other members.
     departure: Option<(oneshot::Sender<()>, Instant)>,
     probes: JoinSet<()>,
     lookouts: JoinSet<Lookout>,
@@ -371,8 +373,8 @@ impl Driver {
         self.sealer.as_ref().map(|sealer| Control::DatagramKeys(sealer.keys().collect()))
     }
 
-    /// Adds datagram keys, and forwards the new ones. Members that restarted the cluster independently have different
-    /// keys.
+    /// Adds datagram keys. If any is new, sends all known keys to up to `EAGER_LINKS_MAX` live members. Members that
+    /// restarted the cluster independently have different keys.
     fn learn_keys(&mut self, keys: &[DatagramKey]) {
         let Some(sealer) = &mut self.sealer else { return };
         let new_count = keys.iter().filter(|key| sealer.learn(key)).count();

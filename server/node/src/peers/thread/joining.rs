@@ -117,11 +117,11 @@ struct Round {
 /// The result of a member's periodic poll of its seeds.
 #[derive(Debug)]
 pub(super) struct Lookout {
-    /// A part of its own cluster that it did not know.
+    /// The reply from a part of this node's own cluster that it had lost contact with, and has now rejoined.
     pub(super) welcome: Option<Welcome>,
     /// Other clusters.
     pub(super) others: Vec<Introduction>,
-    /// Nodes with which this one has no cluster version in common.
+    /// An error text for each node with which this one has no cluster version in common.
     pub(super) version_refusals: Vec<String>,
 }
 
@@ -183,7 +183,8 @@ impl Search {
         }
     }
 
-    /// Polls the seeds and former members after the node has joined. Skips the addresses of live members.
+    /// Polls the seeds and former members after the node has joined, and rejoins any lost part of its own cluster that
+    /// it finds. Skips the addresses of live members.
     pub(super) async fn look_again(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> Lookout {
         let own = credentials.facts().map(|facts| facts.id);
         let mut round = self.look(&credentials, &me, own, MEMBERS_AT_ONCE_LATER, &view.bus_addrs_but(&[])).await;
@@ -278,8 +279,8 @@ fn found_by(error: &DialError) -> Found {
 }
 
 impl Round {
-    /// Asks all members of one cluster that have answered to admit this node. They may be parts of the cluster that
-    /// do not know each other yet, and this node connects them.
+    /// Sends a join request to each member of cluster `id` that has answered, and merges their replies. These members
+    /// may not know each other yet, and this node then connects them. `None`: no member has admitted this node.
     async fn enter(&mut self, id: ClusterId, credentials: &Arc<Credentials>, me: &MemberInfo) -> Option<Welcome> {
         let mut asked = JoinSet::new();
         for (addr, cluster) in self.members.iter().filter(|(_, cluster)| cluster.facts.id == id) {

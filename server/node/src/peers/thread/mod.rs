@@ -90,7 +90,7 @@ pub struct Options {
     pub sockets: Sockets,
     /// Which nodes may be members.
     pub admits: Admits,
-    /// Receives accepted connections for remote requests and replication.
+    /// Receives accepted connections for remote requests, replication and relaying.
     pub on_stream: OnStream,
     /// Called for refused connections.
     pub on_refusal: OnRefusal,

@@ -89,7 +89,8 @@ impl Reach {
         self.view = view;
     }
 
-    /// Handles the result of any connection's attempt. Returns whether the other members should check their paths, too.
+    /// Handles the result of an attempt to connect to a member. A new failure starts a reachability check. Returns
+    /// whether the other members should check their paths, too.
     pub(super) fn on_path(&mut self, to: Identity, path: Path) -> bool {
         let Some(member) = self.members.get_mut(&to.id).filter(|member| member.identity == to) else { return false };
         if matches!(path, Path::Direct | Path::Relayed) {

@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// Timeout for one name server's answer.
 const SERVER_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The bus addresses of all seeds, without duplicates.
+/// Returns the bus addresses of all seeds, without duplicates. Adds a text to `troubles` for each seed that fails.
 pub(super) async fn resolve(seeds: &[Seed], troubles: &mut Vec<String>) -> Vec<SocketAddr> {
     let mut addrs = Vec::new();
     for seed in seeds {

@@ -81,7 +81,8 @@ pub enum Found {
     Seeker(Identity),
     /// For a new node: a former member of a cluster, which is about to start it again.
     Former,
-    /// Nothing: the connection was refused.
+    /// No node that matters: the connection was refused, or a former member has found a node that was never in a
+    /// cluster.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
     Silence,

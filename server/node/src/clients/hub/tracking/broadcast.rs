@@ -19,13 +19,13 @@ use super::{
     tracker::{Stale, Tracker},
 };
 
-/// The largest number of changed keys that wait for the end of the batch. Further ones are sent at once.
+/// When this many changed keys of one prefix are collected, they are sent without waiting for the end of the batch.
 const PENDING_KEYS_MAX: usize = 1024;
 
 /// Prefixes with their clients.
 ///
 /// Changed keys are collected until the end of the batch that has changed them, and are then sent in one message per
-/// client.
+/// client and prefix.
 #[derive(Debug, Default)]
 pub(super) struct Broadcast {
     len: AtomicUsize,
@@ -66,7 +66,7 @@ impl Broadcast {
         self.len.load(Ordering::Relaxed)
     }
 
-    /// Records a change of `key`.
+    /// Records a change of `key` under each matching prefix. Sends a prefix's keys if they reach `PENDING_KEYS_MAX`.
     pub(super) fn note(&self, key: &[u8], change: Change, limit: &OutputLimit) {
         if self.len() == 0 {
             return;

@@ -35,7 +35,7 @@ pub use self::tracker::{Options, Tracker};
 use self::{broadcast::Broadcast, table::Table, tracker::Stale};
 use super::{Live, late::Late};
 
-/// How many keys are removed by a read that exceeds the table's limit.
+/// The most keys that one read removes from the table while the table exceeds its limit.
 const TRIM_PER_READ: usize = 16;
 
 /// How many keys housekeeping removes at once, after the limit was lowered.
@@ -80,13 +80,13 @@ pub struct Tracking {
     broadcast: Broadcast,
     /// Whether the table may still contain ids of clients that have left.
     has_leftovers: AtomicBool,
-    /// See [`Tracking::expect_reads`].
+    /// Whether clients may cache keys that the table lacks, because another node's report of a read can be lost.
     expects_reads: AtomicBool,
     /// Other nodes with tracking clients.
     followers: Followers,
     /// Clients of other nodes that want no invalidations for their own writes.
     writers: Writers,
-    /// Notified when the first client starts to track. This node must then subscribe to the other nodes' invalidations.
+    /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
     begun: Notify,
     live: Arc<Live>,
 }
@@ -150,21 +150,23 @@ impl Tracking {
         self.has_leftovers.store(true, Ordering::Relaxed);
     }
 
-    /// Records the keys that a client has read. Their shards must be locked.
+    /// Records the keys that a client has read. The shards of this node's own keys must be locked. If the table is
+    /// full, also removes some keys from it, and sends invalidations for them.
     pub fn remember<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
         keys.for_each(|key| self.table.insert(key, client_id));
         self.trim(TRIM_PER_READ);
     }
 
-    /// Reports a read to the client's entry node, which records the key for later invalidation. The key's shard must be
-    /// locked.
+    /// Records a read if `reader` is a client of this node. Otherwise reports it to all following nodes, so that the
+    /// client's entry node records it. The key's shard must be locked.
     pub fn report_read(&self, reader: Writer, key: &[u8]) {
         if !self.remember_if_own(reader, key) {
             self.followers.send(Invalidation::ReadBy(reader, key));
         }
     }
 
-    /// Records the read of `key` if `reader` is a client of this node. Returns `false` for a client of another node.
+    /// Records the read of `key` if `reader` is a tracking client of this node. Returns whether `reader` belongs to
+    /// this node, tracking or not.
     pub fn remember_if_own(&self, reader: Writer, key: &[u8]) -> bool {
         let id = self.writers.own_client(reader);
         if self.trackers.contains_key(&id) {
@@ -225,14 +227,15 @@ impl Tracking {
         }
     }
 
-    /// Tells all tracking clients to drop all cached keys. Must be called after the keys were removed, so that values
-    /// that were read in between are dropped, too.
+    /// Tells all tracking clients, also those of other nodes, to drop all cached keys, and clears the table. Must be
+    /// called after the keys were removed, so that values that were read in between are dropped, too.
     pub(super) fn invalidate_all(&self) {
         self.followers.send(Invalidation::All);
         self.invalidate_clients(|_| true);
     }
 
-    /// Tells this node's clients to drop all cached keys, because another node has removed its keys.
+    /// Clears the table, and tells this node's clients to drop all cached keys, because any key of another node may
+    /// have changed. Skips clients that track only this node's changes.
     pub fn invalidate_all_for_peer(&self) {
         self.invalidate_clients(|tracker| !tracker.gets_local_changes_only);
     }
@@ -245,7 +248,8 @@ impl Tracking {
         }
     }
 
-    /// Tells clients with cached keys to drop them, because changes at other nodes may have been missed.
+    /// Tells the tracking clients to drop all cached keys, because changes at other nodes may have been missed. Does
+    /// nothing if no client can have cached a key.
     pub fn invalidate_after_gap(&self) {
         if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.keys() > 0 || self.broadcast.len() > 0 {
             self.invalidate_all_for_peer();
@@ -288,7 +292,8 @@ impl Tracking {
         self.begun.notified().await;
     }
 
-    /// Housekeeping: removes keys beyond the limit, and the ids of clients that have left.
+    /// Housekeeping: sends pending BCAST invalidations, and removes keys beyond the limit and the ids of clients that
+    /// have left. Turns off the store's tracking checks when no client or node needs them.
     pub fn tidy(&self) {
         self.flush();
         self.trim(TRIM_PER_TICK);
@@ -342,7 +347,7 @@ impl Tracking {
     }
 }
 
-/// The connections over which invalidations are sent.
+/// The links to the nodes that have tracking clients. Each gets an invalidation for every changed key.
 ///
 /// Bound: one per other node.
 #[derive(Debug, Default)]

@@ -64,7 +64,7 @@ impl Table {
         self.items.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Removes a key, and returns the clients that have read it.
+    /// Removes a key, and returns the ids of the clients that have read it. `None`: the key was not recorded.
     pub(super) fn remove(&self, key: &[u8]) -> Option<Vec<u64>> {
         if self.keys.load(Ordering::Relaxed) == 0 {
             return None;
@@ -74,7 +74,8 @@ impl Table {
         Some(ids)
     }
 
-    /// Removes an arbitrary key, from the first non-empty part at or after `from`.
+    /// Removes an arbitrary key, searching the parts from index `from`. Returns the key and its clients' ids, or `None`
+    /// if the table is empty.
     pub(super) fn remove_any(&self, from: usize) -> Option<(Box<[u8]>, Vec<u64>)> {
         for offset in 0..PARTS {
             let mut part = self.parts[(from + offset) % PARTS].lock();

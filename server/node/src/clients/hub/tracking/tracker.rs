@@ -62,7 +62,8 @@ impl Stale<'_> {
 }
 
 impl Tracker {
-    /// Sends an invalidation to the client, or to its REDIRECT target.
+    /// Sends an invalidation to the client, or to its REDIRECT target. If that target has closed, reports the broken
+    /// redirect instead. A RESP2 connection gets invalidations only as a subscribed REDIRECT target.
     pub(super) fn send(&self, stale: Stale<'_>, limit: &OutputLimit) {
         let target = match &self.redirect {
             Some(redirect) if redirect.mailbox.is_shut() || redirect.mailbox.is_closing() => {
