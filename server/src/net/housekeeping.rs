@@ -21,7 +21,7 @@ use rondache_system::clock;
 /// How often tracking data is cleaned up, and the memory of clients is checked.
 const TICK: Duration = Duration::from_millis(100);
 
-/// All clients are checked every this many ticks.
+/// The interval, in ticks, at which all clients are checked for idleness and slow reading.
 const TICKS_PER_SWEEP: u32 = 5;
 
 /// Runs until the node shuts down.

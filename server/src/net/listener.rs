@@ -32,7 +32,7 @@ SET protected-mode no' from the machine itself, once you are sure that only frie
 /// The reply while the node has not joined its cluster yet. Clients recognise `LOADING` as a temporary error.
 const LOADING: &str = "-LOADING Rondache is joining its cluster and does not know the cluster's users yet\r\n";
 
-/// How long to pause if the process has no free file descriptor.
+/// The pause after `accept` has failed, usually because the process has no free file descriptor.
 const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
 
 /// Binds a Unix socket. `mode`: the permissions of its file, or 0 for those that the umask leaves.

@@ -49,7 +49,7 @@ mod step {
     pub(super) const BROKEN: u8 = 1 << 2;
 }
 
-/// A connection.
+/// A client and its socket.
 type Socket = (Arc<Client>, Arc<Transport>);
 
 thread_local! {
@@ -72,7 +72,7 @@ pub(super) fn admit(client: &Arc<Client>, transport: &Arc<Transport>) {
     SOCKETS.with_borrow_mut(|sockets| sockets.insert(client.id, (client.clone(), transport.clone())));
 }
 
-/// Removes a connection. It may end after the thread's local data has been destroyed.
+/// Removes a connection of this thread. Does nothing if the thread's local data is already destroyed.
 pub(super) fn forget(client: &Client) {
     let _ = SOCKETS.try_with(|sockets| sockets.borrow_mut().remove(&client.id));
 }
@@ -100,7 +100,7 @@ fn apply_steps(node: &Node, session: &mut Session) {
     }
 }
 
-/// The result of a request.
+/// Whether this module has replied to a request.
 enum Answer {
     /// The request has got a reply.
     Given,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! read:   socket ──► BUFFER ──► decrypt ──► the caller's buffer
-//!                      └ the begin of a record: `received`    └ what does not fit: `decrypted`
+//!                      └ the start of a record: `received`    └ what does not fit: `decrypted`
 //! write:  the caller's bytes ──► encrypt ──► BUFFER ──► socket
 //!                                                         └ what it does not accept: `unsent`
 //! ```
@@ -117,7 +117,7 @@ impl TlsStream {
         }
     }
 
-    /// Whether a read returns at once, without the socket: there are decrypted bytes, or the client has ended.
+    /// Whether a read returns at once, without the socket: there are decrypted bytes, or the input has ended.
     pub(crate) fn is_readable(&self) -> bool {
         let state = self.state.lock();
         state.has_ended || !state.decrypted.is_empty()
@@ -243,7 +243,8 @@ impl State {
         result
     }
 
-    /// The part of [`State::receive`] that needs no socket.
+    /// Gets bytes from `receive` once, and decrypts the complete records. Up to `room` bytes go to `put`, the rest to
+    /// `decrypted`.
     fn decrypt(
         &mut self,
         receive: impl FnOnce(&mut [u8]) -> io::Result<usize>,

@@ -84,8 +84,8 @@ impl Transport {
         Ok(len)
     }
 
-    /// As [`Transport::try_read`], by a direct system call. The kernel evicts the node's code from the processor's cache,
-    /// so a single request pays for each layer of the runtime and of libc.
+    /// Reads once. 0: the client has closed the connection. Plain TCP uses a direct system call: the kernel evicts the
+    /// node's code from the processor's cache, so a single request pays for each layer of the runtime and of libc.
     #[inline]
     pub(super) fn try_read_into(&self, mut buf: &mut [u8]) -> io::Result<usize> {
         let Self::Tcp(stream) = self else { return self.try_read(&mut buf) };
@@ -96,7 +96,7 @@ impl Transport {
         Ok(read?)
     }
 
-    /// Reads once: first into the string, then into `behind` what follows it. Returns the number of bytes.
+    /// Reads once. Fills `string` first, and puts further bytes into `behind`. Returns the total number of bytes.
     pub(super) fn try_receive(&self, string: &mut IncomingString, mut behind: &mut [u8]) -> io::Result<usize> {
         let mut receive = |socket: &SockRef<'_>| string.receive(socket, behind);
         let (len, may_have_more) = match self {
@@ -127,7 +127,7 @@ impl Transport {
         Ok(len)
     }
 
-    /// Like `try_write`, with up to 64 slices.
+    /// Writes as much of up to 64 slices as the socket accepts at once. Returns the number of bytes.
     pub(super) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let len = match self {
             Self::Tcp(stream) => stream.try_write_vectored(slices)?,
@@ -156,8 +156,8 @@ impl Transport {
         Ok(recv(self.as_fd(), buf, RecvFlags::DONTWAIT)?.0)
     }
 
-    /// As [`Transport::try_write`], but bypasses the runtime. A blocked runtime may not have noticed that a new socket
-    /// is writable.
+    /// Writes what the socket accepts at once. Without TLS it bypasses the runtime, because a blocked runtime may not
+    /// have noticed that a new socket is writable.
     pub(super) fn write_directly(&self, bytes: &[u8]) -> io::Result<usize> {
         if let Self::Tls(_) = self {
             return self.try_write(bytes);

@@ -53,7 +53,7 @@ pub(crate) enum Incoming {
     Client(Accepted),
     /// The connection of another node, which sends requests over it.
     Peer(DetachedStream),
-    /// Another task for the worker's thread: a replication stream.
+    /// Another task for the worker's thread: a replication stream, or a relayed connection.
     Job(Job),
 }
 
@@ -72,7 +72,7 @@ struct Queue {
     sender: mpsc::Sender<Incoming>,
     /// Locked by the worker while it takes an entry, and by [`Workers::reassign`].
     receiver: Mutex<mpsc::Receiver<Incoming>>,
-    /// When the oldest entry was added (by [`clock::boot_ms`]), if there is any.
+    /// When the queue last stopped being empty (by [`clock::boot_ms`]).
     waiting_since_ms: AtomicU64,
     /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
     beat_ms: AtomicU64,
@@ -148,7 +148,7 @@ impl Workers {
         self.reserve.lock().drain(..).map(|(_, thread)| thread).collect()
     }
 
-    /// Gives the connection of another node to a worker. Returns `false` if all workers are too busy, or have ended.
+    /// Gives the connection of another node to a worker. Returns `false` if each worker's queue is full or closed.
     pub fn serve_peer(&self, stream: impl Into<DetachedStream>) -> bool {
         let mut incoming = Incoming::Peer(stream.into());
         for queue in self.in_turn(&self.next_peer) {
@@ -160,7 +160,8 @@ impl Workers {
         false
     }
 
-    /// A worker that is not busy. If a script holds up all of them, a reserve worker.
+    /// Returns a worker that is not busy. If a script holds up all workers, returns a reserve worker, and starts one if
+    /// needed. `None`: no worker is free.
     fn free(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
         let now_ms = clock::boot_ms();
         if let Some(free) = self.in_turn(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
@@ -198,7 +199,7 @@ impl Workers {
         }
     }
 
-    /// Gives a client's connection to the next worker that is not busy. Waits if no worker has room for it.
+    /// Gives a client's connection to the next worker that is not busy, or else to any. Waits if all queues are full.
     pub(crate) async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
         let Some(queue) = self.free(node).or_else(|| self.in_turn(&self.next_client).next().cloned()) else { return };
         let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };

@@ -36,7 +36,7 @@ use super::{
     worker::with_worker,
 };
 
-/// How often the task checks whether there are other nodes. A new cluster sends messages after this time at the latest.
+/// How often the task checks whether there are other nodes, and the pause after a connection has failed.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection breaks if the peer reads nothing for this long. The timeout is long, because a busy peer's TCP window
@@ -98,7 +98,7 @@ impl Outlet {
         Self { queue, bytes: Arc::default(), _task: task.drop_guard() }
     }
 
-    /// Returns `false` if the queue is full.
+    /// Queues messages for the peer. Returns `false` if the queue is full. They count as lost then.
     fn push(&self, parcel: &Arc<Parcel>) -> bool {
         let before = self.bytes.fetch_add(parcel.messages.frames.len(), Relaxed);
         let queued = Queued { parcel: parcel.clone(), queue_bytes: self.bytes.clone(), is_sent: false };

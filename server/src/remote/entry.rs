@@ -75,7 +75,7 @@ pub(crate) enum Progress {
     Written(Vec<UnackedWrite>),
     /// Large replies must be sent first: see [`RemoteBatch::take_ready`].
     Partial,
-    /// All of its requests have their replies.
+    /// Every request of the batch has a reply or has failed.
     Through,
 }
 
@@ -127,7 +127,8 @@ impl<'e> EntryNode<'e> {
         (end, Some(worker.links.insert(remote)))
     }
 
-    /// Drives a batch's remote requests as far as possible at present.
+    /// Sends, retries or locally executes a batch's waiting requests, and fails them at the deadline. Returns what the
+    /// caller has to do next.
     pub(crate) fn go_on(&mut self, key: RemoteBatchKey, now: Instant) -> Progress {
         let node = self.node;
         let routing = &node.cluster.routing;
@@ -261,7 +262,7 @@ impl<'e> EntryNode<'e> {
         }
     }
 
-    /// Executes consecutive remote requests as one batch.
+    /// Executes consecutive requests of `remote` on this node, as one batch, and stores their replies.
     fn run_items(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
@@ -546,8 +547,8 @@ fn for_reader(
     NewRequest { manner: Manner { reader: reader.id, patience, ..new_request.manner }, ..new_request }
 }
 
-/// Sends a read to a replica, if there is one. If the batch has already sent a request for the same slot, the read
-/// goes to the same node, so that it sees that request's effects.
+/// Addresses a read to a replica, if there is one. If the batch already has a request for the same slot, the read goes
+/// to the same node, so that it sees that request's effects.
 fn to_replica(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &RemoteBatch) -> NewRequest {
     let target = match executor.scratch.refused.contains(new_request.slot) {
         true => remote.items.iter().rfind(|item| item.slot == new_request.slot).map(|item| item.target),
@@ -620,7 +621,8 @@ fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests
     write_request(args.from(0), requests);
 }
 
-/// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests.
+/// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests. If that
+/// includes the client's id, also records that other nodes hold state for the client.
 fn manner_of(session: &mut Session, needs_client: bool) -> Manner {
     let mut manner = Manner {
         db: session.db as u8,
@@ -661,7 +663,7 @@ fn push_split(
     remote.gathers.push(Gather { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
 }
 
-/// Adds one part per node that owns slots, and one for this node.
+/// Adds one part for this node, and one per peer that owns slots. Pub/sub and scripting commands go to all live peers.
 fn push_everywhere(
     routing: &Routing,
     args: &Args<'_>,

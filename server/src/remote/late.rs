@@ -51,8 +51,8 @@ pub(super) fn write_blocked(id: u64, blocked: &Blocked, out: &mut Vec<u8>) {
     let _ = frame::finish(out, begun, FRAME_LEN_MAX);
 }
 
-/// Sends a reply frame once the replicas have confirmed the writes of its requests. `nth` of each write is the index of
-/// its request. `count` is the number of requests.
+/// Waits for the replicas, and then sends a reply frame, in which unconfirmed writes are marked. `nth` of each write is
+/// the index of its request. `count` is the number of requests.
 pub(super) async fn confirm(
     node: Arc<Node>,
     mut payload: Vec<u8>,
@@ -78,8 +78,8 @@ pub(super) async fn confirm(
     }
 }
 
-/// Waits until a blocked command has its reply, its timeout is over, its client is gone, or its slot moves to another
-/// node.
+/// Waits until a blocked command has its reply, times out, or its slot moves. Then queues the reply to the frame `id`.
+/// Sends nothing if `ended` is cancelled, because the client is gone.
 pub(super) async fn wait(node: Arc<Node>, id: u64, mut blocked: Blocked, ended: CancellationToken, late: Arc<Late>) {
     let unblocked = tokio::select! {
         biased;

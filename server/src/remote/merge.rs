@@ -26,8 +26,8 @@ pub(crate) struct Gather {
 }
 
 impl Gather {
-    /// Appends the combined reply to `out`. `first` is the index of the first part. The first error among the parts
-    /// becomes the error of the whole command.
+    /// Appends the combined reply to `out`. `first` is the index of the first part. For most commands, the first error
+    /// among the parts becomes the reply. A write that has run only in part gets `UNKNOWN`.
     pub(crate) fn write(&self, remote: &RemoteBatch, first: usize, out: &mut Vec<u8>) {
         if self.merge == Merge::Replicas {
             return ReplyWriter::new(out, RespVersion::V2).integer(self.least(remote, first));
@@ -75,7 +75,7 @@ impl Gather {
         match self.merge {
             Merge::AllOk | Merge::AnyOk => reply.ok(),
             Merge::Flushed if replies.iter().all(|part| part.starts_with(b"+")) => reply.ok(),
-            // Handled in `write`, which knows which parts failed.
+            // Not reached: `write` and `write_parts` handle these.
             Merge::Replicas | Merge::Keyspace => reply.integer(0),
             Merge::Sum | Merge::Flushed => {
                 reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum())

@@ -139,7 +139,8 @@ impl PeerConnection {
         }
     }
 
-    /// Runs the requests that have arrived and replies with one write. Ready if there are published messages.
+    /// Runs the requests that have arrived, and replies with one write. Returns `Ready` if published messages must be
+    /// delivered, or if the link has failed.
     fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
         let mut scratch = std::mem::take(&mut worker.read_buf);
         let mut out = std::mem::take(&mut worker.out);
@@ -326,7 +327,7 @@ impl Serving {
         Ok(())
     }
 
-    /// Removes the state of a client that is no longer blocked.
+    /// Cancels a client's blocked command, if it still waits, and removes the client's tracking state.
     fn forget_waiting(&self, waiting: Option<(DropGuard, u64)>) {
         if let Some((_, id)) = waiting {
             // Unblock immediately. Otherwise the link's next request could push an element, and the abandoned command
@@ -462,7 +463,7 @@ fn end_session(node: &Node, mut session: Box<Session>) {
     forget_watch(&mut session, &mut node.keyspace());
 }
 
-/// The replies do not fit into a frame: each request gets an error instead.
+/// Appends a reply frame with an error for each request, because the real replies do not fit into a frame.
 fn refuse_too_long(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     let begun = frame::begin(out, kind::REPLY, 0);
     let mut encoder = ReplyEncoder::begin(out, id, count);

@@ -41,7 +41,7 @@ use super::{
 /// Timeout for connecting, the handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// Reads in a row before other tasks of the worker run.
+/// The largest number of socket reads in a row before other tasks of the worker run.
 const READS_MAX: usize = 8;
 
 /// Starts the tasks that the worker's links need.
@@ -175,7 +175,7 @@ pub(crate) fn take_frame(
     }
 }
 
-/// A buffer for an incomplete frame that grew beyond this is freed.
+/// A buffer for an incomplete frame shrinks to this size once the frame is complete.
 const PENDING_KEPT_MAX: usize = 256 * 1024;
 
 thread_local! {

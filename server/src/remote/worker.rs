@@ -31,7 +31,7 @@ impl Worker {
         worker
     }
 
-    /// A worker without sockets.
+    /// A worker without a read buffer, for callers that bring their own requests. It copies long strings into replies.
     pub(crate) fn without_sockets(node: &Node) -> Self {
         Self {
             read_buf: Box::default(),
@@ -48,8 +48,7 @@ thread_local! {
     pub(crate) static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
-/// Runs `work` with this thread's worker. Never call it across an await, because all connections of the thread share
-/// the worker.
+/// Runs `work` with this thread's worker. Panics on other threads, and if `work` calls this function again.
 pub(crate) fn with_worker<R>(work: impl FnOnce(&mut Worker) -> R) -> R {
     WORKER.with_borrow_mut(|worker| work(worker.as_mut().expect("connections run on worker threads only")))
 }

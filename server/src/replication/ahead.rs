@@ -42,7 +42,7 @@ pub(super) struct Window<'f> {
 }
 
 impl<'f> Window<'f> {
-    /// Has room for a window of SETs, because growing would cost more than a small frame's effects.
+    /// An empty window with room for `AHEAD_MAX` SETs, because growing would cost more than a small frame's effects.
     pub(super) fn new() -> Self {
         Self { records: Vec::with_capacity(AHEAD_MAX), words: Vec::with_capacity(5 * AHEAD_MAX) }
     }

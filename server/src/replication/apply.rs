@@ -80,7 +80,7 @@ struct Scratch {
     refused: Vec<u16>,
     /// The number of evictions among the current frame's effects.
     deleted: usize,
-    /// All effects of the current frame.
+    /// The number of effects of the current frame that were executed.
     applied: u64,
     arriving: Arriving,
     /// Whether the current frame has copies of keys.

@@ -32,7 +32,7 @@ pub(super) struct Inbound {
     is_closed: bool,
 }
 
-/// The content of [`rondache_protocol::bus::replicate::Ack::Refused`] for a slot.
+/// A refusal that was sent for a slot: the refused frame's position, the replica's position, and the reason.
 #[derive(Debug)]
 pub(super) struct Refused {
     pub(super) position: u64,
@@ -85,7 +85,7 @@ impl Inbound {
         }
     }
 
-    /// A replica of a slot was started.
+    /// Records that this stream has started a replica of the slot, and forgets the slot's last refusal.
     pub(super) fn begins(&mut self, slot: u16, epoch: u64) {
         self.refusals.remove(&slot);
         self.begun.insert(slot, Begun { epoch, session: Some(self.session), looks: 0 });

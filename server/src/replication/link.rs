@@ -81,7 +81,7 @@ pub(crate) enum LinkError {
 /// its peer is gone for good. After an error the caller has to make another connection.
 ///
 /// # Errors
-/// See [`LinkError`].
+/// The connection has failed or stayed silent, or the replica has sent an invalid frame.
 pub(crate) async fn send(
     replication: &Replication,
     outgoing: &Arc<Outgoing>,

@@ -10,8 +10,7 @@
 //! | [`link`] | carries a stream over a connection |
 //! | `shedding` | eviction for a replica that is short of memory |
 //!
-//! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] and the mover's thread do I/O
-//! or read a clock.
+//! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] does I/O.
 
 mod ahead;
 pub(crate) mod apply;
@@ -185,6 +184,7 @@ impl Replication {
         }
     }
 
+    /// Counts a slot's event, and sends it to the coordinator.
     pub(crate) fn tell(&self, slot: u16, event: Event) {
         match event {
             Event::Synced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
@@ -195,7 +195,8 @@ impl Replication {
         let _ = self.events.send((slot, event));
     }
 
-    /// Forwards the events of streams that have no connection. Call it several times a second.
+    /// Closes the streams to dead peers, records full replicas and overflows, and forwards the events of all streams.
+    /// Call it several times a second.
     pub fn tick(&self) {
         // Close streams to dead peers. A late order of the coordinator can create streams after the peer's death.
         let routing = &self.node.cluster.routing;
@@ -222,7 +223,8 @@ impl Replication {
         }
     }
 
-    /// Sends heartbeats on idle streams, so that both ends see that the other is alive. Call it about once a second.
+    /// Sends heartbeats on idle streams, and checks which peers have stopped acknowledging. Call it about once a
+    /// second.
     pub(crate) fn beat(&self, now_ms: u64) {
         self.look_at_reach();
         self.streams().iter().for_each(|stream| stream.beat(now_ms));
@@ -282,7 +284,7 @@ impl Replication {
         }
     }
 
-    /// Handles acknowledgements and refusals of a replica.
+    /// Handles a replica's acknowledgements, refusals and requests to evict keys.
     ///
     /// # Errors
     /// The frame is malformed. The caller must close the connection.
@@ -305,7 +307,7 @@ impl Replication {
     /// it has applied. Returns whether the frame contained that position. If so, all later frames are sent again.
     ///
     /// # Errors
-    /// As [`Self::on_acks`].
+    /// The frame is malformed. The caller must close the connection.
     pub(crate) fn on_first_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<bool, ReplicateError> {
         let mut has_resumed = false;
         for ack in Acks::new(frame) {

@@ -36,7 +36,7 @@ const REST_FACTOR_MAX: u32 = 10;
 /// The longest rest. Without this limit, a frozen process or one huge value would cause a very long one.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// How long to rest if all streams have a backlog, in ms.
+/// How long to wait, in ms, if the only queued copy cannot be sent because its replica is behind.
 const BACKLOG_REST_MS: u64 = 5;
 /// The pause while slot copies wait for free memory on their target nodes.
 const FULL_REST_MS: u64 = 20;
@@ -115,7 +115,8 @@ impl Mover {
         }
     }
 
-    /// Checks existing replicas if that is due. `slots`: the number of slots; `boot_ms`: a clock that never goes back.
+    /// Does the periodic work, if it is due: removes lost and abandoned replicas, deletes the keys of discarded slots,
+    /// and sends digests to replicas. `slots` is the number of slots. `boot_ms` is a clock that never goes back.
     pub(crate) fn care(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
         if boot_ms < self.care_due_ms {
             return;
@@ -189,7 +190,8 @@ impl Mover {
         Step::Sent
     }
 
-    /// Returns the next replica in the queue. Starts it if it is new.
+    /// Takes the next slot and its target node from the queue, and starts the copy if it is new. Reports copies that
+    /// cannot be started as lost.
     fn next_fill(&self, now_ms: u64) -> Option<(u16, Identity)> {
         loop {
             let (slot, to) = self.pop_fill()?;

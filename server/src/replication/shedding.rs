@@ -24,7 +24,8 @@ pub(super) struct ShedRequests {
 impl ShedRequests {
     pub(super) fn new(node: &Node) -> Self {
         let mut demand = node.memory.demand();
-        // Send the latest request again, because the previous connection may have lost it.
+        // Send the current state at once, because the previous connection may have lost it. Earlier shares are not
+        // repeated.
         demand.mark_changed();
         let sent_shares = demand.borrow().shares;
         Self { demand, sent_shares, was_behind: false }
@@ -52,8 +53,8 @@ impl ShedRequests {
 }
 
 impl Replication {
-    /// Evicts keys at a replica's request. Every stream to the replica carries the same request, so each evicts its
-    /// part of the share.
+    /// Evicts keys at a replica's request, and records whether the replica stays full. Every stream to the replica
+    /// carries the same request, so each evicts its part of the share.
     pub(super) fn shed(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_keyspace(&self.node, |ks, settings, rng| {

@@ -45,10 +45,11 @@ pub struct NodeStorage {
     /// Whether a slot's data has changed without a command since the last `publish_routes`. Client-side caches must
     /// then be invalidated.
     has_other_content: bool,
-    /// For [`NodeStorage::tend_changes`]: its last call, since when the cluster has been healthy, and the time of the
-    /// oldest change to keep.
+    /// When [`NodeStorage::tend_changes`] was last called, by the boot clock.
     tended_ms: u64,
+    /// Since when the cluster has been healthy, by the boot clock.
     calm_since_ms: u64,
+    /// Changes before this time are dropped from the change lists.
     kept_from_ms: u64,
     /// Orders that found their slot's shard locked, by slot and in their order. Bound: a few per slot, because a node
     /// whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
@@ -64,7 +65,7 @@ impl NodeStorage {
         Self::with_clock(replication, clock::unix_ms)
     }
 
-    /// Like `new`, with another clock.
+    /// The storage of a node, which reads the Unix time from `now_ms`.
     #[must_use]
     pub(crate) fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
         Self {
@@ -197,12 +198,13 @@ impl NodeStorage {
         self.replication.node.store.try_control(slot, Instant::now() + patience, change)
     }
 
-    /// Reads the slot's state in the store, unless deferred orders for the slot are pending.
+    /// Reads the slot's state in the store. `None` if the slot has deferred orders, or its shard stays locked.
     fn look<R>(&self, slot: u16, read: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
         if self.late.contains_key(&slot) { None } else { self.try_control(slot, read) }
     }
 
-    /// Sets the clock and the limits of the change lists. Call it with every tick.
+    /// Sets the clock and the limits of the change lists. Call it with every tick. `is_calm`: the cluster is healthy,
+    /// so old changes may be dropped.
     pub(crate) fn tend_changes(&mut self, is_calm: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
         let pause_ms = if node.activity.is_idle() { ROUND_MS } else { 0 };

@@ -35,7 +35,8 @@ impl Window {
         self.bytes += bytes;
     }
 
-    /// Whether the next chunk has to wait. `acked` is the stream's acknowledged position.
+    /// Removes the chunks up to the acknowledged position `acked`, and adapts the window's size to their delays.
+    /// Returns whether the next chunk has to wait.
     pub(super) fn is_full(&mut self, acked: u64, now_ms: u64) -> bool {
         let is_used = self.bytes >= self.bytes_max / 2;
         while let Some((_, bytes, sent_ms)) = self.chunks.pop_front_if(|(position, ..)| *position <= acked) {

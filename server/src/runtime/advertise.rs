@@ -30,7 +30,7 @@ pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpA
     if listen.is_none_or(|addr| !addr.ip().is_unspecified()) {
         return Ok(None);
     }
-    // A node with a secret and seeds expects a network. Wait for it, because it may come up after the node.
+    // A node with a secret and seeds expects a network. Wait for the network, which may come up after the node.
     let deadline = Instant::now() + NETWORK_PATIENCE;
     let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
     for attempt in 0.. {
@@ -54,6 +54,7 @@ fn own_addrs(is_v6: bool) -> Vec<IpAddr> {
     all.filter(|ip| !ip.is_loopback() && ip.is_ipv6() == is_v6).collect()
 }
 
+/// The local address on the route to a seed, or else on the default route.
 fn by_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
     let seeds = seeds.iter().filter(|seed| seed.srv_name().is_none());
     let seeds = seeds.flat_map(|seed| (seed.host.as_str(), seed.bus_port).to_socket_addrs().ok()).flatten();

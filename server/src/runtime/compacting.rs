@@ -15,7 +15,7 @@ use rondache_system::{clock, os};
 const SLICE: Duration = Duration::from_micros(500);
 /// The longest sleep before the compactor checks for work. Evictions wake it earlier.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
-/// While blocks are moved or sampled, the pages that became free are returned at this interval.
+/// While blocks are moved or sampled, free pages are returned to the system at this interval.
 const PURGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts the thread, which ends with the node.

@@ -25,7 +25,7 @@ const REST: Duration = Duration::from_millis(1);
 /// The steps by which each tick advances the measurement of kept keys.
 const KEPT_STEPS: u64 = 256;
 
-/// Evicts until the node shuts down.
+/// Measures the memory, and evicts keys when the limit falls. Runs until the node shuts down.
 pub(super) async fn run(node: Arc<Node>) {
     let mut ticks = node.activity.ticks(TICK);
     for count in 0_u64.. {

@@ -23,13 +23,13 @@ use rondache_system::clock;
 const TICK: Duration = Duration::from_millis(100);
 /// The length of a time slice at the beginning of a round.
 const SLICE: Duration = Duration::from_micros(100);
-/// The maximum length of a slice.
+/// A slice stops doubling once it is at least this long.
 const SLICE_MAX: Duration = Duration::from_millis(2);
 /// The time slices double each time a round has run for this much longer.
 const ROUND_PATIENCE: Duration = Duration::from_secs(2);
-/// The pause after a slice in which enough keys had expired.
+/// The pause after a slice in which at least a tenth of the visited keys had expired.
 const REST: Duration = Duration::from_millis(1);
-/// The pause after a slice in which most keys had not expired. The sweep then uses 1 % of a core.
+/// The pause after any other slice. With slices of the initial length, the sweep then uses 1 % of a core.
 const LONG_REST: Duration = Duration::from_millis(10);
 
 /// Runs the sweep until the node shuts down.
@@ -62,7 +62,7 @@ struct Slice {
 }
 
 impl ExpiryRounds {
-    /// Visits every shard once.
+    /// Visits every shard once. Stops early at CLIENT PAUSE, at shutdown, or if active expiry is turned off.
     async fn run(&mut self, node: &Node) {
         let started = Instant::now();
         let mut slice_len = SLICE;
@@ -93,6 +93,7 @@ impl ExpiryRounds {
         }
     }
 
+    /// Deletes expired keys for about `slice_len`. Then offers free leases, and serves the clients that this unblocks.
     fn slice(&mut self, node: &Node, slice_len: Duration) -> Slice {
         let started = Instant::now();
         let settings = node.settings.load();

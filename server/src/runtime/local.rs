@@ -54,9 +54,9 @@ impl LocalNode {
         Self { node: node.clone(), seats: Arc::default() }
     }
 
-    /// Executes one request, a RESP array of strings, and appends the reply in RESP3. Returns `false` if it refuses the
-    /// request. It does that if another node owns the key or is about to, if there is not exactly one key, if the
-    /// command may block, or if replicas must acknowledge it.
+    /// Executes one request, a RESP array of strings, and appends the reply in RESP3. `name` is the command's name.
+    /// Returns `false` if it refuses the request: another node owns the key or is about to, there is not exactly one
+    /// key, the command may block, `write-acks` applies to it, or the node is paused, stopping or was just frozen.
     #[must_use]
     pub fn execute(&self, name: &[u8], request: &[u8], reply: &mut Vec<u8>) -> bool {
         if !self.may_run(name) {

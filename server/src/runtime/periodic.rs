@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The time between two checks of the certificate files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the certificates' files until the node shuts down.
+/// Reloads the certificates when their files change. Returns if the node needs no certificate.
 pub(crate) async fn watch_certificates(node: Arc<Node>) {
     let mut ticks = node.activity.ticks(CHECK_INTERVAL);
     while node.settings.load().needs_certificate() {

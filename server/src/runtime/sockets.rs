@@ -1,4 +1,4 @@
-//! The listening sockets of the control thread.
+//! Binds the node's listening sockets.
 
 use std::{
     io,
@@ -14,7 +14,7 @@ use rondache_system::socket;
 use super::start::StartError;
 use crate::net::{listener, listener::Port};
 
-/// The sockets at which the control thread accepts connections.
+/// The listening sockets for clients and for the admin port.
 pub(super) struct Sockets {
     pub(super) clients: Vec<Port>,
     pub(super) admin: Vec<TcpListener>,

@@ -1,8 +1,8 @@
 //! Start and end of a node.
 //!
 //! ```text
-//! start: bind ─► workers (storage) ─► admin thread ─► control thread: keeps house, applies settings ─► listener
-//! end:   shutdown ─► control stops accepting; the workers' connections send their remaining replies, and end
+//! start: bind ─► workers (storage) ─► admin thread ─► control thread: expiry, eviction, settings ─► listener
+//! end:   shutdown ─► the listener stops accepting; the workers' connections send their remaining replies, and end
 //! ```
 
 use std::{
@@ -169,7 +169,7 @@ impl RunningNode {
     /// Starts a node with its own threads. Returns as soon as clients can connect.
     ///
     /// # Errors
-    /// An address is in use or does not belong to this machine, or the system refuses a thread.
+    /// The settings or the node's files cannot be used, an address cannot be bound, or the system refuses a thread.
     pub fn start(mut settings: Settings) -> Result<Self, StartError> {
         let seeds = prepare(&mut settings)?;
         settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
@@ -271,14 +271,14 @@ impl RunningNode {
         &self.tls
     }
 
-    /// Stops the node. It first hands its slots to other nodes, if there are any. Then it accepts no more connections,
-    /// completes running commands, and sends their replies.
+    /// Asks the node to stop, and returns at once. The node first hands its slots to other nodes, if there are any.
+    /// Then it accepts no more connections, completes running commands, and sends their replies.
     pub fn shutdown(&self) {
         self.node.stop();
     }
 
-    /// Waits until the node has stopped. This takes at most `shutdown-timeout` after [`RunningNode::shutdown`], unless
-    /// a command runs longer, and then the time for its snapshot.
+    /// Waits until the node's threads have ended, and then saves its final snapshot. After the slots are handed off,
+    /// clients delay this by at most `shutdown-timeout`, unless a command runs longer.
     pub fn wait(self) {
         let join = |thread: thread::JoinHandle<()>| {
             if thread.join().is_err() {
@@ -359,7 +359,8 @@ fn check_as_redis(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the ACL file, if there is one.
+/// Loads the users from the ACL file, and the default user's passwords from the password file, if these files are
+/// configured. Fails if both `user` and `aclfile` define users.
 fn load_users(settings: &mut Settings) -> Result<(), StartError> {
     let is_configured = |name| settings.cluster.configured.contains(&name);
     if !settings.acl_file.is_empty() {

@@ -12,7 +12,7 @@ use rondache_node::{Node, clients::client::CAPABILITY};
 /// Changes within this time cause only one message, because hundreds of slots may move at once.
 const GATHERED_FOR: Duration = Duration::from_millis(250);
 
-/// Runs until the node ends.
+/// Sends a push message after each burst of route changes. Runs until the node ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let routing = &node.cluster.routing;
     let mut seen = routing.changes();
@@ -25,8 +25,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Sends the message to all clients that want it. It contains its name, and a number that grows with every change that
-/// this node has seen.
+/// Sends a push message to the RESP3 clients that have asked for it. The message contains the capability's name, and
+/// `version`, which grows with every route change on this node.
 fn push_to_clients(node: &Node, version: u64) {
     let message = Bytes::from(format!(">2\r\n${}\r\n{CAPABILITY}\r\n:{version}\r\n", CAPABILITY.len()));
     let settings = node.settings.load();

@@ -150,7 +150,7 @@ impl Scenario {
     }
 }
 
-/// Ends all faults.
+/// Ends all network faults, restarts the dead nodes, and waits until the cluster has settled.
 fn recover(world: &mut World) {
     world.heal();
     world.restart_all();

@@ -39,8 +39,9 @@ pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
 }
 
 impl Executor<'_, '_> {
-    /// Checks whether a write may be executed. Its shards must be locked. Returns `Some` if the write must wait,
-    /// because one of its slots has too few replicas and a new one is being made.
+    /// Checks whether a write may be executed. Its shards must be locked. Returns where to retry it if it must wait for
+    /// a new replica, and gives that replica priority. Fails without a quorum, if a replica is full, or if the write
+    /// cannot wait for enough replicas.
     #[cold]
     pub(super) fn check_write(
         &mut self,
@@ -83,7 +84,8 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// As [`Executor::check_write`], for a command that empties all slots of this node.
+    /// Checks that all slots of this node have `wanted` replicas, before a command empties them. Returns `Some` if the
+    /// command must wait for new replicas.
     fn check_flush(&mut self, wanted: usize) -> Result<Option<Place>, CommandError> {
         let awaited = &self.node.cluster.awaited;
         let (mut lacking, mut fewest) = (Vec::new(), wanted);
@@ -124,8 +126,8 @@ impl Executor<'_, '_> {
         self.scratch.unacked.append(&mut UnackedWrite::grouped(slots, wanted.max(1), &reply, nth));
     }
 
-    /// Whether the last command has deleted or replaced a key that the shield protects. Its reply waits for a replica
-    /// then, if there is one, or a failover could revive the old value.
+    /// Whether the last command has deleted or replaced a key that the shield protects. Resets that flag. Always
+    /// `false` on a single node. The reply must wait for a replica then, or a failover could revive the old value.
     #[inline]
     pub(super) fn invalidates(&mut self, out: &mut Vec<u8>) -> bool {
         if !self.ks.take_invalidating() || !self.terms.is_clustered {
@@ -163,8 +165,8 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. `invalidates`: see
-    /// [`Executor::invalidates`].
+    /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. If `invalidates` is
+    /// set, it waits even with `write-acks 0`, for the slots that have a replica.
     #[cold]
     pub(super) fn await_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
@@ -186,7 +188,8 @@ impl Executor<'_, '_> {
         });
     }
 
-    /// Sends the first attempt's stored reply for a retried write. The reply waits for the same acknowledgements.
+    /// Appends the first attempt's stored reply for a retried write. The reply waits for the replicas that `write-acks`
+    /// requires.
     #[cold]
     pub(super) fn recalled(&mut self, session: &mut Session, slot: u16, reply: &[u8], out: &mut Vec<u8>) {
         let from = out.len();

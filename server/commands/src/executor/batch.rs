@@ -56,7 +56,7 @@ const PLANNED_ARGS_MAX: usize = 4096;
 /// A batch stops when its replies exceed this many bytes. They are sent before further requests are executed.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024;
 
-/// A pipeline that has run for longer than this gives way to other clients.
+/// A pipeline that has run for longer than this yields to other clients.
 const TURN_MS: u64 = 1;
 
 /// Why a batch ended.
@@ -312,6 +312,7 @@ impl Batch {
         }
     }
 
+    /// Executes the parsed requests. Returns `None` if all of them have run, and the batch may continue.
     fn execute(
         &self,
         executor: &mut Executor<'_, '_>,
@@ -456,6 +457,7 @@ impl<'a> Ran<'a> {
     }
 }
 
+/// Looks up a request's command, hashes its keys, and prefetches their buckets.
 #[inline]
 fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
     let Some(index) = executor.settings.command(args.get(0)) else { return };

@@ -76,7 +76,7 @@ pub(super) fn enroll(
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
 
-/// Serves the commands that are blocked on keys which have expired or were evicted.
+/// Serves blocked commands after background work has removed their keys, or has offered them a lease.
 pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     if !ks.has_ready() {
         return;
@@ -84,7 +84,8 @@ pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     let settings = node.settings.load();
     let mut tools = Tools::new(fastrand::u64(..));
     let mut executor = Executor::new(node, &settings, ks, &mut tools);
-    // The key may exist again, so the blocked commands may write. They need the usual ownership and replica checks.
+    // The key may exist again, so the blocked commands may write. They must check that this node owns the slot, and
+    // wait for the replicas.
     executor.terms.is_clustered = node.cluster.routing.is_clustered();
     executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
     serve_ready(&mut executor);
@@ -212,7 +213,8 @@ fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command
     }
 }
 
-/// Runs evictions that belong to no command. Returns `None` during CLIENT PAUSE, when no key may change.
+/// Runs `evict` outside any command, and then serves blocked clients and sends invalidations. Returns `None` without
+/// running it during CLIENT PAUSE, when no key may change.
 pub fn with_keyspace<R>(
     node: &Node,
     evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,

@@ -32,7 +32,8 @@ use crate::handlers::{ctx::Command, scripting, server::debug, subcommand};
 const REPLICATED: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
 
 impl Executor<'_, '_> {
-    /// Decides whether a command runs, waits, or joins the open transaction. `None`: it runs.
+    /// Applies the state of the connection and the node to a command: refuses it, delays it, queues it in the open
+    /// transaction, or executes that transaction at EXEC. Also shows it to MONITOR. `None`: the caller runs it.
     #[cold]
     pub(crate) fn check_mode(
         &mut self,
@@ -117,7 +118,7 @@ impl Executor<'_, '_> {
         Ok(Some(Outcome::Done))
     }
 
-    /// Adds a command to the open transaction.
+    /// Checks a command, adds it to the open transaction, and replies `QUEUED`.
     fn queue(
         &mut self,
         session: &mut Session,

@@ -54,7 +54,7 @@ pub(crate) enum Outcome {
     /// The command has no reply yet, and must run again a little later: another client is loading its value, or it has
     /// further steps.
     Pending,
-    /// The command was not executed, because other nodes have to run it.
+    /// The command was not executed, because other nodes have to run it, or because it waits for replicas.
     Remote(Detour),
     /// The command is a retry of a write, and it is unknown whether the first attempt was executed.
     Unknown,
@@ -72,12 +72,12 @@ pub struct Detour {
 }
 
 impl Outcome {
-    /// The command belongs to the owners of other slots.
+    /// The outcome of a command that has to run at `place`.
     pub(super) fn remote(place: Place) -> Self {
         Self::Remote(Detour { place, reads_replica: false, lacks_replicas: false })
     }
 
-    /// The write waits for new replicas.
+    /// The outcome of a write that has to wait for new replicas.
     pub(super) fn lacking_replicas(place: Place) -> Self {
         Self::Remote(Detour { place, reads_replica: false, lacks_replicas: true })
     }
@@ -109,7 +109,7 @@ pub(crate) struct Terms {
     pub(crate) caller: Caller,
     /// Whether the node has ever had other members, so that each slot has an owner.
     pub(crate) is_clustered: bool,
-    /// Whether writes have further conditions: replicas in sync (`write-acks`), or a quorum.
+    /// Whether writes need further checks: `write-acks` is set, the node lacks a required quorum, or a replica is full.
     pub(crate) guards_writes: bool,
     /// Whether reads may run on this node's replicas (`read-from`).
     pub(crate) reads_replicas: bool,
@@ -279,7 +279,8 @@ impl<'e, 's> Executor<'e, 's> {
         outcome
     }
 
-    /// Checks that a command may run here and now, and locks the shards of its keys. Returns `Some` if it may not.
+    /// Checks that a command may run here and now, evicts keys to make room, and locks the command's shards. Returns
+    /// `Some` if the handler must not run: the command is remote, waits for replicas, or is a retry that may have run.
     #[inline(always)]
     fn admit(
         &mut self,
@@ -349,7 +350,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.begin(Circumstances { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
     }
 
-    /// Stores the reply of a remote write that has changed nothing: see [`Keyspace::remember_unchanged`].
+    /// Stores the reply of another node's write that has changed nothing, so that a retry gets the same reply.
     #[inline(always)]
     fn remember_if_unchanged(
         &mut self,
@@ -367,7 +368,8 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Discards the partial reply of a command that will run again.
+    /// Discards the partial reply of a command that will run again, and serves the clients that it has unblocked. If
+    /// another node has sent it, later requests for its slot must wait, too.
     #[cold]
     fn put_off(
         &mut self,
@@ -405,8 +407,8 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Runs the steps that follow an executed command. Its reply starts at `reply_from`. `answered` holds its
-    /// arguments, unless it is blocked.
+    /// Applies CLIENT REPLY to an executed command, makes a write wait for replicas, and serves unblocked clients. The
+    /// reply starts at `reply_from`. `answered` holds the arguments, unless the command is blocked.
     #[inline(always)]
     fn follow_up(
         &mut self,
@@ -439,7 +441,8 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Calls the handler, and records what it has changed.
+    /// Calls the handler, and records its effects and its duration. Returns its result and, if the command blocks, what
+    /// it waits for.
     #[inline(always)]
     pub fn call(
         &mut self,
@@ -562,7 +565,7 @@ impl<'e, 's> Executor<'e, 's> {
         Outcome::Done
     }
 
-    /// Writes an error from before the handler ran.
+    /// Writes and counts an error from before the handler ran. An open transaction will fail at EXEC.
     #[cold]
     fn fail(&mut self, session: &mut Session, index: Option<u16>, error: CommandError, out: &mut Vec<u8>) -> Outcome {
         if let Some(transaction) = &mut session.transaction {
@@ -572,7 +575,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.write_error(session, &error, out)
     }
 
-    /// Writes an error of the handler.
+    /// Writes and counts an error of the handler. An open transaction will fail at EXEC.
     #[cold]
     fn fail_executed(&mut self, session: &mut Session, index: u16, error: CommandError, out: &mut Vec<u8>) -> Outcome {
         if let Some(transaction) = &mut session.transaction {
@@ -617,7 +620,7 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
-    /// `None` if the write was never executed.
+    /// `None` if the write was never executed, and `Unknown` if its reply was too large or may be forgotten.
     #[cold]
     pub(super) fn recall(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
         let (id, age_ms) = (self.ks.circumstances().write_id?, self.retry()?);
@@ -733,7 +736,7 @@ impl Tools {
         Self::counting(seed, Arc::default())
     }
 
-    /// As [`Tools::new`], for commands that count in `stats`.
+    /// Creates tools whose commands count in `stats`. `seed` determines their random choices.
     pub(crate) fn counting(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
         let scratch = Scratch { rng: fastrand::Rng::with_seed(seed), ..Scratch::default() };
         Self { stats, shared_runs: SharedRuns::new(), scratch }
@@ -763,7 +766,7 @@ pub struct Served {
 }
 
 impl Served {
-    /// `link` is the id of the client that stands for the other node.
+    /// The state for executing `group`. `ends` is an empty buffer. `link` is the client id of the other node's link.
     pub fn new(ends: Vec<(Status, usize)>, group: &Group<'_>, link: u64, full_at: usize) -> Self {
         let manner = &group.manner;
         let id = reader_id(link, manner.client | manner.reader);

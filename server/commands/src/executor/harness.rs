@@ -104,7 +104,7 @@ impl Harness {
         show_reply(&self.run_words(&words))
     }
 
-    /// As [`Harness::run`], but returns the lines of the reply without lengths, separated by spaces.
+    /// Executes a command. Returns the lines of its reply without the lengths, separated by spaces.
     pub fn call(&mut self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let reply = String::from_utf8_lossy(&self.run_words(&words)).into_owned();

@@ -111,7 +111,7 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Notes that [`Executor::place`] or [`Executor::check_queued`] has refused a command.
+    /// Records a command that a cluster refuses, with the cause, for the report of obstacles to clustering.
     #[cold]
     pub(super) fn note_refusal(&self, session: &mut Session, spec: &CommandSpec, args: &Args<'_>) {
         let mut names_a_database = false;

@@ -113,8 +113,8 @@ fn same(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandErro
 }
 
 impl Executor<'_, '_> {
-    /// Applies the rules to a command whose shards are locked. `Some`: forward the command to the owner of this slot, or wait
-    /// until there is one, as on the main port.
+    /// Applies Redis Cluster's rules to a command whose shards are locked. `None`: it runs here. `Some`: forward it to
+    /// the owner of this slot, or wait for one. Fails with `MOVED` or `CROSSSLOT`.
     pub(super) fn check_redirect(
         &mut self,
         session: &Session,

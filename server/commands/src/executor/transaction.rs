@@ -232,7 +232,8 @@ impl Executor<'_, '_> {
         Ok(Outcome::Done)
     }
 
-    /// As [`Executor::check_write`], for a whole transaction.
+    /// Checks the quorum and the replicas for each write of a transaction. Returns where to retry the transaction if it
+    /// must wait for a new replica.
     fn check_writes(&mut self, commands: &[Queued<'_>]) -> Result<Option<Place>, CommandError> {
         for queued in commands.iter().filter(|queued| queued.has(Flags::WRITE)) {
             if let Some(Place::Owner(slot)) = self.check_write(queued.db, queued.command.spec, &queued.args)? {

@@ -45,7 +45,8 @@ impl Connection {
         }
     }
 
-    /// Waits until the incomplete request may be read further. Returns `false` if the connection must be closed.
+    /// Waits until the incomplete request may be read further. Sets `refusal` if the request is too large for this
+    /// node. Returns `false` if the connection must be closed, because it stalls while it holds the overdraft.
     pub(super) async fn admit(&mut self) -> bool {
         let ((received, missing), memory) = (self.request_len(), &self.node.memory);
         if received + missing <= SMALL_BYTES_MAX || self.has_more || self.refusal.is_some() {
@@ -84,7 +85,8 @@ impl Connection {
         true
     }
 
-    /// Discards what has arrived of a refused request, and writes the error at its end.
+    /// Discards the received bytes of a refused request. At the request's end, writes the error, and makes an open
+    /// transaction fail.
     #[cold]
     pub(super) fn discard_refused(&mut self, out: &mut Vec<u8>) -> BatchEnd {
         match self.parser.next(&self.pending, 0, &mut Vec::new()) {

@@ -21,7 +21,8 @@ thread_local! {
 }
 
 impl Connection {
-    /// Performs the TLS handshake, if the port uses TLS. Returns `false` if the connection is closed, or must be.
+    /// Performs the TLS handshake, if the port uses TLS. Then refuses a client that may not connect, or logs it in by
+    /// its certificate. Returns `false` if the connection is closed, or must be.
     pub(super) async fn shake_hands(&mut self) -> bool {
         let Transport::Tls(stream) = &*self.transport else { return true };
         let turns = TURNS.with(Arc::clone);

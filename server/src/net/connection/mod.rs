@@ -386,6 +386,7 @@ impl Connection {
         end
     }
 
+    /// Appends the client's push messages to `out`. Returns the reason if the connection must be closed.
     fn take_mail(&mut self, out: &mut Vec<u8>) -> Option<CloseReason> {
         if !self.session.client.mailbox.is_filled() {
             return None;
@@ -438,7 +439,8 @@ impl Connection {
         Client::add(&self.session.client.bytes_out, sent as u64);
     }
 
-    /// Whether `len` more bytes would exceed the client's output limit. If so, none of them are sent.
+    /// Whether `len` more bytes would exceed the client's output limit. If so, the client is marked for closing, and
+    /// the caller must send none of them.
     fn is_over_limit(&self, worker: &Worker, len: usize) -> bool {
         let client = &self.session.client;
         let limits = &worker.runner.settings.output_limits;
@@ -484,7 +486,8 @@ impl Connection {
         }
     }
 
-    /// Counts this connection's buffers as clients' memory. No keys are evicted for it.
+    /// Counts this connection's buffers as clients' memory, for which no keys are evicted. Closes clients if all of
+    /// them together use too much.
     fn count_buffers(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.counted_bytes, bytes);
         if bytes != before {

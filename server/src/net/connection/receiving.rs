@@ -50,7 +50,8 @@ impl Connection {
             })
     }
 
-    /// Keeps received bytes that were not executed. `pending` must be empty.
+    /// Stores received bytes that were not executed in `pending`, which must be empty. If they end in the start of a
+    /// long argument, that argument goes to `incoming` instead.
     pub(super) fn keep(&mut self, worker: &Worker, rest: &[u8]) {
         self.had_long_arg = self.cuts_long_arg(worker);
         let Some(bulk) = self.parser.open_bulk().filter(|_| self.had_long_arg) else {

@@ -137,7 +137,8 @@ impl Connection {
         if has_input { Poll::Ready(Some(Progress::Waiting)) } else { Poll::Pending }
     }
 
-    /// Sends the first replies of a batch. The time that the client takes for them does not count against the deadline.
+    /// Sends the leading replies of a batch that are complete, and extends the deadline by the time that this takes.
+    /// Returns `false` if the connection must be closed.
     async fn send_ready(&mut self, key: RemoteBatchKey) -> bool {
         let began = Instant::now();
         let is_sent = with_worker(|worker| {
@@ -157,7 +158,8 @@ impl Connection {
         is_sent
     }
 
-    /// Whether the client's user has just lost the permission for the command that waits at another node.
+    /// Whether the client's user has just lost the permission for the command that waits at another node. If so, also
+    /// records the denial in the ACL log.
     fn is_denied_now(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
         worker.runner.settings.refresh(&self.node.settings);
         if !self.session.follow(&worker.runner.settings.users) {
@@ -176,7 +178,8 @@ impl Connection {
         true
     }
 
-    /// Sends the replies of a complete batch.
+    /// Removes a complete batch, and sends its replies. Applies its results to the session: the selected database, the
+    /// end of a watch, and the written slots. Returns `false` if the connection must be closed.
     fn finish_remote(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
         let Some(remote) = worker.links.remove(key) else { return false };
         let mut out = std::mem::take(&mut worker.out);
@@ -219,7 +222,7 @@ impl Connection {
         is_sent
     }
 
-    /// Notifies other nodes if the client has no more state there.
+    /// Lets other nodes drop their state for this client, unless it still watches keys there.
     pub(super) fn release_if_done(&mut self, worker: &mut Worker) {
         if self.session.remote.is_held && self.session.remote.watched == Slots::None {
             self.session.remote.is_held = false;

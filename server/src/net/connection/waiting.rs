@@ -27,7 +27,8 @@ use crate::{
 pub(super) const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
 
 impl Connection {
-    /// Waits for the reply of a blocked command. Returns `false` if the connection is closed, or must be.
+    /// Waits for the reply of a blocked command, and sends it. If the slot moves, puts the command back into `pending`
+    /// instead. Returns `false` if the connection is closed, or must be.
     pub(super) async fn wait_blocked(&mut self, mut blocked: Blocked) -> bool {
         let (began, yields) = (Instant::now(), blocked.yields_to_input());
         let mut has_yielded = false;
@@ -65,7 +66,8 @@ impl Connection {
         }
     }
 
-    /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes.
+    /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes, or an error if
+    /// they do not. Returns `false` if the connection is closed, or must be.
     async fn send_answer(&mut self, answer: Answer, is_silent: bool) -> bool {
         let Answer { mut reply, mut unacked, written, messages_before } = answer;
         self.queue_messages(messages_before);
@@ -82,7 +84,8 @@ impl Connection {
         self.write_unsent().await
     }
 
-    /// Puts messages before the next reply: see [`take_up_to`](rondache_node::clients::mailbox::Mailbox::take_up_to).
+    /// Moves push messages from the mailbox to `unsent`, so that they precede the next reply. Takes only those that had
+    /// arrived when the mailbox's counter was `received`.
     pub(super) fn queue_messages(&mut self, received: u64) {
         let mut messages = Vec::new();
         self.session.client.mailbox.take_up_to(received, &mut messages);
@@ -139,6 +142,8 @@ impl Connection {
         .await;
     }
 
+    /// Sends the waiting push messages. If `may_read` is set, also reads input into `pending`. Returns `false` if the
+    /// connection is closed, or must be.
     pub(super) async fn take_input_while_blocked(&mut self, may_read: bool) -> bool {
         let mut mail = Vec::new();
         if self.take_mail(&mut mail).is_some() {

@@ -36,8 +36,8 @@ impl RemoteBatch {
         self.share_missing(routing);
     }
 
-    /// Takes the replies of a round, and begins the next. Returns whether this round has covered any slot, or `None`
-    /// if it was the last.
+    /// Takes the replies of a round, and begins the next. Returns whether the finished round has covered any slot.
+    /// `None`: there is no next round.
     pub(crate) fn cover_again(&mut self, routing: &Routing) -> Option<bool> {
         let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
         let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);
@@ -77,6 +77,7 @@ impl RemoteBatch {
         Some(has_progress)
     }
 
+    /// Adds one request per node for the slots that are not covered yet. Fails these requests if a slot is down.
     fn share_missing(&mut self, routing: &Routing) {
         let Kind::AllSlots(walk) = &mut self.kind else { return };
         let (shares, mut at, mut is_down) = (&mut walk.shares, 0, false);

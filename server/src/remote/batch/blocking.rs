@@ -22,14 +22,15 @@ pub(crate) struct Blocking {
 }
 
 impl Blocking {
-    /// `timeout` is the command's timeout argument, not the request deadline.
+    /// The state of a command that is not sent yet. `timeout` is its timeout argument, not the request deadline.
     pub(crate) fn new(timeout: Option<Duration>, turn: u64, now: Instant) -> Self {
         Self { times_out_at: timeout.and_then(|timeout| now.checked_add(timeout)), is_at_owner: false, turn }
     }
 }
 
 impl RemoteBatch {
-    /// Updates the deadline when a blocking command reaches an owner, or loses its owner.
+    /// Updates the deadline when a blocking command reaches an owner, or loses its owner. After a loss, also rewrites
+    /// the request with its remaining timeout.
     pub(crate) fn follow_blocked(&mut self, now: Instant, patience: Duration) {
         let is_at_owner = !self.has_waiting();
         let Kind::Blocking(blocking) = &mut self.kind else { return };

@@ -132,13 +132,13 @@ pub(crate) enum Kind {
     Plain(Plain),
     /// A command that may block at its owner.
     Blocking(Blocking),
-    /// WAIT
+    /// The command WAIT, which polls the owners.
     Wait(WaitFor),
     /// A command that waits for keys of several slots.
     FirstReady(Box<FirstReady>),
-    /// A command for all nodes.
+    /// A command that runs on all nodes, such as SCRIPT LOAD.
     Everywhere,
-    /// A command on all keys.
+    /// A command on all keys, such as KEYS or FLUSHALL.
     AllSlots(Box<AllSlots>),
     /// A transaction that spans slots, selects a database, or keeps its watch.
     Transaction(Transaction),
@@ -251,7 +251,7 @@ impl RemoteBatch {
         }
     }
 
-    /// The wait of its reads for other clients' loads, if they may wait.
+    /// The state of the batch's reads that may wait for other clients' loads. `None`: it has no such reads.
     pub(crate) fn reads(&self) -> Option<Reads> {
         if let Kind::Plain(plain) = &self.kind { plain.reads } else { None }
     }
@@ -260,7 +260,7 @@ impl RemoteBatch {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
-    /// Records that a request has no reply yet, and must be sent again.
+    /// Records that the owner has reported a request as pending, and sets the pause before it is sent again.
     pub(crate) fn put_off(&mut self, index: usize, now: Instant) {
         self.resolve(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
@@ -464,7 +464,7 @@ pub(crate) struct NewRequest {
     pub(crate) is_blocking: bool,
     pub(crate) is_silent: bool,
     pub(crate) lacks_replicas: bool,
-    /// As [`RemoteRequest::at`].
+    /// The offset in the batch's local replies at which this request's reply belongs.
     pub(crate) at: usize,
 }
 
@@ -488,7 +488,8 @@ impl RemoteBatch {
         is_freed
     }
 
-    /// Fails all requests that are neither done nor failed.
+    /// Fails all requests that are neither done nor failed. `why_waiting` chooses the error for a request that was
+    /// certainly not executed.
     pub(crate) fn give_up(&mut self, why_waiting: impl Fn(&RemoteRequest) -> ForwardFailure) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
@@ -518,7 +519,8 @@ impl RemoteBatch {
         (0..self.items.len()).for_each(|index| self.fail_waiting(index, why));
     }
 
-    /// Fails a request that waits to be sent, or to be sent again.
+    /// Fails a request that waits to be sent. The error is `why`, or `OutcomeUnknown` if an earlier attempt may have
+    /// run.
     pub(crate) fn fail_waiting(&mut self, index: usize, why: ForwardFailure) {
         let Some(item) = self.items.get(index).filter(|item| item.state == State::Waiting) else { return };
         let failure = if item.may_have_run { ForwardFailure::OutcomeUnknown } else { why };
@@ -533,8 +535,8 @@ impl RemoteBatch {
         items.into_iter().for_each(|index| self.fail_waiting(index, why));
     }
 
-    /// The request ran, but its slot moved before the replicas confirmed it. Retry at the new owner with the same write
-    /// id, by which the owner knows whether to run it. A request to a node rather than to a slot has no such id.
+    /// Marks a request for a retry, because its slot moved before the replicas confirmed it. The new owner recognises
+    /// the write id. A request that is addressed to a node rather than to a slot fails with `OutcomeUnknown` instead.
     pub(crate) fn retry(&mut self, index: usize) {
         let Some(item) = self.items.get_mut(index) else { return };
         if item.slot == NO_SLOT {
@@ -547,8 +549,8 @@ impl RemoteBatch {
         item.may_have_run |= item.is_write;
     }
 
-    /// Handles local writes that the replicas have not confirmed. Writes to slots that moved are sent to the new
-    /// owners; the other replies become errors.
+    /// Handles local writes that the replicas have not confirmed. A write with a write id is retried if its slot has
+    /// moved. The other replies become errors.
     pub(crate) fn reject_unconfirmed(&mut self, unconfirmed: &[UnackedWrite]) {
         let mut lost = Vec::new();
         for write in unconfirmed {

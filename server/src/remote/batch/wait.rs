@@ -64,7 +64,7 @@ impl RemoteBatch {
         Some(wait.until.map_or(at, |until| until.min(at)))
     }
 
-    /// Ends a WAIT whose time is over although an owner has not replied yet.
+    /// Ends a WAIT whose time is over although an owner has not replied yet. Returns whether it did.
     pub(crate) fn end_late_wait(&mut self, now: Instant) -> bool {
         let is_late = matches!(self.kind, Kind::Wait(wait) if wait.is_over(now));
         if is_late {

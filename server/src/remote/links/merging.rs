@@ -188,7 +188,7 @@ impl Links {
         }
     }
 
-    /// Counts the reads that were merged since the last call.
+    /// Adds the reads that were merged since the last call to the statistics and to hot-key detection.
     pub(crate) fn count_merged(&mut self, store: &Store, stats: &WorkerStats) {
         for sample in self.merged.samples.iter_mut().filter(|sample| sample.reads > 0) {
             let db = usize::from(sample.db);

@@ -71,7 +71,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// `origin` is a random number that no other worker in the cluster has.
+    /// Creates links without connections. `origin` is a random number that no other worker in the cluster has.
     pub(crate) fn new(origin: u64) -> Self {
         Self {
             origin,
@@ -208,7 +208,8 @@ impl Links {
         &self.link(peer).out
     }
 
-    /// Removes from the queue the `len` bytes that the socket has accepted.
+    /// Removes from the queue the `len` bytes that the socket has accepted. Wakes the batches that wait for room, once
+    /// the queue is less than half full.
     pub(crate) fn sent(&mut self, peer: PeerIndex, len: usize) {
         let link = self.link(peer);
         link.written += len as u64;
@@ -421,9 +422,9 @@ pub(crate) enum Decision {
     Down,
     /// The chosen replica cannot be reached.
     Unreachable,
-    /// To this node's store.
+    /// The request runs on this node.
     Here,
-    /// To a peer.
+    /// The request is sent to this peer.
     Peer(PeerIndex),
 }
 
@@ -903,7 +904,7 @@ fn schedule_retry(remote: &mut RemoteBatch, now: Instant) -> Instant {
 }
 
 impl Links {
-    /// Lets a batch pause before its next attempt.
+    /// Schedules a batch's next attempt after a backoff. Fails its waiting requests instead if too many bytes wait.
     pub(crate) fn pause(&mut self, key: RemoteBatchKey, now: Instant) {
         if let Some(mut remote) = self.borrow(key) {
             self.hold_up(&mut remote, now);
@@ -937,7 +938,8 @@ impl Links {
         self.remote(key)
     }
 
-    /// Parks requests that could not be sent, until a route changes or the backoff ends.
+    /// Parks requests that could not be sent, until a route changes or the backoff ends. Fails them instead if that
+    /// would exceed `PARKED_BYTES_MAX`.
     fn hold_up(&mut self, remote: &mut RemoteBatch, now: Instant) {
         // A transaction over several slots grows with each stage.
         let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
@@ -952,7 +954,7 @@ impl Links {
         self.tick_by(at);
     }
 
-    /// Makes sure that the timer task runs at that time.
+    /// Makes the timer task run no later than `at`.
     fn tick_by(&mut self, at: Instant) {
         if at < self.next_tick {
             self.next_tick = at;
@@ -960,7 +962,7 @@ impl Links {
         }
     }
 
-    /// Notifies the timer task if it has to run earlier than [`Links::next_tick`] returned.
+    /// Returns the signal that wakes the timer task if it has to run before [`Links::next_tick`].
     pub(crate) fn earlier_tick(&self) -> Arc<Notify> {
         self.earlier_tick.clone()
     }
@@ -970,8 +972,8 @@ impl Links {
         self.next_tick
     }
 
-    /// Wakes the batches whose retry or deadline is due, or whose slots have other routes, and ends links to dead
-    /// peers.
+    /// Wakes the batches whose retry or deadline is due, or whose slots have other routes. Also follows changes of the
+    /// peers, shrinks idle queues, and advances the low-water mark of write ids.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
         let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);

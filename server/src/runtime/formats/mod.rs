@@ -83,7 +83,7 @@ const CONFIGURATION: [(&str, &str); 4] = [
     ("upgrade-delay", "90m"),
 ];
 
-/// Names and their texts.
+/// The lines of a golden file: maps a format's name to its example.
 type Lines = BTreeMap<String, String>;
 
 fn path_of(version: u16) -> PathBuf {
@@ -110,7 +110,8 @@ fn add_type<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, 
     }
 }
 
-/// As [`add_type`], for JSON. A stored example only has to be readable, so a field with a default may be added.
+/// Adds a JSON example for each variant within a file's type. A stored example only has to be readable, so a field with
+/// a default may be added.
 fn add_file<T: Serialize + DeserializeOwned>(lines: &mut Lines, stored: &Lines, extension: &str) {
     for (value, variants) in examples::of::<T>() {
         for name in variants.iter().map(|variant| format!("file {extension} {variant}").trim_end().to_owned()) {

@@ -47,13 +47,13 @@ use crate::{
 
 /// Time between two of the coordinator's ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
-/// Replication streams are checked every this many ticks.
+/// The interval, in ticks, of the checks of replication streams.
 const STREAMS_TICKS: u64 = 5;
-/// Idle streams send a heartbeat every this many ticks.
+/// The interval, in ticks, of the heartbeats on idle streams, and of other work that is due once a second.
 pub(super) const BEAT_TICKS: u64 = 50;
-/// The replicas that serve reads are chosen again, and losses reported, every this many ticks.
+/// The interval, in ticks, at which the replicas that serve reads are chosen again, and losses are reported.
 const READS_TICKS: u64 = 10;
-/// The catalog is compared with another member's every this many ticks.
+/// The interval, in ticks, at which the catalog is compared with that of a random member.
 const CATALOG_TICKS: u64 = 50;
 /// How many handoffs may begin in the whole cluster in one tick, if this node is idle.
 const HANDOFFS_IDLE_MAX: usize = 768;
@@ -74,7 +74,7 @@ pub(crate) enum Output {
     Forget(NodeId),
     /// Run this on a thread that may wait for the disk.
     Job(Box<dyn FnOnce() + Send>),
-    /// Tell the members that this node is gone, and end it.
+    /// Notify the members that this node has left, and shut the node down.
     Depart,
 }
 
@@ -109,7 +109,7 @@ pub(crate) struct Coordination {
 }
 
 impl Coordination {
-    /// `joined` is set for a node without seeds, which starts its cluster immediately.
+    /// Creates the coordinator. `joined` is set for a node without seeds, which starts its cluster immediately.
     pub(crate) fn new(
         replication: Arc<Replication>,
         (slots, placer): (u16, Box<dyn Placer>),
@@ -158,7 +158,7 @@ impl Coordination {
         this
     }
 
-    /// Applies the cluster's parameters, once the node has joined or started a cluster.
+    /// Applies the cluster's parameters and begins the restart, once the node has joined or started a cluster.
     pub(crate) fn enter(&mut self, joined: Joined, view: Arc<View>) {
         self.has_entered = true;
         let whole = joined.facts.whole_databases;
@@ -186,7 +186,8 @@ impl Coordination {
         self.storage.publish_routes();
     }
 
-    /// Ends a batch of inputs, and returns the actions that the caller must carry out.
+    /// Ends a batch of inputs: retries deferred orders, and publishes new routes. Returns the actions that the caller
+    /// must carry out.
     pub(crate) fn finish_batch(&mut self) -> Vec<Output> {
         self.storage.carry_out_late();
         self.storage.publish_routes();
@@ -229,7 +230,7 @@ impl Coordination {
         }
     }
 
-    /// Sends a message to one member, or to all others that are alive.
+    /// Queues a message for the member `to`. `None`: for all other live members.
     pub(crate) fn send(&mut self, to: Option<Identity>, message: Control) {
         let receivers = to.map_or_else(|| others(&self.view, &self.node).collect(), |to| vec![to]);
         self.outputs.push(Output::Send(receivers, message));
@@ -335,7 +336,8 @@ impl Coordination {
         messages.into_iter().for_each(|(to, message)| self.send(to, Control::Catalog(message)));
     }
 
-    /// Applies the settings that the catalog has changed.
+    /// Raises the cluster version if that is due, and applies the settings that have changed since `before`. Shuts the
+    /// node down if this program does not support the cluster version.
     fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
         self.node.cluster.catalog.raise_version(&self.view, &self.node.settings);
         let cluster = &self.node.settings.load().cluster;
@@ -482,8 +484,8 @@ fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
     }
 }
 
-/// Updates the storage for a new view. Called before the coordinator gets the view, because its orders refer to
-/// peers.
+/// Updates the routing's peers from a view, and closes the streams of dead peers. With a second live member, also
+/// switches the node to cluster mode, and arms the guard against freezes.
 fn take_in(view: &View, replication: &Replication) {
     let node = &replication.node;
     let routing = &node.cluster.routing;

@@ -55,7 +55,8 @@ pub(super) struct Departure {
 }
 
 impl Coordination {
-    /// Begins to leave if the node was told to: notifies the others and hands slots over to replicas in sync.
+    /// Begins a requested leave: notifies the members, and hands off the slots unless all members stop. Does nothing
+    /// while the node checks its slots after a freeze, or has to finish a restart.
     pub(super) fn begin_departure(&mut self) {
         let awaits_proof = || self.coordinator.is_thawing() || self.must_finish_restart();
         if self.departure.is_some() || !self.node.cluster.control.is_leaving() || awaits_proof() {
@@ -84,7 +85,8 @@ impl Coordination {
         }
     }
 
-    /// Ends the node once it has left, or if no other node can take its slots.
+    /// Advances a leave. Ends the node when its slots and clients have moved, or when the transfers are stuck. If no
+    /// member stays, runs the stop of the whole cluster instead.
     pub(super) fn tick_departure(&mut self) {
         // Return early unless the node is leaving, because `slots_held` scans every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };

@@ -45,7 +45,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const SLOTS_AT_ONCE: usize = 256;
 const CHANGES_AT_ONCE: usize = 50_000;
 
-/// Carries out the steps that the cluster thread asks for.
+/// Handles merge events from the cluster thread. The winning side deletes outdated keys. The losing side notifies its
+/// members, and shuts this node down.
 pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Receiver<Merge>) {
     while let Some(merge) = merges.recv().await {
         match merge {
@@ -77,7 +78,8 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
     }
 }
 
-/// Deletes the outdated keys in the slots that this node owns, and returns those slots.
+/// Deletes the outdated keys in the slots that this node owns, and returns those slots. If it deletes any key, it
+/// invalidates all client-side caches.
 fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
     let (mut slots, mut keys) = (Vec::new(), 0);
     for (slot, changes) in outdated.slots.iter().filter(|(slot, _)| *slot < SLOTS) {

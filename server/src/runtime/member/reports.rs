@@ -46,7 +46,7 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// This node's own report, if one is due.
+    /// Builds and stores this node's own report, if one is due. Also drops the reports of dead members then.
     pub(super) fn due(&mut self, node: &Node, replication: &Replication, view: &View) -> Option<Report> {
         let interval = INTERVAL.mul_f64((view.live().count() as f64 / EAGER_MEMBERS_MAX as f64).sqrt().max(1.0));
         if self.made.is_some_and(|made| made.elapsed() < interval) {
@@ -63,7 +63,7 @@ impl Reports {
         Some(report)
     }
 
-    /// Stores another member's report.
+    /// Stores another member's report, unless that member counts as dead.
     pub(super) fn note(&mut self, from: Identity, report: Report, view: &View) {
         if view.is_alive(&from) {
             let skew_ms = report.now_ms.cast_signed().saturating_sub(clock::unix_ms().cast_signed());
@@ -100,8 +100,8 @@ impl Reports {
         self.latest.get(&me)?.0.memory_bytes.checked_sub(others.map(free).sum::<Option<u64>>()?)
     }
 
-    /// Free bytes that the other members would have left if the fullest member died. `None` if a member has no limit,
-    /// or its report is missing.
+    /// Free bytes that the other members would have left if the fullest member died. Negative if they lack memory.
+    /// `None` if the node is alone, a member has no limit, or a report is missing.
     pub(super) fn headroom_bytes(&self, view: &View) -> Option<i64> {
         let mut free = 0;
         let mut fullest: Option<(u64, u64)> = None;

@@ -42,7 +42,8 @@ use crate::runtime::snapshots::{
 
 /// The interval at which a node broadcasts its offer, which lists the slots in its snapshot.
 const OFFER_EVERY: Duration = Duration::from_millis(200);
-/// How long a node waits for former members if it knows of no snapshot. They may have started at the same time.
+/// How long a node waits for former members if it knows of no snapshot, because they may have started at the same time.
+/// Also the delay before it reports a longer wait, and before it sends `Opened`.
 const GLANCE: Duration = Duration::from_secs(1);
 
 /// How long to keep waiting for slots with outdated keys. A slot may move here before its previous owner has deleted
@@ -62,7 +63,7 @@ pub(super) struct Restart {
     offered: Option<Instant>,
     /// When the last new offer came.
     arrived: Instant,
-    /// The slots that are being loaded, and whether that has succeeded.
+    /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
     /// The shutdown snapshot that this node has loaded.
@@ -159,8 +160,8 @@ impl Coordination {
         self.restart.offers.remove(&from);
     }
 
-    /// Checks whether a late member has served clients on its own since the stop, which makes the loaded snapshots
-    /// outdated.
+    /// Checks whether a late member has served clients on its own since the stop. If so, the loaded snapshots are
+    /// outdated, and all members begin to delete their strings and hashes.
     fn check_late_run(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
@@ -225,7 +226,8 @@ impl Coordination {
         }
     }
 
-    /// Whether all members that may know of snapshots have joined, or the wait for them has timed out.
+    /// Whether all members that may know of snapshots have joined, or the wait for them has timed out. Also updates
+    /// `awaits_members`, and reports a long wait as a problem.
     fn has_waited(&self) -> bool {
         let (restart, node) = (&self.restart, &self.node);
         let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
@@ -284,7 +286,8 @@ impl Coordination {
         self.node.snapshots.is_loading.store(self.restart.is_alone(), Relaxed);
     }
 
-    /// Makes this node the owner of each slot in `slots` that has no owner.
+    /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports refused
+    /// snapshots and empty slots as losses. `has_keys`: the slots were loaded from a snapshot.
     fn claim(&mut self, slots: &SlotBits, has_keys: bool) {
         let (count, remains) = (slots.iter().count() as u64, &mut self.restart.remains);
         let problems = self.node.cluster.problems.clone();
@@ -337,7 +340,8 @@ impl Coordination {
         self.outputs.extend(job.map(|job| Output::Job(Box::new(job))));
     }
 
-    /// The job that updates the `.run` file. `None` while an earlier one runs, which may be for as long as a disk hangs.
+    /// The job that updates the `.run` file. `None` if the file is up to date, the node does not serve, or an earlier
+    /// job still runs, which may be for as long as a disk hangs.
     fn recording(&mut self) -> Option<impl FnOnce() + Send + use<>> {
         let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
         let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };

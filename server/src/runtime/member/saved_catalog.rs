@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// The file's content, as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::runtime) struct Content {
-    /// As [`Head::cluster_version`].
+    /// The cluster's version when the file was written.
     cluster_version: u16,
     /// The configuration, when it was last applied.
     configured: Configured,
@@ -36,14 +36,15 @@ struct Head {
     cluster_version: u16,
 }
 
-/// The file, and what it contains.
+/// The catalog file: its path, its last content, and the saved entries that the node has yet to restore.
 pub(crate) struct CatalogFile {
     path: String,
     written: Option<Content>,
     remembered: Option<Remembered>,
 }
 
-/// Reads the catalog file. `versions` is the range of cluster versions that this program supports.
+/// Reads the catalog file. `None`: there is none. `versions` is the range of cluster versions that this program
+/// supports.
 fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
     let unreadable = |error: &dyn Display| {
         format!("cannot read {path}: {error}; without this file the node starts with its configured users")
@@ -60,7 +61,8 @@ fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
 }
 
 impl CatalogFile {
-    /// Reads the catalog file, which is beside the `.cluster` file.
+    /// Reads the catalog file, which is beside the `.cluster` file. Deletes it instead if the node has no saved
+    /// cluster.
     ///
     /// # Errors
     /// The file cannot be read. The node must not start then, because the file may contain its only password.
@@ -131,7 +133,7 @@ impl CatalogFile {
         let content = Content { cluster_version, configured, changes };
         if self.written.as_ref() != Some(&content) {
             let (path, text) = (self.path.clone(), serde_json::to_string_pretty(&content)?);
-            // Disks may be slow, and this thread accepts connections.
+            // Write in another thread, because a slow disk must not delay expiry and eviction on this one.
             tokio::task::spawn_blocking(move || disk::replace_text(path.as_ref(), &text)).await??;
             self.written = Some(content);
         }

@@ -18,7 +18,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// A member counts as busy for this long after its last message.
 const BUSY_FOR: Duration = Duration::from_millis(500);
 
-/// Runs as long as the cluster thread.
+/// Exchanges `Busy` and `Kill` messages, and marks busy members in the routing. Runs as long as the cluster thread.
 pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Receiver<(Identity, Control)>) {
     let tell_others = |message: Control| {
         let view = net.view();

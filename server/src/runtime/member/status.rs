@@ -45,7 +45,8 @@ pub(super) struct Statuses {
     rebalancing: Option<Begun>,
     /// When each member was first seen (Unix time in ms).
     met_ms: HashMap<Identity, u64>,
-    /// The number of slots without an owner at the last status, and the last such number that was stable enough to log.
+    /// The number of slots without an owner at the last status. `orphans_logged` is the last number that two updates in
+    /// a row have seen.
     orphans_seen: usize,
     orphans_logged: usize,
 }
@@ -81,7 +82,8 @@ struct Share {
 }
 
 impl Statuses {
-    /// Makes a status if one is due.
+    /// Publishes a new status if one is due. Also gives the store the number of owners, and sends `+switch-master` to
+    /// the clients of the sentinel port if their master has changed.
     pub(super) fn publish(
         &mut self,
         node: &Arc<Node>,
@@ -119,7 +121,7 @@ impl Statuses {
         }
     }
 
-    /// Logs the slots without an owner, once their number has stopped changing.
+    /// Logs the number of slots without an owner, if it has grown and then stopped changing.
     fn log_orphans(&mut self) {
         let orphans = self.slots.progress.orphans;
         if std::mem::replace(&mut self.orphans_seen, orphans) == orphans
@@ -205,7 +207,8 @@ impl Statuses {
         }
     }
 
-    /// The amount that is left to move, and the speed so far.
+    /// Estimates the progress of a rebalancing, and logs its end. `copying` and `held` count the slots that this node
+    /// is copying, and that it owns or replicates.
     fn rebalancing(&mut self, node: &Node, copying: usize, held: usize) -> Rebalancing {
         let slots_left = self.slots.left;
         if slots_left == 0 {
@@ -303,7 +306,8 @@ fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &m
     ranges
 }
 
-/// Slots whose owner or replicas differ from those in a placement for the current members.
+/// Counts the slots whose owner or replicas differ from the placement. All slots count while there is no placement for
+/// the current members.
 fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
     let table = coordinator.table();
     let Some(placement) = coordinator.placement() else {

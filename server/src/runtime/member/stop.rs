@@ -135,6 +135,8 @@ impl Coordination {
         true
     }
 
+    /// Records which members have stopped together, so that the node saves a snapshot. Only logs a warning if that
+    /// snapshot could be outdated.
     fn end_stop(&mut self, have_all_parked: bool) {
         let (is_cut_off, awaits_proof) = (self.stop.is_cut_off, self.coordinator.awaits_proof());
         if let Verdict::Flush(doubt) = prove(Facts::Stopping { have_all_parked, is_cut_off, awaits_proof }) {

@@ -18,11 +18,12 @@ use super::{
 };
 use crate::runtime::limits;
 
-/// Messages or events that are handled before other work.
+/// The largest number of messages or events that are handled in a row before other work.
 const TAKEN_AT_ONCE: usize = 64;
 
 impl Coordination {
-    /// Runs until the node shuts down.
+    /// Waits until the node has joined a cluster. Then passes views, messages, storage events and ticks to the
+    /// coordinator, until the node shuts down.
     pub(super) async fn run(
         mut self,
         mut net: ClusterNet,
@@ -92,7 +93,7 @@ impl Coordination {
         }
     }
 
-    /// Makes the report for the other members and the status for operators, if they are due.
+    /// Checks the resource limits, sends the report to the other members, and publishes the status, each if it is due.
     pub(super) fn publish(&mut self, statuses: &mut Statuses, net: &ClusterNet) {
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             limits::raise_problems(&self.node, self.view.live().count());
@@ -113,7 +114,8 @@ async fn ordered_to_leave(node: &Node) {
     }
 }
 
-/// Sends the cluster thread's heartbeats to the frozen-node guard.
+/// Sends the cluster thread's heartbeats to the guard against freezes. Blocks that thread while the node is stalled, so
+/// that the other members declare the node dead.
 pub(super) async fn beat(node: Arc<Node>) {
     let mut stalls = StallWatch::default();
     let period = Duration::from_millis(BEAT_INTERVAL_MS);

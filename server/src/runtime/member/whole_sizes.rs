@@ -13,7 +13,7 @@ const LOCK_PATIENCE: Duration = Duration::from_millis(2);
 #[derive(Clone, Copy, Debug, Default)]
 struct Size {
     slot: u16,
-    /// The mean of the latest estimates, because each comes from a sample.
+    /// A moving average of the estimates, because each comes from a sample.
     bytes: u64,
     announced_bytes: u64,
 }

@@ -45,7 +45,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct LastRun {
     pub(crate) cluster: ClusterId,
     pub(crate) run: Run,
-    /// See [`Offer::was_cut_off`].
+    /// Whether the node had no quorum when it wrote the file.
     pub(crate) is_cut_off: bool,
     /// When the run ended gracefully (Unix time in ms), and the members that stayed.
     pub(crate) ended: Option<(u64, Vec<Run>)>,
@@ -90,8 +90,8 @@ pub(crate) fn stop_path(settings: &Settings) -> Option<PathBuf> {
     own_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
 }
 
-/// Takes over the files that another node has left in `dir`, unless a node is running there. Each node holds the
-/// returned shared lock while it runs.
+/// Locks `dir`, and first takes over the files that another node has left there, unless a node is running there. The
+/// caller holds the returned shared lock while the node runs. `None`: the node keeps no files, or got no lock.
 pub(crate) fn move_in(settings: &Settings) -> Option<File> {
     settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
     let (own, dir) = (own_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
@@ -180,7 +180,8 @@ pub(crate) struct Remains {
 }
 
 impl Remains {
-    /// Reads the headers of the files.
+    /// Reads the `.run` file and the snapshots' headers, and chooses the snapshot to load. Sets an unusable shutdown
+    /// snapshot aside. In `saved`, clears `is_leaving` of the members that are expected back.
     ///
     /// # Errors
     /// The node is alone, and cannot use its `dump.rdb`. It must not start then, because it would replace the file.
@@ -230,7 +231,8 @@ impl Remains {
         Ok(remains)
     }
 
-    /// Accepts a snapshot file for loading, or records why it is refused.
+    /// Accepts a snapshot file for loading, or records why it is refused. `has_successor`: a newer snapshot exists.
+    /// Fails if the file is the `dump.rdb` of a node that is alone, and cannot be read as such.
     fn consider(&mut self, settings: &Settings, path: &Path, has_successor: bool) -> Result<(), String> {
         let is_dump = path == dump_path(settings);
         let is_required = is_dump && self.is_alone;
@@ -278,7 +280,7 @@ impl Remains {
         Ok(())
     }
 
-    /// Records that a snapshot is not used.
+    /// Records why the snapshot at `path` is not used. Also renames the shutdown snapshot, if any, to `*.unused.rdb`.
     pub(crate) fn refuse(&mut self, settings: &Settings, path: &Path, reason: &dyn Display) {
         self.refusals.push(format!("{} is not loaded: {reason}", path.display()));
         set_stop_aside(settings);

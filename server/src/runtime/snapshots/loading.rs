@@ -138,6 +138,7 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
     Ok(())
 }
 
+/// Whether `maxmemory-policy` forbids evicting some or all keys.
 fn keeps_keys(settings: &Settings) -> bool {
     !settings.maxmemory_policy.name().starts_with("allkeys")
 }
@@ -263,8 +264,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Whether there is memory for another key. The limit has a margin, so that a node that was full can load its own
-    /// snapshot.
+    /// Whether there is memory for another key. May wait for compression. The limit has a margin, so that a node that
+    /// was full can load its own snapshot. Fails if a single node is full, and its policy forbids dropping keys.
     fn has_room(&mut self, key: &[u8]) -> Result<bool, LoadError> {
         let memory = &self.node.memory;
         if !memory.is_limited() {

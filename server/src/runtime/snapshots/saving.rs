@@ -37,9 +37,9 @@ use super::{
 
 /// How often the save points are checked.
 const TICK: Duration = Duration::from_secs(1);
-/// After a failure a save point waits this long, as in Redis.
+/// After a failure, the next automatic save begins at least this long after the failed one began, as in Redis.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// An automatic save waits for this many times the duration of the last save, so that the disk is mostly idle.
+/// Automatic saves begin at least this many times the last save's duration apart, so that the disk is mostly idle.
 const REST_FACTOR: u32 = 4;
 /// The bytes that are written at once.
 const WRITE_LEN: usize = 128 * 1024;
@@ -66,6 +66,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// Whether a save is requested or due, and allowed. Also reports the last failure as a problem.
 fn begins_now(node: &Node) -> bool {
     let (settings, changes, state) = (node.settings.load(), node.changes(), node.snapshots.state.lock());
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;

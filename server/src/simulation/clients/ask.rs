@@ -112,14 +112,14 @@ pub(in crate::simulation) struct Call {
 
 /// The TTLs of keys.
 const TTL_MS: std::ops::Range<u64> = 300..20_000;
-/// Half of the commands use one of this many keys.
+/// Half of the commands use the hot key of one of the first slots. This is the number of those slots.
 const HOT_KEYS: u16 = 4;
 /// The number of cold keys in each slot.
 const COLD_KEYS: u8 = 16;
 /// The number of slots in one command, and of commands in one pipeline.
 const SEVERAL: std::ops::Range<usize> = 2..6;
 
-/// Chooses a slot. Some are chosen more often than others.
+/// Chooses a slot: half of the time one of the first `HOT_KEYS` slots, otherwise any.
 pub(super) fn draw_slot(random: &mut fastrand::Rng, slots: u16) -> u16 {
     if random.bool() { random.u16(..HOT_KEYS) } else { random.u16(..slots) }
 }

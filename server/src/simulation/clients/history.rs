@@ -63,7 +63,7 @@ pub(in crate::simulation) struct History {
     queues: Queues,
     /// The values that the caching client has, by the names of their keys.
     pub(super) cache: BTreeMap<String, (Subject, Option<i64>)>,
-    /// The slots whose cold keys have to be written once.
+    /// The number of slots whose cold keys have not been written yet.
     pub(in crate::simulation) unfilled: u16,
     /// Commands with a TTL whose deadlines were not checked yet.
     pub(in crate::simulation) timed: Vec<Timed>,

@@ -171,7 +171,7 @@ impl Client {
                 Some(call) => self.ask(call, &mut connection, node, application, now),
                 None => State::Idle { until_ms: now.ms },
             },
-            // As in `net/connection/waiting.rs`.
+            // Models `wait_blocked` of a real connection: the command times out, gets its reply, or follows its slot.
             State::Blocked(call, mut blocked, since_ms) => {
                 if blocked.timeout_ms.is_some_and(|timeout_ms| now.ms >= since_ms + timeout_ms) {
                     blocked.time_out(&node.node);

@@ -67,8 +67,9 @@ const STREAMS: u16 = 2;
 /// The longest time for which a node loads or deletes a snapshot.
 const JOB_MS_MAX: u64 = 3_000;
 const BUS_PORT: u16 = 16379;
-/// The same timings as in `thread/driver.rs`.
+/// How long a node keeps running after it has announced its departure, as in `thread/driver.rs`.
 const DEPARTURE_MS: u64 = 500;
+/// How often a restarted node that is in a cluster asks its seeds again.
 const LOOK_AGAIN_MS: u64 = 30_000;
 /// The pause between two attempts to join, and to reach a member whose address refuses connections.
 const JOIN_PAUSE_MS: u64 = 300;
@@ -407,7 +408,7 @@ impl SimNode {
         replies_of(&reply).remove(0)
     }
 
-    /// As [`Self::run_in`], on a connection of its own.
+    /// Runs a command in a new session on this node's own data, at a time before all deadlines.
     pub(super) fn run_alone(&self, line: &str) -> Value {
         self.run_in(&mut self.session(), line)
     }

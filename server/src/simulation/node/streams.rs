@@ -15,7 +15,7 @@ use rondache_store::replicate::outgoing::Outgoing;
 use super::{Now, SimNode};
 use crate::replication::apply::Applier;
 
-/// As in `replication/link.rs`.
+/// The pause before a broken stream connects again, as in `replication/link.rs`.
 const REDIAL_DELAY_MS: u64 = 200;
 const WRITE_LEN_MAX: usize = 512 * 1024;
 

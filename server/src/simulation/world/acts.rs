@@ -35,7 +35,7 @@ impl World {
         self.hosts[host].inbox.clear();
     }
 
-    /// Ends a node's process.
+    /// Ends a node's process, with its wires and its clients' connections. Its disk loses what was not synced.
     pub(super) fn end(&mut self, host: usize) {
         let Some(node) = self.hosts[host].node.take() else { return };
         self.hosts[host].inbox.clear();
@@ -70,7 +70,7 @@ impl World {
         hosts.collect()
     }
 
-    /// A random host of [`World::staying`].
+    /// A random host whose node is a member and is not leaving.
     pub(in crate::simulation) fn some_host(&mut self) -> usize {
         let staying = self.staying();
         self.random.choice(staying).expect("scenarios leave some nodes")
@@ -128,6 +128,7 @@ impl World {
         }
     }
 
+    /// Sends SIGTERM to a node, unless fewer than three would stay.
     pub(in crate::simulation) fn leave(&mut self, host: usize) {
         if self.staying().len() > 3 {
             self.terminate(host);

@@ -54,7 +54,8 @@ impl Key {
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     keys: Vec<Key>,
-    /// Hosts, each with a key that was outdated while the host was frozen. It is read there as soon as that is possible.
+    /// Pairs of a host and the index of a key that was outdated while the host was frozen. The key is read at that host
+    /// as soon as the host executes its slot.
     missed: Vec<(usize, usize)>,
     /// The time of each node's latest reported loss before the round.
     losses_before_ms: Vec<u64>,

@@ -11,6 +11,7 @@ const OLD: (u16, u16) = VERSIONS;
 const NEW: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
 
 impl World {
+    /// Upgrades, rolls back, upgrades again, raises the cluster version, and checks that the old program cannot join.
     /// `fault` causes one fault, and lets the cluster recover.
     pub(in crate::simulation) fn upgrade(&mut self, fault: fn(&mut Self)) {
         for program in [NEW, OLD, NEW] {

@@ -256,8 +256,8 @@ impl World {
         }
     }
 
-    /// Checks that replicas have the same data as their owners. The cluster must have settled, and the clients must be
-    /// stopped.
+    /// Checks that replicas have the same data as their owners, that no other node has any, and that no deadline is too
+    /// late. The cluster must have settled, and the clients must be stopped.
     pub(in crate::simulation) fn check_replicas(&mut self) {
         self.run_while(ABANDONED_MAX_MS, |world| world.leftover().is_some());
         if let Some((slot, host)) = self.leftover() {
