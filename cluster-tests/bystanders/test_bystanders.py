@@ -273,6 +273,16 @@ class Time(Case):
         nodes[0].client()("PUBLISH", "news", bytes(10 * MIB))
         self.assertEqual(len(subscriber.reply()[2]), 10 * MIB)
 
+    def test_time_of_a_request_grows_only_with_its_length(self):
+        nodes = self.start(2, "--threads 1 --replicas 1")
+        own_tags = [tag for tag in range(100) if Client(nodes[0].port + 1000)("GET", tag) is None][:2]
+        with self.harmless(nodes[0]):
+            words = (word for tag in own_tags for at in range(25_000) for word in (f"{{{tag}}}{at}", 1))
+            self.assertEqual(nodes[0].client()("MSET", *words), "OK")
+            (monitor := nodes[0].client())("MONITOR")
+            self.assertIsInstance(nodes[0].client()("HELLO", 2, *["x"] * 40_000), Refusal)
+            monitor.socket.close()
+
     def test_large_collections_move_and_are_saved_and_freed_in_pieces(self):
         (node,) = self.start(1, "--threads 1")
         client = node.client(8)

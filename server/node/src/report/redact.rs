@@ -11,7 +11,7 @@ pub(crate) const REPLACEMENT: &[u8] = b"(redacted)";
 pub(crate) fn hides(spec: &CommandSpec, args: &Args<'_>, index: usize) -> bool {
     match spec.subcommand(args.get(1)).map_or(spec.secrets, |(_, subcommand)| subcommand.secrets) {
         SecretArgs::From(first) => index >= usize::from(first),
-        SecretArgs::AfterAuth => (2..index).any(|before| args.is(before, "auth") && index <= before + 2),
+        SecretArgs::AfterAuth => (index.saturating_sub(2).max(2)..index).any(|before| args.is(before, "auth")),
         SecretArgs::Settings => index >= 3 && index % 2 == 1 && is_secret_parameter(args.get(index - 1)),
         SecretArgs::None => false,
     }

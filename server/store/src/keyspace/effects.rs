@@ -189,10 +189,9 @@ impl<'s> Keyspace<'s> {
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let retention = self.options.retention;
         let forwarded = self.circumstances.write_id.zip(reply).map(|(id, reply)| Forwarded { id, reply, retention });
-        for (index, item) in pending.items().iter().enumerate() {
-            let slot = item.slot;
-            let is_first_of_slot = pending.items()[..index].iter().all(|earlier| earlier.slot != slot);
-            if !is_first_of_slot || !self.holds(usize::from(slot) % SHARDS) {
+        pending.sort_by_slot();
+        for slot in pending.items().chunk_by(|a, b| a.slot == b.slot).map(|run| run[0].slot) {
+            if !self.holds(usize::from(slot) % SHARDS) {
                 continue;
             }
             let shard = self.shard_mut(usize::from(slot) % SHARDS);

@@ -63,7 +63,7 @@ struct Span<'a> {
 impl Span<'_> {
     /// Iterates over the effects: each one's header and encoded arguments.
     fn effects<'a>(&'a self, pending: &'a PendingEffects) -> impl Iterator<Item = (EffectHead<'a>, &'a [u8])> + Clone {
-        pending.items().iter().filter(|item| item.slot == self.slot).zip(self.before + 1..).map(|(item, seq)| {
+        pending.of_slot(self.slot).iter().zip(self.before + 1..).map(|(item, seq)| {
             let write = if seq == self.at.seq { self.write } else { None };
             let at = SlotPosition { epoch: self.at.epoch, seq };
             (EffectHead { slot: self.slot, at, db: item.db, now_ms: item.now_ms, write }, pending.words(item))
@@ -87,14 +87,14 @@ impl Shard {
             id,
             reply: Some(reply).filter(|reply| reply.len() <= REPLY_LEN_MAX),
         });
-        let mine = || pending.items().iter().filter(|item| item.slot == slot);
-        let last = mine().next_back()?;
+        let mine = pending.of_slot(slot);
+        let last = mine.last()?;
         if let (Some(write), Some(Forwarded { retention, .. })) = (&write, forwarded) {
             slots.recent.put(slot, retention, write);
         }
         let state = slots.state_mut(slot);
         let before = state.at;
-        state.at.seq += mine().count() as u64;
+        state.at.seq += mine.len() as u64;
         let at = state.at;
         if state.replicas.is_empty() {
             return Some(at);

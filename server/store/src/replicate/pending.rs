@@ -52,6 +52,18 @@ impl PendingEffects {
         self.words.len() + size_of_val(self.items.as_slice())
     }
 
+    /// Keeps the order within each slot.
+    pub(crate) fn sort_by_slot(&mut self) {
+        self.items.sort_by_key(|item| item.slot);
+    }
+
+    /// The effects of one slot. They must be sorted by slot.
+    #[inline]
+    pub(crate) fn of_slot(&self, slot: u16) -> &[Pending] {
+        let rest = &self.items[self.items.partition_point(|item| item.slot < slot)..];
+        &rest[..rest.partition_point(|item| item.slot == slot)]
+    }
+
     pub(crate) fn items(&self) -> &[Pending] {
         &self.items
     }
