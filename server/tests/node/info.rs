@@ -68,7 +68,9 @@ fn resetstat_resets_the_counters() {
     let node = NodeProcess::alone(&[]);
     let mut connection = node.connect();
     redis::cmd("GET").arg("nothing").exec(&mut connection).unwrap();
+    redis::cmd("INCR").arg("unsaved").exec(&mut connection).unwrap();
     redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut connection).unwrap();
+    assert_eq!(field(&info(&mut connection, &["persistence"]), "rdb_changes_since_last_save"), "1");
     assert_eq!(field(&info(&mut connection, &["stats"]), "keyspace_misses"), "0");
 }
 

@@ -196,11 +196,11 @@ impl WorkerStats {
                 times.reset();
             }
         }
+        // `changes` stays, because the next snapshot is due by it.
         let plain = [
             &self.executed,
             &self.hits,
             &self.misses,
-            &self.changes,
             &self.expired,
             &self.expired_fields,
             &self.evicted,
