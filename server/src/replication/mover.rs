@@ -271,7 +271,7 @@ impl Mover {
                         let commands_per_s = replication.node.rates.commands.load(Relaxed);
                         thread::sleep(rest_after(began.elapsed(), commands_per_s));
                     }
-                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms)),
+                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms).min(REST_MAX)),
                     Step::Idle if replication.node.activity.park_if_idle() => {}
                     Step::Idle => replication.await_fills(Duration::from_millis(CARE_MS)),
                 }
@@ -337,6 +337,7 @@ impl Pace {
     /// How many ms to wait before the next bytes may be sent. 0: they may be sent now. A rate of 0 means no limit.
     pub(crate) fn wait_ms(&mut self, bytes_per_s: u64, now_ms: u64) -> u64 {
         if bytes_per_s == 0 {
+            *self = Self::new(now_ms);
             return 0;
         }
         let rate = i64::try_from(bytes_per_s).unwrap_or(i64::MAX);
@@ -389,5 +390,6 @@ mod tests {
         let mut pace = Pace::new(0);
         pace.spend(usize::MAX);
         assert_eq!(pace.wait_ms(0, 1), 0);
+        assert_eq!(pace.wait_ms(1000, 2), 0, "a later limit begins without a debt");
     }
 }
