@@ -215,7 +215,7 @@ impl World {
                 return Some(format!("host {host} has another plan than {:?}", first.identity));
             }
         }
-        let placement = first.coordinator().placement()?;
+        let Some(placement) = first.coordinator().placement() else { return Some("there is no placement".to_owned()) };
         (0..self.options.slots)
             .find_map(|slot| self.unsettled_slot(slot, placement, &first.coordinator().table().row(slot)?))
     }
