@@ -47,7 +47,9 @@ bitflags! {
         /// Not allowed while data is loaded in the background.
         const NO_ASYNC_LOADING = 1 << 19;
         /// A read to which the shield can give a lease.
-        const SHIELDED = 1 << 23;
+        const SHIELDED = 1 << 22;
+        /// A write of one key whose reply may wait for a replica, even without `write-acks` or a rule of the shield.
+        const INVALIDATES = 1 << 23;
         /// Safe to execute twice: the data ends up the same, and the second reply does not mislead the client (unlike
         /// the second reply of SETNX, SADD or ZREM). Options may change this: see
         /// [`CommandSpec::is_idempotent_call`](super::CommandSpec::is_idempotent_call).

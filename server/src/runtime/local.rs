@@ -56,7 +56,8 @@ impl LocalNode {
 
     /// Executes one request, a RESP array of strings, and appends the reply in RESP3. `name` is the command's name.
     /// Returns `false` if it refuses the request: another node owns the key or is about to, there is not exactly one
-    /// key, the command may block, `write-acks` applies to it, or the node is paused, stopping or was just frozen.
+    /// key, the command may block, its reply may have to wait for a replica, or the node is paused, stopping or was just
+    /// frozen.
     #[must_use]
     pub fn execute(&self, name: &[u8], request: &[u8], reply: &mut Vec<u8>) -> bool {
         if !self.may_run(name) {
@@ -94,14 +95,19 @@ impl LocalNode {
         }
     }
 
+    fn may_await_replicas(&self, write: Flags) -> bool {
+        let settings = self.node.settings.load();
+        let may_invalidate = write.contains(Flags::INVALIDATES) || !settings.shield.is_empty();
+        settings.cluster.write_acks > 0 || may_invalidate && self.node.cluster.routing.is_clustered()
+    }
+
     fn may_run(&self, name: &[u8]) -> bool {
         let Some(spec) = command::lookup(name).map(command::spec) else { return false };
         let waits = spec.flags.contains(Flags::BLOCKING);
-        let is_confirmed = spec.flags.contains(Flags::READONLY) || self.node.settings.load().cluster.write_acks == 0;
         let is_stopped = self.node.pause.is_set() || self.node.shutdown.is_cancelled();
         spec.single_key
             && !waits
-            && is_confirmed
+            && (spec.flags.contains(Flags::READONLY) || !self.may_await_replicas(spec.flags))
             && !is_stopped
             && (!self.node.cluster.routing.is_clustered() || self.node.cluster.guard.may_run(clock::boot_ms()))
     }
@@ -188,6 +194,15 @@ mod tests {
         assert!(!local.execute(b"SET", &whole[..whole.len() - 3], &mut reply));
         assert!(reply.is_empty());
         assert_eq!(run(&local, &["STRLEN", "k"]).as_deref(), Some(":0\\r\\n"));
+    }
+
+    #[test]
+    fn invalidations_are_refused_in_a_cluster_because_they_wait_for_a_replica() {
+        let node = Node::new(Settings::default());
+        let local = LocalNode::new(&node);
+        assert!(local.may_run(b"RELEASE"));
+        node.cluster.routing.set_clustered(true);
+        assert!(local.may_run(b"SET") && !local.may_run(b"RELEASE"));
     }
 
     #[test]

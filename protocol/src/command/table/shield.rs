@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Deletes all keys that begin with a prefix, in small steps.", "O(N) for all N keys of the database"),
     command("release", -3, Group::String)
         .syntax("key token [ABSENT seconds]")
-        .flags(&[F::WRITE, F::FAST])
+        .flags(&[F::WRITE, F::FAST, F::INVALIDATES])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])
         .docs(

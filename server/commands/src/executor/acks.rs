@@ -197,8 +197,10 @@ impl Executor<'_, '_> {
         self.ks.forget_written();
         self.ks.note_rewritten(slot);
         self.note_written(session);
-        if self.terms.guards_writes {
-            self.await_acks(from..out.len(), false);
+        // The first attempt may have deleted or replaced a protected key.
+        let may_invalidate = self.ks.is_shielding();
+        if self.terms.guards_writes || may_invalidate {
+            self.await_acks(from..out.len(), may_invalidate);
         }
     }
 }
