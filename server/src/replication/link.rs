@@ -140,7 +140,14 @@ pub(crate) async fn send(
                 Err(_) if outgoing.lag(0).records > 0 => return Err(LinkError::Silent),
                 Err(_) => continue,
             }
-            acks.for_each(KIND_ACKS, |payload| replication.on_acks(outgoing, payload))?;
+            // Each frame may ask for thousands of evictions.
+            let mut began = Instant::now();
+            while acks.for_first(1, KIND_ACKS, |payload| replication.on_acks(outgoing, payload))?.is_some() {
+                if began.elapsed() >= TURN_MIN {
+                    tokio::task::yield_now().await;
+                    began = Instant::now();
+                }
+            }
             replication.node.memory.publish();
         }
     };
@@ -204,7 +211,10 @@ pub(crate) async fn receive(
             }
             () = requests.due() => {}
         }
-        requests.put(&replication.node, &mut payload);
+        if requests.put(&replication.node, &mut payload) {
+            // A round of evictions wakes the other streams, which begin the next one. Clients must get in between.
+            turn_left = Duration::ZERO;
+        }
         replication.node.memory.publish();
     }
 }
@@ -237,13 +247,20 @@ impl FrameReader {
     }
 
     /// Calls `visit` with the payload of each complete frame, and keeps the rest. Returns the flags that all of them have.
-    fn for_each(
+    fn for_each(&mut self, kind: u8, visit: impl FnMut(&[u8]) -> Result<(), ReplicateError>) -> Result<u8, LinkError> {
+        Ok(self.for_first(usize::MAX, kind, visit)?.unwrap_or(0))
+    }
+
+    /// As `for_each`, for at most `count` frames. `None`: no frame is complete.
+    fn for_first(
         &mut self,
+        count: usize,
         kind: u8,
         mut visit: impl FnMut(&[u8]) -> Result<(), ReplicateError>,
-    ) -> Result<u8, LinkError> {
+    ) -> Result<Option<u8>, LinkError> {
         let (mut from, mut flags) = (0, None);
-        while let Some((frame, len)) = frame::decode(&self.buf[from..], PAYLOAD_LEN_MAX)? {
+        for _ in 0..count {
+            let Some((frame, len)) = frame::decode(&self.buf[from..], PAYLOAD_LEN_MAX)? else { break };
             if frame.kind != kind {
                 return Err(LinkError::Kind(frame.kind));
             }
@@ -252,7 +269,7 @@ impl FrameReader {
             *flags.get_or_insert(frame.flags) &= frame.flags;
         }
         self.buf.drain(..from);
-        Ok(flags.unwrap_or(0))
+        Ok(flags)
     }
 }
 

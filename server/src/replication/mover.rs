@@ -126,7 +126,8 @@ impl Mover {
         if self.cares.is_multiple_of(ABANDONED_EVERY) || self.replication.node.activity.is_idle() {
             self.replication.drop_abandoned();
         }
-        let swept = (0..SWEPT_SHARDS).map(|at| ((self.cares * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
+        // Downwards: a worker that counts the keys locks the shards upwards, and would wait behind each sweep in turn.
+        let swept = (0..SWEPT_SHARDS).rev().map(|at| ((self.cares * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
         swept
             .filter(|slot| *slot < slots)
             .for_each(|slot| self.replication.node.store.control(slot, |control| control.sweep()));

@@ -39,7 +39,8 @@ impl ShedRequests {
     }
 
     /// Makes room if the node is short of memory, and appends a request if one is due.
-    pub(super) fn put(&mut self, node: &Node, acks: &mut Vec<u8>) {
+    /// Returns whether the request asks for evictions.
+    pub(super) fn put(&mut self, node: &Node, acks: &mut Vec<u8>) -> bool {
         if node.memory.needs_relief() {
             blocking::with_keyspace(node, |ks, settings, rng| node.memory.relieve(ks, settings, rng));
         }
@@ -48,7 +49,9 @@ impl ShedRequests {
         if std::mem::replace(&mut self.was_behind, is_behind) != is_behind || demand.has_changed() {
             let share = demand.shares - std::mem::replace(&mut self.sent_shares, demand.shares);
             put_ack(acks, &Ack::Shed { share: share.min(SHARE_ALL.into()) as u32, is_full: demand.is_full, is_behind });
+            return share > 0;
         }
+        false
     }
 }
 
