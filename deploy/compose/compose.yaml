@@ -7,7 +7,7 @@ x-confined: &confined
   security_opt: ["no-new-privileges:true"]
 
 x-image: &image
-  image: rondache:0.1.0
+  image: rondache:0.2.0
   pull_policy: never
   # Volumes of version 0.1 belong to this user. The group may write to new ones.
   user: "10001:0"
