@@ -6,7 +6,7 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use dashmap::DashMap;
 use rondache_store::{
     Store,
-    keyspace::{Circumstances, Keyspace, Ttl},
+    keyspace::{CommandContext, Keyspace, Ttl},
     observer::NoObserver,
 };
 
@@ -25,7 +25,7 @@ fn random_keys(count: usize) -> Vec<String> {
 }
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    let circumstances = Circumstances { touch: true, ..Circumstances::at(1) };
+    let circumstances = CommandContext { touch: true, ..CommandContext::at(1) };
     Keyspace::new(store, &NoObserver, circumstances)
 }
 

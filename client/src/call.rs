@@ -123,7 +123,7 @@ impl Inner {
     #[inline]
     pub(crate) fn note_health(&self, link: &Link, outcome: &Result<Outcome, Refusal>, took: Duration) {
         match outcome {
-            Ok(Outcome::One(_) | Outcome::Many(_)) if link.breaker.is_surely_well() => {}
+            Ok(Outcome::One(_) | Outcome::Many(_)) if link.breaker.has_no_recent_failures() => {}
             Ok(Outcome::One(_) | Outcome::Many(_)) => {
                 link.breaker.record_success(Instant::now());
             }

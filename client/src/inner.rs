@@ -152,7 +152,7 @@ impl Inner {
     }
 
     /// Handles a failed refresh. It changes the state only if no topology is known, or no node accepts connections.
-    pub(crate) fn not_learnt(&self, error: &ClientError) {
+    pub(crate) fn on_refresh_failed(&self, error: &ClientError) {
         let is_unknown = matches!(*self.state.borrow(), State::Unknown);
         if is_unknown || self.with_topology(Topology::is_refused_by_all) {
             self.unreachable(error);
@@ -182,7 +182,7 @@ impl Inner {
     }
 
     /// Handles the end of the refresh task, which ended with its runtime.
-    pub(crate) fn not_refreshed(&self) {
+    pub(crate) fn on_refresh_task_ended(&self) {
         self.set_state(|state| (!matches!(state, State::Closed)).then_some(State::Unknown));
     }
 

@@ -23,7 +23,7 @@ pub(crate) fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> JoinA
 
 /// Like [`join_all`] for any number of items. Only a few hundred futures run at once.
 #[cfg(feature = "cache")]
-pub(crate) async fn join_in_turns<T, F: Future>(
+pub(crate) async fn join_in_chunks<T, F: Future>(
     mut items: impl ExactSizeIterator<Item = T>,
     work: impl Fn(T) -> F,
 ) -> Vec<F::Output> {

@@ -33,13 +33,13 @@ use crate::{
 /// The shortest time between two refreshes, so that many redirections cause only one.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If a node does not reply within this time, the next one is asked too.
-const IMPATIENCE: Duration = Duration::from_millis(150);
+const ASK_NEXT_NODE_AFTER: Duration = Duration::from_millis(150);
 
 /// Members that neither reply nor refuse may only be frozen. After this time a seed of another cluster is accepted.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// A node's reply to CLUSTER SLOTS.
-enum Learnt {
+enum SlotsReply {
     Cluster(Vec<SlotRange>),
     NoCluster,
     /// The user may not read the slot table.
@@ -116,7 +116,7 @@ impl RefreshTask {
                     sleep(INTERVAL_MIN).await;
                 }
                 Err(error) => {
-                    inner.not_learnt(&error);
+                    inner.on_refresh_failed(&error);
                     drop(inner);
                     sleep(PROBE.delay(failures, &mut fastrand::Rng::new())).await;
                     failures += 1;
@@ -131,7 +131,7 @@ impl Drop for RefreshTask {
     fn drop(&mut self) {
         if let Some(inner) = self.0.upgrade() {
             inner.refresher.runs.store(false, Ordering::Release);
-            inner.not_refreshed();
+            inner.on_refresh_task_ended();
         }
     }
 }
@@ -179,7 +179,7 @@ async fn ask_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<Link>, Cli
         if let Some(next) = remaining.next() {
             asked.spawn(async move { (ask(next.conn(), limit).await, next) });
         }
-        match timeout(IMPATIENCE, asked.join_next()).await {
+        match timeout(ASK_NEXT_NODE_AFTER, asked.join_next()).await {
             Ok(Some(Ok((Ok((id, learnt)), node)))) => {
                 if let Some(id) = id.filter(|id| !id.is_empty()) {
                     *inner.config.link.cluster_id.lock() = id;
@@ -212,7 +212,7 @@ fn candidates(inner: &Inner) -> Vec<Arc<Link>> {
 
 /// Returns a node's cluster id and its slot table. A Rondache node is asked by its own command, which works at every
 /// port, and any other server by CLUSTER SLOTS.
-async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, Learnt), ClientError> {
+async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, SlotsReply), ClientError> {
     let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
     let request = |cmd: Cmd| async move {
         match conn.request(Payload::One(&cmd), Instant::now() + limit).await {
@@ -224,26 +224,26 @@ async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, Learnt), C
         }
     };
     let id = cluster_id_in(&request(introduction()).await?);
-    let mut learnt = Learnt::NoCluster;
+    let mut learnt = SlotsReply::NoCluster;
     for command in ["RONDACHE", "CLUSTER"] {
         let reply = request(Cmd::new(command).arg("SLOTS")).await?;
         match reply.as_error().map(ServerError::parse) {
-            Some(error) if error.code() == "NOPERM" => learnt = Learnt::Forbidden,
+            Some(error) if error.code() == "NOPERM" => learnt = SlotsReply::Forbidden,
             Some(error) if error.is_retry_safe() || error.is_credentials() => return Err(ClientError::Server(error)),
             Some(_) => {}
             // The database is whole, and every node serves all of its keys.
             None if reply == Value::Null && command == "RONDACHE" => break,
-            None => return Ok((id, Learnt::Cluster(slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?))),
+            None => return Ok((id, SlotsReply::Cluster(slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?))),
         }
     }
     Ok((id, learnt))
 }
 
-fn assemble(inner: &Inner, learnt: Learnt, node: Arc<Link>) -> Topology {
+fn assemble(inner: &Inner, learnt: SlotsReply, node: Arc<Link>) -> Topology {
     let ranges = match learnt {
-        Learnt::Cluster(ranges) => ranges,
-        Learnt::NoCluster | Learnt::Forbidden => {
-            if matches!(learnt, Learnt::Forbidden) && !inner.is_ready() {
+        SlotsReply::Cluster(ranges) => ranges,
+        SlotsReply::NoCluster | SlotsReply::Forbidden => {
+            if matches!(learnt, SlotsReply::Forbidden) && !inner.is_ready() {
                 tracing::warn!(
                     "the user may not read the slot table, so commands go through a seed, which is slower: \
                      allow +rondache|slots, or +cluster|slots on other servers"

@@ -10,7 +10,7 @@ use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
 const MIB: u64 = 1 << 20;
 /// The bytes that may be in flight to a replica when its memory becomes full.
-const UNDER_WAY_BYTES: u64 = 4 * MIB;
+const IN_FLIGHT_BYTES: u64 = 4 * MIB;
 const VALUE: &[u8] = &[b'v'; 4000];
 
 fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
@@ -61,7 +61,7 @@ fn is_within(node: &NodeProcess, maxmemory: u64) -> bool {
 /// Checks that the node's memory returns to its limit. A replica accepts writes in flight, and exceeds the limit until
 /// the owners have evicted.
 fn assert_returns_to(node: &NodeProcess, maxmemory: u64) {
-    assert!(is_within(node, maxmemory + UNDER_WAY_BYTES));
+    assert!(is_within(node, maxmemory + IN_FLIGHT_BYTES));
     let began = Instant::now();
     while !is_within(node, maxmemory) {
         assert!(began.elapsed() < Duration::from_secs(10), "{} bytes are used", info(node, "used_memory"));
@@ -140,7 +140,7 @@ fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
     // Both nodes copy at the same pace, so the second one would have all keys by then, too.
     let has_all = |node: &NodeProcess| info(node, "used_memory") > 16_000 * VALUE.len() as u64;
     cluster.nodes[0].wait_until("has all keys", |node| has_all(node));
-    assert!(is_within(&cluster.nodes[1], limit + UNDER_WAY_BYTES));
+    assert!(is_within(&cluster.nodes[1], limit + IN_FLIGHT_BYTES));
     configure(&cluster.nodes[1], "maxmemory", "0");
     cluster.nodes[1].wait_until("has all keys", |node| has_all(node));
 }

@@ -18,7 +18,7 @@ const TICK: Duration = Duration::from_secs(1);
 const TICKS_PER_TABLE_CHECK: usize = 5;
 /// The SQLSTATEs after which the stream is stuck for good: the publication did not exist at that WAL position, or a row
 /// has a byte that is invalid or cannot be converted to UTF-8.
-const IMPASSABLE: [&str; 3] = ["42704", "22021", "22P05"];
+const STUCK_STREAM_SQLSTATES: [&str; 3] = ["42704", "22021", "22P05"];
 
 fn print(line: &str) -> Result<()> {
     writeln!(io::stdout(), "{line}").map_err(|error| Error::System("print", error))
@@ -126,7 +126,7 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
     *has_started = true;
     tokio::select! {
         Err(error) = passes::run(config, &cache, stream) => {
-            *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if IMPASSABLE.contains(&code.as_str()));
+            *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if STUCK_STREAM_SQLSTATES.contains(&code.as_str()));
             Err(error)
         }
         error = watch(&mut primary, config, is_slot_broken) => error,

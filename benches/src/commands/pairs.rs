@@ -30,8 +30,8 @@ use crate::stats::median;
 use super::run::DataArgs;
 
 /// How long a pair may take to connect.
-const TOGETHER_TIMEOUT: Duration = Duration::from_secs(30);
-const IDLE_LOOKS_MAX: u32 = 60;
+const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_CHECKS_MAX: u32 = 60;
 
 /// A measured pair of operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -138,13 +138,13 @@ fn plan(args: &PairsArgs, pair: &Pair, requests: u64) -> LoadPlan {
 
 fn sample(args: &PairsArgs, pair: &Pair, generator: &mut Generator) -> Result<Sample> {
     for server in &pair.servers {
-        usage::wait_until_idle(server.pid, IDLE_LOOKS_MAX)?;
+        usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
     }
     let before = [pair.servers[0].cpu_ns()?, pair.servers[1].cpu_ns()?];
     let outcome = Engine::run(&plan(args, pair, args.requests), generator, |_| ())?;
     for server in &pair.servers {
         // A replica may be behind. The rest of its work belongs to this round.
-        usage::wait_until_idle(server.pid, IDLE_LOOKS_MAX)?;
+        usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
     }
     if outcome.error_count() > 0 {
         return Err(BenchError::Refused { command: format!("load on {}", pair.name), reply: outcome.errors_text() });
@@ -220,8 +220,8 @@ fn wait_for(server: &Server, what: &str, mut holds: impl FnMut(&mut Client) -> R
     let began = Instant::now();
     let mut client = server.client()?;
     while !holds(&mut client)? {
-        if began.elapsed() > TOGETHER_TIMEOUT {
-            let reason = format!("did not come {what} within {} s", TOGETHER_TIMEOUT.as_secs());
+        if began.elapsed() > CLUSTER_FORM_TIMEOUT {
+            let reason = format!("did not come {what} within {} s", CLUSTER_FORM_TIMEOUT.as_secs());
             return Err(BenchError::Server { name: server.spec.name.clone(), reason });
         }
         std::thread::sleep(Duration::from_millis(20));

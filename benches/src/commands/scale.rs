@@ -29,7 +29,7 @@ const CONNECTIONS: usize = 48;
 const BATCHES: usize = 128;
 const FORMING_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait after a round, so that the replicas finish its work.
-const AFTERMATH: Duration = Duration::from_millis(50);
+const REPLICA_DRAIN_TIME: Duration = Duration::from_millis(50);
 
 /// The run with a hot key: its nodes, its clients, and the percentage of the reads that ask for that key.
 const HOT: (usize, usize, usize) = (6, 200, 90);
@@ -231,7 +231,7 @@ impl Cluster {
     fn spent_ns(&self, work: impl FnOnce() -> Result<()>) -> Result<Vec<u64>> {
         let before: Vec<u64> = self.servers.iter().map(Server::cpu_ns).collect::<Result<_>>()?;
         work()?;
-        std::thread::sleep(AFTERMATH);
+        std::thread::sleep(REPLICA_DRAIN_TIME);
         self.servers.iter().zip(before).map(|(server, before)| Ok(server.cpu_ns()?.saturating_sub(before))).collect()
     }
 

@@ -18,7 +18,7 @@ pub(super) const VERSIONS_MAX: usize = 4;
 
 /// Until when a value may be used. The times are Unix times, by the clock of the process that has loaded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Life {
+pub(super) struct ExpiryTimes {
     /// The end of the TTL.
     pub(super) fresh_until_ms: u64,
     /// Until this time the stale value is returned while a new one is loaded.
@@ -27,7 +27,7 @@ pub(super) struct Life {
     pub(super) kept_until_ms: u64,
 }
 
-impl Life {
+impl ExpiryTimes {
     pub(super) fn until(end_ms: u64) -> Self {
         Self { fresh_until_ms: end_ms, stale_until_ms: end_ms, kept_until_ms: end_ms }
     }
@@ -67,7 +67,7 @@ pub(super) struct Envelope {
     pub(super) version: u16,
     pub(super) load_ms: u32,
     pub(super) loaded_at_ms: u64,
-    pub(super) life: Life,
+    pub(super) life: ExpiryTimes,
     pub(super) payload: Bytes,
 }
 
@@ -101,7 +101,7 @@ impl Envelope {
                 (rest.try_get_u8().ok()?, rest.try_get_u16_le().ok()?, rest.try_get_u32_le().ok()?);
             let mut time = || rest.try_get_u64_le().ok();
             let loaded_at_ms = time()?;
-            let life = Life { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
+            let life = ExpiryTimes { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
             let len = rest.try_get_u32_le().ok()? as usize;
             (len <= rest.len()).then(|| Self {
                 codec,
@@ -126,7 +126,7 @@ mod tests {
             fields: Vec<(u8, u16, u32, [u64; 3], Vec<u8>)>, at: prop::sample::Index, xor in 1u8..
         ) {
             let envelope = |(codec, version, load_ms, times, payload): (_, _, _, [u64; 3], Vec<u8>)| {
-                let life = Life { fresh_until_ms: times[0], stale_until_ms: times[1], kept_until_ms: times[2] };
+                let life = ExpiryTimes { fresh_until_ms: times[0], stale_until_ms: times[1], kept_until_ms: times[2] };
                 Envelope { codec, version, load_ms, loaded_at_ms: !times[0], life, payload: payload.into() }
             };
             let envelopes: Vec<_> = fields.into_iter().map(envelope).collect();

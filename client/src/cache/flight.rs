@@ -17,7 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{envelope::Life, error::TableError};
+use super::{envelope::ExpiryTimes, error::TableError};
 
 /// A logical timestamp that orders the events of this process. It is a counter, because two clock readings could be
 /// equal.
@@ -33,16 +33,16 @@ impl Moment {
 
 /// A decoded value with its expiry times.
 #[derive(Clone)]
-pub(super) struct Dated<V> {
+pub(super) struct ValueWithExpiry<V> {
     pub(super) value: V,
-    pub(super) life: Life,
+    pub(super) life: ExpiryTimes,
 }
 
 /// The state of a flight, which its callers watch.
 pub(super) struct Progress<V, E> {
     /// The result of the load. It is published before the FILL ends, so that a caller whose deadline passes during the
     /// FILL still gets it.
-    pub(super) result: Option<Result<Dated<V>, TableError<E>>>,
+    pub(super) result: Option<Result<ValueWithExpiry<V>, TableError<E>>>,
     pub(super) valid_at: Moment,
     pub(super) is_over: bool,
 }
@@ -96,7 +96,7 @@ impl<V, E> Flight<V, E> {
         self.flights.lock().get(&self.name).is_some_and(|open| std::ptr::eq(open.as_ptr(), self))
     }
 
-    pub(super) fn publish(&self, result: Result<Dated<V>, TableError<E>>, valid_at: Moment) {
+    pub(super) fn publish(&self, result: Result<ValueWithExpiry<V>, TableError<E>>, valid_at: Moment) {
         self.progress.send_modify(|progress| (progress.result, progress.valid_at) = (Some(result), valid_at));
     }
 

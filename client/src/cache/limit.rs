@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::envelope::Life;
+use super::envelope::ExpiryTimes;
 
 tokio::task_local! {
     /// The permit of the loader that runs in this task.
@@ -26,7 +26,7 @@ pub(super) struct Permit {
     table: usize,
     outer: Option<Arc<Self>>,
     /// The earliest expiry of the cached values that this loader has read. Its result must not outlive them.
-    pub(super) life_max: Mutex<Life>,
+    pub(super) life_max: Mutex<ExpiryTimes>,
 }
 
 impl Permit {
@@ -47,7 +47,7 @@ impl Permit {
             .count()
     }
 
-    pub(super) fn cap_life(&self, cap: Life) {
+    pub(super) fn cap_life(&self, cap: ExpiryTimes) {
         let mut life_max = self.life_max.lock();
         *life_max = life_max.capped(cap);
     }
@@ -90,7 +90,7 @@ impl LoadLimit {
             limit,
             loan,
             outer: outer.cloned(),
-            life_max: Life::until(u64::MAX).into(),
+            life_max: ExpiryTimes::until(u64::MAX).into(),
         })
     }
 

@@ -27,15 +27,15 @@ use tracing::Instrument;
 
 use super::{
     codec::{Codec, CodecError},
-    envelope::{Envelope, Life, VERSIONS_MAX, finite, millis},
+    envelope::{Envelope, ExpiryTimes, VERSIONS_MAX, finite, millis},
     error::TableError,
-    flight::{Dated, Flight, Flights, Moment},
+    flight::{Flight, Flights, Moment, ValueWithExpiry},
     limit::Permit,
     local::LocalMemory,
     shared::Shared,
     store::{Failure, Fetched, Listener, Token, Tracked},
 };
-use crate::{join::join_in_turns, metrics::cache::TableMetrics};
+use crate::{join::join_in_chunks, metrics::cache::TableMetrics};
 
 /// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
 const JITTER: f64 = 0.1;
@@ -75,11 +75,15 @@ pub(super) struct Settings<V> {
 
 impl<V> Settings<V> {
     /// Returns the expiry times of a value whose TTL is shortened by the share `jitter`.
-    pub(super) fn life(&self, ttl: Duration, jitter: f64, now_ms: u64) -> Life {
+    pub(super) fn life(&self, ttl: Duration, jitter: f64, now_ms: u64) -> ExpiryTimes {
         let fresh_until_ms = now_ms + millis(finite(ttl).mul_f64(1.0 - jitter));
         let stale_until_ms = fresh_until_ms + millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
         let kept_until_ms = stale_until_ms.max(fresh_until_ms + millis(self.stale_if_error.unwrap_or(ttl)));
-        if ttl.is_zero() { Life::until(now_ms) } else { Life { fresh_until_ms, stale_until_ms, kept_until_ms } }
+        if ttl.is_zero() {
+            ExpiryTimes::until(now_ms)
+        } else {
+            ExpiryTimes { fresh_until_ms, stale_until_ms, kept_until_ms }
+        }
     }
 }
 
@@ -92,7 +96,7 @@ pub(super) struct LocalValue<V> {
 
 /// A loaded value that could not be stored in the nodes, and is kept briefly in this process.
 pub(super) struct Unstored<V> {
-    pub(super) dated: Dated<V>,
+    pub(super) dated: ValueWithExpiry<V>,
     pub(super) until: Instant,
     pub(super) failure: Failure,
 }
@@ -136,7 +140,7 @@ enum Next {
 }
 
 /// A loader's value. It has no envelope if it cannot be encoded.
-type Loaded<V> = (Dated<V>, Option<Envelope>);
+type Loaded<V> = (ValueWithExpiry<V>, Option<Envelope>);
 
 impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Core<K, V, E> {
     pub(super) fn new<C: Codec<V>>(cache: Arc<Shared>, settings: Settings<V>, loader: Loader<K, V, E>) -> Arc<Self> {
@@ -162,13 +166,13 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     }
 
     /// Decodes the newest envelope of a stored key that this table can use.
-    pub(super) fn open(&self, stored: &Bytes) -> Option<(Dated<V>, Envelope)> {
+    pub(super) fn open(&self, stored: &Bytes) -> Option<(ValueWithExpiry<V>, Envelope)> {
         Envelope::decode_all(stored).find_map(|envelope| {
             let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
             let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
             // Apply this table's TTL: the process that wrote the value may use a longer one.
             let life = envelope.life.capped(self.settings.life(self.settings.ttl, 0.0, envelope.loaded_at_ms));
-            Some((Dated { value, life }, envelope))
+            Some((ValueWithExpiry { value, life }, envelope))
         })
     }
 
@@ -193,7 +197,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let (mut loads, mut pause) = (JoinSet::new(), POLL_MAX / 16);
         for round in 0u64.. {
             let permit = self.cache.limit.permit(Arc::as_ptr(&self).addr(), outer.as_ref()).await;
-            let steps = join_in_turns(jobs.iter_mut(), |job| self.claim(job)).await;
+            let steps = join_in_chunks(jobs.iter_mut(), |job| self.claim(job)).await;
             let mut leased = Vec::new();
             for (job, next) in std::mem::take(&mut jobs).into_iter().zip(steps) {
                 match next {
@@ -258,7 +262,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         };
         // Keep the other versions: an invalidation would void the token. Cap their expiry at the key's TTL, so that
         // this write does not extend it.
-        let cap = Life::until(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
+        let cap = ExpiryTimes::until(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
         let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
         Next::Load(Ok((
@@ -287,7 +291,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                 vec![Err(error); count]
             }
         };
-        join_in_turns(leased.into_iter().zip(results), |((job, lease), result)| {
+        join_in_chunks(leased.into_iter().zip(results), |((job, lease), result)| {
             self.finish(job.flight, lease, result, began_at)
         })
         .await;
@@ -316,7 +320,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                 life,
                 payload,
             };
-            (Dated { value, life }, payload.ok().map(envelope))
+            (ValueWithExpiry { value, life }, payload.ok().map(envelope))
         };
         Ok(values.into_iter().map(seal).collect())
     }

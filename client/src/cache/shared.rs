@@ -13,7 +13,7 @@ use super::{
     limit::LoadLimit,
     store::{Listeners, Store},
 };
-use crate::{ClientError, join::join_in_turns, metrics::cache::TableMetrics};
+use crate::{ClientError, join::join_in_chunks, metrics::cache::TableMetrics};
 
 /// The largest number of keys whose invalidation is repeated in the background.
 const RETRIED_KEYS_MAX: usize = 100_000;
@@ -89,7 +89,7 @@ impl Shared {
 
     /// Deletes the keys once. Keys whose deletion failed stay in `names`.
     async fn delete(&self, names: &mut Vec<Bytes>) -> Result<(), ClientError> {
-        let results = join_in_turns(names.iter(), |name| self.store.delete(name)).await;
+        let results = join_in_chunks(names.iter(), |name| self.store.delete(name)).await;
         // A read during the deletion may have put the old value into local memory again.
         names.iter().for_each(|name| self.tables.each(|table| table.changed(name)));
         let mut failures = results.iter().map(Result::is_err);

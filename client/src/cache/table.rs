@@ -21,12 +21,12 @@ use tokio::{
 use super::{
     envelope::finite,
     error::{BoxError, TableError},
-    flight::{Dated, Moment, Progress},
+    flight::{Moment, Progress, ValueWithExpiry},
     limit::Permit,
     load::{Core, Job, LocalValue},
     store::Failure,
 };
-use crate::{ClientError, join::join_in_turns, metrics::TableSnapshot};
+use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot};
 
 /// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,12 +57,12 @@ struct Call {
 }
 
 /// One key of a call.
-struct Wanted<K, V, E> {
+struct KeyLookup<K, V, E> {
     key: K,
     name: Bytes,
-    found: Option<Dated<V>>,
+    found: Option<ValueWithExpiry<V>>,
     /// An expired value to fall back on if the load fails.
-    expired: Option<Dated<V>>,
+    expired: Option<ValueWithExpiry<V>>,
     /// The stored bytes, if they have to be replaced.
     due: Option<Bytes>,
     flight: Option<watch::Receiver<Progress<V, E>>>,
@@ -171,9 +171,9 @@ where
     async fn read(&self, keys: Vec<K>) -> Result<Vec<V>, TableError<E>> {
         let call = Call { began_at: Moment::now(), until: Instant::now() + self.deadline, outer: Permit::of_caller() };
         let wanted =
-            |key| Wanted { name: self.name_of(&key), key, found: None, expired: None, due: None, flight: None };
+            |key| KeyLookup { name: self.name_of(&key), key, found: None, expired: None, due: None, flight: None };
         let mut all: Vec<_> = keys.into_iter().map(wanted).collect();
-        let _ = timeout_at(call.until, join_in_turns(all.iter_mut(), |wanted| self.look_up(wanted, &call))).await;
+        let _ = timeout_at(call.until, join_in_chunks(all.iter_mut(), |wanted| self.look_up(wanted, &call))).await;
         let (hits, mut misses): (Vec<_>, Vec<_>) = all.iter_mut().partition(|wanted| wanted.found.is_some());
         let Core { cache, settings, metrics, .. } = &*self.core;
         metrics.counters.hits.add(hits.len() as u64);
@@ -198,7 +198,7 @@ where
     }
 
     /// Reads a key from the store, or else from the values that could not be stored.
-    async fn look_up(&self, wanted: &mut Wanted<K, V, E>, call: &Call) {
+    async fn look_up(&self, wanted: &mut KeyLookup<K, V, E>, call: &Call) {
         if wanted.found.is_some() {
             return;
         }
@@ -221,7 +221,7 @@ where
                 (wanted.found, wanted.due) = (Some(dated), None);
                 return;
             }
-            Some(Some((dated, _))) => self.use_aging(wanted, dated, call, now_ms),
+            Some(Some((dated, _))) => self.use_due_value(wanted, dated, call, now_ms),
             Some(None) => metrics.counters.undecodable.increment(),
             None => {}
         }
@@ -235,7 +235,7 @@ where
     }
 
     /// Decides whether a value that is due is returned at once, or only if its reload fails.
-    fn use_aging(&self, wanted: &mut Wanted<K, V, E>, dated: Dated<V>, call: &Call, now_ms: u64) {
+    fn use_due_value(&self, wanted: &mut KeyLookup<K, V, E>, dated: ValueWithExpiry<V>, call: &Call, now_ms: u64) {
         let (life, since_failure) =
             (dated.life, self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed()));
         if now_ms >= life.kept_until_ms {
@@ -254,7 +254,7 @@ where
     }
 
     /// Starts loads in the background for up to `count_max` values that are due.
-    fn refresh(&self, hits: &[&mut Wanted<K, V, E>], count_max: usize) {
+    fn refresh(&self, hits: &[&mut KeyLookup<K, V, E>], count_max: usize) {
         let jobs = hits.iter().filter(|hit| hit.due.is_some()).filter_map(|hit| {
             let (flight, is_new) = self.core.flights.join(&hit.name);
             is_new.then(|| Job { key: hit.key.clone(), flight, stored: hit.due.clone(), may_wait: true })
@@ -264,7 +264,7 @@ where
     }
 
     /// Starts or joins the loads of the missed keys, and waits until each key has a value.
-    async fn wait_for(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) -> Result<(), TableError<E>> {
+    async fn wait_for(&self, misses: &mut [&mut KeyLookup<K, V, E>], call: &Call) -> Result<(), TableError<E>> {
         loop {
             self.join_flights(misses, call);
             let until = call.until.min(Instant::now() + REREAD_INTERVAL);
@@ -277,11 +277,12 @@ where
             if misses.iter().all(|wanted| wanted.found.is_some()) {
                 return Ok(());
             }
-            let _ = timeout_at(call.until, join_in_turns(misses.iter_mut(), |wanted| self.look_up(wanted, call))).await;
+            let _ =
+                timeout_at(call.until, join_in_chunks(misses.iter_mut(), |wanted| self.look_up(wanted, call))).await;
         }
     }
 
-    fn join_flights(&self, misses: &mut [&mut Wanted<K, V, E>], call: &Call) {
+    fn join_flights(&self, misses: &mut [&mut KeyLookup<K, V, E>], call: &Call) {
         // A batch loader that reads its own table must not wait for other loads: it could deadlock on a key of its own
         // batch, or of a batch that waits for it.
         let depth = call.outer.as_ref().map_or(0, |outer| outer.depth_in(Arc::as_ptr(&self.core).addr()));
@@ -302,7 +303,7 @@ where
     }
 
     /// Takes the result of a key's flight if it is valid for this call. Leaves a flight that is over.
-    fn take_result(&self, wanted: &mut Wanted<K, V, E>, call: &Call) -> Result<(), TableError<E>> {
+    fn take_result(&self, wanted: &mut KeyLookup<K, V, E>, call: &Call) -> Result<(), TableError<E>> {
         let Some(flight) = wanted.flight.take() else { return Ok(()) };
         let progress = flight.borrow();
         let result = match &progress.result {
@@ -320,8 +321,8 @@ where
 
     fn settle(
         &self,
-        wanted: &mut Wanted<K, V, E>,
-        result: Result<Dated<V>, TableError<E>>,
+        wanted: &mut KeyLookup<K, V, E>,
+        result: Result<ValueWithExpiry<V>, TableError<E>>,
     ) -> Result<(), TableError<E>> {
         let expired = |error| {
             wanted.expired.take().inspect(|_| self.core.metrics.counters.stale_on_error.increment()).ok_or(error)

@@ -18,7 +18,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// A connection after the handshake, with the bytes that were read after its replies.
-pub(crate) struct Greeted<S> {
+pub(crate) struct Handshaken<S> {
     pub(crate) stream: S,
     pub(crate) decoder: ReplyDecoder,
     pub(crate) rest: Vec<u8>,
@@ -26,9 +26,9 @@ pub(crate) struct Greeted<S> {
 
 /// A connection without or with TLS.
 pub(crate) enum Connected {
-    Plain(Greeted<TcpStream>),
+    Plain(Handshaken<TcpStream>),
     #[cfg(feature = "tls")]
-    Tls(Box<Greeted<tokio_rustls::client::TlsStream<TcpStream>>>),
+    Tls(Box<Handshaken<tokio_rustls::client::TlsStream<TcpStream>>>),
 }
 
 /// Connects. TLS and the handshake included, this takes at most `connect_timeout`.
@@ -51,7 +51,11 @@ async fn connect_untimed(addr: &Seed, link: &LinkConfig) -> Result<Connected, Li
 }
 
 /// Sends all commands of the handshake in one write, and checks the replies.
-async fn greet<S: Stream>(mut stream: S, link: &LinkConfig, greeting: &[(Cmd, bool)]) -> Result<Greeted<S>, LinkError> {
+async fn greet<S: Stream>(
+    mut stream: S,
+    link: &LinkConfig,
+    greeting: &[(Cmd, bool)],
+) -> Result<Handshaken<S>, LinkError> {
     let mut out = Vec::new();
     greeting.iter().for_each(|(cmd, _)| cmd.encode_to(&mut out));
     stream.write_all(&out).await?;
@@ -77,7 +81,7 @@ async fn greet<S: Stream>(mut stream: S, link: &LinkConfig, greeting: &[(Cmd, bo
         return Err(LinkError::OtherCluster);
     }
     *pinned = id;
-    Ok(Greeted { stream, decoder, rest })
+    Ok(Handshaken { stream, decoder, rest })
 }
 
 /// Returns the request for a node's cluster id. Every user may send it, and other servers refuse it.

@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     End, Shared,
-    connect::{self, Connected, Greeted, Stream},
+    connect::{self, Connected, Handshaken, Stream},
     queue::Status,
 };
 use crate::error::LinkError;
@@ -158,7 +158,7 @@ struct Watch {
 }
 
 impl<'a, S: Stream> Pump<'a, S> {
-    fn new(shared: &'a Shared, greeted: Greeted<S>) -> Self {
+    fn new(shared: &'a Shared, greeted: Handshaken<S>) -> Self {
         let now = Instant::now();
         let check_at = now + check_interval(shared.link.silence_max);
         let mut input = greeted.rest;
@@ -359,7 +359,7 @@ impl<'a, S: Stream> Pump<'a, S> {
         }
         let idle = !waits && was_quiet && !self.watch.written_since_check;
         if idle {
-            queue.enqueue_unattended(now + link.keepalive, b"*1\r\n$4\r\nPING\r\n");
+            queue.enqueue_without_caller(now + link.keepalive, b"*1\r\n$4\r\nPING\r\n");
             // The PING is written the next time that the driver runs.
             cx.waker().wake_by_ref();
         }

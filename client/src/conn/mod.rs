@@ -127,7 +127,7 @@ impl Conn {
         let driver = {
             let mut queue = self.queue();
             queue.status = Status::Closed;
-            queue.rouse()
+            queue.take_driver_waker()
         };
         if let Some(driver) = driver {
             driver.wake();

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     Bytes, Cmd,
     config::LinkConfig,
-    conn::connect::{Connected, Greeted, Stream, connect},
+    conn::connect::{Connected, Handshaken, Stream, connect},
     error::{ClientError, LinkError, ServerError},
     inner::{Inner, closed},
     policy::Backoff,
@@ -145,11 +145,11 @@ impl Session {
 
     async fn serve<S: Stream>(
         &mut self,
-        greeted: Greeted<S>,
+        greeted: Handshaken<S>,
         config: &LinkConfig,
     ) -> Result<std::convert::Infallible, End> {
         const READ_LEN: usize = 16 * 1024;
-        let Greeted { mut stream, mut decoder, mut rest } = greeted;
+        let Handshaken { mut stream, mut decoder, mut rest } = greeted;
         let mut chunk = vec![0; READ_LEN];
         let mut quiet_for = 0u32;
         write(&mut stream, &Cmd::new(self.kind.subscribe()).args(&self.channels)).await?;

@@ -75,7 +75,7 @@ impl Network {
 
     /// An address of this network that no machine has.
     #[must_use]
-    pub fn nobodys_addr(&self) -> IpAddr {
+    pub fn unused_addr(&self) -> IpAddr {
         self.host(250)
     }
 

@@ -27,7 +27,7 @@ pub fn run() -> Result<Report, WireError> {
     let network = Network::new(2)?;
     let mut first = start_one(&network, 0, None, &[]);
     first.wait_ready();
-    network.set_name(1, NAME, &[network.nobodys_addr()])?;
+    network.set_name(1, NAME, &[network.unused_addr()])?;
     let mut second = start_one(&network, 1, Some(&format!("{NAME}:{PORT}")), &[]);
     let mut told = String::new();
     second.wait_until("tells that it is in no cluster", |node| {

@@ -97,7 +97,7 @@ impl ConnectionEffect {
 
     /// Whether a RESP2 client with subscriptions may call the command.
     #[must_use]
-    pub const fn suits_subscribers(self) -> bool {
+    pub const fn is_allowed_while_subscribed(self) -> bool {
         matches!(self, Self::Subscribes | Self::Probes | Self::Resets)
     }
 }

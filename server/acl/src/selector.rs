@@ -118,7 +118,7 @@ impl Selector {
 
     /// The fast path for a call with one key. `false`: [`Selector::check`] must decide.
     #[inline(always)]
-    pub(crate) fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
+    pub(crate) fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
         matches!((&self.databases, spec.channels), (Databases::All, ChannelArgs::None))
             && self.commands.contains(index)

@@ -109,8 +109,8 @@ impl User {
 
     /// The fast path for a call with one key. `false`: [`User::check`] must decide.
     #[inline(always)]
-    pub fn allows_plainly(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
-        self.root.allows_plainly(index, spec, args)
+    pub fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
+        self.root.allows_fast_path(index, spec, args)
     }
 
     fn check_selectors(&self, call: &Call<'_>, mut greatest: Denial) -> Result<(), Denial> {
@@ -132,7 +132,7 @@ impl User {
 
     /// Whether the user may have a subscription to a channel or a pattern.
     #[must_use]
-    pub fn may_listen(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub fn may_subscribe(&self, name: &[u8], is_pattern: bool) -> bool {
         self.root.allows_channel(name, is_pattern)
             || self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }
@@ -208,7 +208,7 @@ mod tests {
         let index = rondache_protocol::command::lookup(args.get(0)).unwrap();
         let call = Call::new(index, &args, 0);
         assert!(
-            !user.allows_plainly(index, rondache_protocol::command::spec(index), &args) || user.check(&call).is_ok(),
+            !user.allows_fast_path(index, rondache_protocol::command::spec(index), &args) || user.check(&call).is_ok(),
             "{line}"
         );
         user.check(&call).map_err(|denial| denial.object(&call))
@@ -291,7 +291,7 @@ mod tests {
             &["publish news:1 m", "subscribe one news:2", "psubscribe news:*", "ssubscribe one", "unsubscribe two"],
             &[("publish two m", "two"), ("subscribe one two", "two"), ("psubscribe news:1*", "news:1*")],
         );
-        assert!(user.may_listen(b"news:1", false) && !user.may_listen(b"news:1", true));
+        assert!(user.may_subscribe(b"news:1", false) && !user.may_subscribe(b"news:1", true));
     }
 
     #[test]

@@ -42,10 +42,10 @@ const CONNECTIONS_MAX: usize = 32;
 /// The largest header of a request, in bytes. Bodies are not read.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The timeout for a TLS handshake, for a request's header, and for the next request on the same connection.
-const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest duration of a connection, so that a client that does not read its response cannot occupy a place for
 /// ever.
-const CONNECTION_PATIENCE: Duration = Duration::from_secs(120);
+const CONNECTION_LIFETIME_MAX: Duration = Duration::from_secs(120);
 /// How long to pause if the process has no free file descriptor.
 const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
 
@@ -73,7 +73,7 @@ pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Ar
                 let gives_way = places.begin(peer.ip(), |_| false);
                 tokio::spawn(async move {
                     tokio::select! {
-                        _ = timeout(CONNECTION_PATIENCE, serve_one(&node, stream, peer, router)) => {}
+                        _ = timeout(CONNECTION_LIFETIME_MAX, serve_one(&node, stream, peer, router)) => {}
                         _ = gives_way => {}
                     }
                 });
@@ -93,7 +93,7 @@ async fn serve_one(node: &Node, stream: TcpStream, peer: SocketAddr, router: Opt
         return serve_http(stream, peer, router).await;
     }
     let Some(config) = node.tls.config() else { return };
-    match timeout(HEAD_PATIENCE, TlsAcceptor::from(config).accept(stream)).await {
+    match timeout(HEADER_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await {
         Ok(Ok(stream)) => serve_http(stream, peer, router).await,
         Ok(Err(error)) => node.incidents.failed_handshake(peer, &error),
         Err(_) => {}
@@ -108,7 +108,7 @@ async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Socke
     };
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_PATIENCE)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.layer(Extension(peer))))
         .await;
@@ -162,7 +162,7 @@ async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     } else if node.progress.stalled().is_some() {
         (StatusCode::SERVICE_UNAVAILABLE, "stalled: a worker makes no progress\n")
     } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
-        node.cluster.control.checks_refused.fetch_add(1, Relaxed);
+        node.cluster.control.readyz_refusals.fetch_add(1, Relaxed);
         (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")
     } else if node.snapshots.is_loading() {
         (StatusCode::SERVICE_UNAVAILABLE, "loading a snapshot\n")

@@ -6,7 +6,7 @@ use rondache_config::shield::show_prefix;
 use rondache_node::{
     Node,
     advice::{Advice, Scenario},
-    peers::{status::ClusterStatus, survey::Pulse},
+    peers::{status::ClusterStatus, survey::RecentTraffic},
     report::stats::WorkerStats,
 };
 use rondache_request::table;
@@ -163,7 +163,7 @@ fn shield(out: &mut Out, node: &Node) -> fmt::Result {
 /// Writes the predictions for the whole cluster. Key families are left out, because only logged-in users may see their
 /// names.
 fn predictions(out: &mut Out, node: &Node, status: &ClusterStatus) -> fmt::Result {
-    let pulses = status.pulses(Pulse { observed: node.observe(), ..Pulse::default() });
+    let pulses = status.pulses(RecentTraffic { observed: node.observe(), ..RecentTraffic::default() });
     let advice = Advice::predict(node.shape(), &Vec::from_iter(pulses.iter().map(|pulse| pulse.observed)));
     let each = |of: fn(&Scenario) -> f64| advice.scenarios.iter().map(move |it| (it.name.name(), of(it)));
     out.gauges("predicted_hit_ratio", "The cluster's hit ratio at another size.", "size", each(|it| it.hit_ratio))?;

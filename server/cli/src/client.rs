@@ -29,9 +29,9 @@ use tokio_rustls::rustls::{
 use crate::{DEMO_PORT, Target, TargetTls};
 
 /// The timeout for connecting and for each reply.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The socket's timeout. Calls with a longer timeout retry in a loop.
-const BRIEF: Duration = Duration::from_millis(50);
+const SOCKET_TIMEOUT: Duration = Duration::from_millis(50);
 /// The number of bytes per read from the socket.
 const READ_LEN: usize = 64 * 1024;
 /// The longest line outside of replies.
@@ -41,7 +41,7 @@ const PASSWORD_REMEDY: &str =
     " Give a node's password by --password-file or --password, and another server's in its URL";
 
 /// Whether an error reply is transient, so that the same request may succeed later.
-pub(crate) fn is_passing(error: &[u8]) -> bool {
+pub(crate) fn is_transient(error: &[u8]) -> bool {
     let codes = ["TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY ", "NOREPLICAS", "MASTERDOWN", "NOMASTERLINK"];
     codes.iter().any(|code| error.starts_with(code.as_bytes()))
 }
@@ -118,8 +118,8 @@ impl ClientError {
     }
 
     /// Whether another attempt may succeed.
-    pub(crate) fn is_passing(&self) -> bool {
-        self.is_unreachable() || matches!(self, Self::Refused { refusal, .. } if is_passing(refusal.as_bytes()))
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_unreachable() || matches!(self, Self::Refused { refusal, .. } if is_transient(refusal.as_bytes()))
     }
 }
 
@@ -160,7 +160,7 @@ impl Client {
             decoder: ReplyDecoder::default(),
             unread: BytesMut::new(),
             value_len: 0,
-            patience: PATIENCE,
+            patience: REPLY_TIMEOUT,
         };
         if let Some(password) = &target.password {
             match &target.user {
@@ -200,7 +200,7 @@ impl Client {
     }
 
     /// Sets how long to wait for the server before a call times out.
-    pub(crate) fn with_patience(self, patience: Duration) -> Self {
+    pub(crate) fn with_timeout(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
@@ -209,7 +209,7 @@ impl Client {
     }
 
     /// Repeats a call until it does not time out, or `patience` is over.
-    fn patiently<T>(
+    fn retry_until_timeout<T>(
         &mut self,
         patience: Duration,
         mut call: impl FnMut(&mut dyn Stream) -> io::Result<T>,
@@ -229,15 +229,15 @@ impl Client {
     pub(crate) fn send(&mut self, requests: &Requests) -> Result<(), ClientError> {
         let mut rest = &requests.bytes[..];
         while !rest.is_empty() {
-            let written = self.patiently(self.patience, |stream| stream.write(rest));
+            let written = self.retry_until_timeout(self.patience, |stream| stream.write(rest));
             rest = &rest[written.map_err(|error| self.unreachable(error))?..];
         }
-        self.patiently(self.patience, |stream| stream.flush()).map_err(|error| self.unreachable(error))
+        self.retry_until_timeout(self.patience, |stream| stream.flush()).map_err(|error| self.unreachable(error))
     }
 
     fn fill(&mut self, patience: Duration) -> io::Result<()> {
         let mut buf = [0; READ_LEN];
-        match self.patiently(patience, |stream| stream.read(&mut buf))? {
+        match self.retry_until_timeout(patience, |stream| stream.read(&mut buf))? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             len => self.unread.extend_from_slice(&buf[..len]),
         }
@@ -311,7 +311,7 @@ impl Client {
 impl Read for Client {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
-            return self.patiently(self.patience, |stream| stream.read(buf));
+            return self.retry_until_timeout(self.patience, |stream| stream.read(buf));
         }
         let len = self.unread.len().min(buf.len());
         self.unread.copy_to_slice(&mut buf[..len]);
@@ -344,16 +344,16 @@ fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnection> {
 fn dial(node: &str) -> io::Result<Box<dyn Stream>> {
     if node.contains('/') {
         let stream = UnixStream::connect(node)?;
-        stream.set_read_timeout(Some(BRIEF))?;
-        stream.set_write_timeout(Some(BRIEF))?;
+        stream.set_read_timeout(Some(SOCKET_TIMEOUT))?;
+        stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
         return Ok(Box::new(stream));
     }
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for addr in node.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&addr, PATIENCE) {
+        match TcpStream::connect_timeout(&addr, REPLY_TIMEOUT) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(BRIEF))?;
-                stream.set_write_timeout(Some(BRIEF))?;
+                stream.set_read_timeout(Some(SOCKET_TIMEOUT))?;
+                stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
                 stream.set_nodelay(true)?;
                 return Ok(Box::new(stream));
             }

@@ -28,7 +28,7 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum DoctorError {
     /// The first node cannot be reached, or refuses.
-    #[error("{0}{hint}", hint = if .0.is_passing() { "; a node that is looking for its cluster logs why" } else { "" })]
+    #[error("{0}{hint}", hint = if .0.is_transient() { "; a node that is looking for its cluster logs why" } else { "" })]
     Unreachable(#[from] ClientError),
     /// The check found and printed this many problems.
     #[error("problems found: {0}")]

@@ -58,7 +58,7 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
 /// Also waits for a node that has just been started, and does not listen yet or is loading.
 fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let trouble = || match Client::find(target).and_then(|(mut client, _)| client.status()) {
-        Err(error) if error.is_passing() => Ok(Some(error.to_string())),
+        Err(error) if error.is_transient() => Ok(Some(error.to_string())),
         asked => asked.map(|status| status.trouble()),
     };
     let (began, mut told) = (Instant::now(), String::new());

@@ -95,23 +95,23 @@ pub struct Capacity {
 /// An address, name or directory that only one running node can have. A live member replaces a dead member with the
 /// same one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Belonging<'a> {
+enum ReplacementKey<'a> {
     Address(SocketAddr),
     Name(&'a str),
     Dir(u64),
 }
 
 impl MemberInfo {
-    fn places(&self) -> impl Iterator<Item = Belonging<'_>> {
-        std::iter::once(Belonging::Address(self.addrs.bus))
-            .chain(self.is_name_configured.then_some(Belonging::Name(&self.name)))
-            .chain(self.dir_id.map(Belonging::Dir))
+    fn replacement_keys(&self) -> impl Iterator<Item = ReplacementKey<'_>> {
+        std::iter::once(ReplacementKey::Address(self.addrs.bus))
+            .chain(self.is_name_configured.then_some(ReplacementKey::Name(&self.name)))
+            .chain(self.dir_id.map(ReplacementKey::Dir))
     }
 
     /// Whether this node replaces `other`: it started later, with the same address, configured name or `dir`.
     pub(crate) fn succeeds(&self, other: &Self) -> bool {
         self.identity.generation > other.identity.generation
-            && self.places().any(|mine| other.places().any(|its| its == mine))
+            && self.replacement_keys().any(|mine| other.replacement_keys().any(|its| its == mine))
     }
 }
 
@@ -189,7 +189,7 @@ impl View {
 
     /// The bus addresses of the live members, except `left_out`.
     #[must_use]
-    pub fn bus_addrs_but(&self, left_out: &[Identity]) -> Vec<SocketAddr> {
+    pub fn bus_addrs_except(&self, left_out: &[Identity]) -> Vec<SocketAddr> {
         let members = self.live().map(|member| &member.info).filter(|info| !left_out.contains(&info.identity));
         members.map(|info| info.addrs.bus).collect()
     }
@@ -202,19 +202,24 @@ impl View {
 
     /// The standing of each member.
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
-        let taken: HashSet<Belonging<'_>> = self.live().flat_map(|member| member.info.places()).collect();
+        let taken: HashSet<ReplacementKey<'_>> =
+            self.live().flat_map(|member| member.info.replacement_keys()).collect();
         // A replaced member still counts as replaced after its successor has left.
-        let mut left: HashMap<Belonging<'_>, u64> = HashMap::new();
+        let mut left: HashMap<ReplacementKey<'_>, u64> = HashMap::new();
         for Member { info, .. } in self.members.values().filter(|member| member.info.is_leaving) {
-            for place in info.places() {
+            for place in info.replacement_keys() {
                 let latest = left.entry(place).or_default();
                 *latest = info.identity.generation.max(*latest);
             }
         }
         self.members.values().map(move |member| {
             let is_later = |generation: &u64| *generation > member.info.identity.generation;
-            let is_replaced =
-                || member.info.places().any(|place| taken.contains(&place) || left.get(&place).is_some_and(is_later));
+            let is_replaced = || {
+                member
+                    .info
+                    .replacement_keys()
+                    .any(|place| taken.contains(&place) || left.get(&place).is_some_and(is_later))
+            };
             let standing = match member.health {
                 Health::Alive | Health::Suspect => Standing::Alive,
                 _ if member.info.is_leaving || is_replaced() => Standing::Gone,
@@ -229,11 +234,13 @@ impl View {
     /// Dead members that share an address, configured name or `dir` count as one.
     #[must_use]
     pub fn counted(&self) -> usize {
-        let mut places = HashSet::new();
+        let mut replacement_keys = HashSet::new();
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
         let mut counted = self.live().count();
         for (member, _) in self.standings().filter(is_missing) {
-            counted += usize::from(member.info.places().filter(|place| !places.insert(*place)).count() == 0);
+            counted += usize::from(
+                member.info.replacement_keys().filter(|place| !replacement_keys.insert(*place)).count() == 0,
+            );
         }
         counted
     }

@@ -3,7 +3,7 @@
 //! 1. A slot that has no row in the slot table is *vacant*. A node that knows vacant slots sends the other members an
 //!    [`Offer`]. A member of a living cluster sends none, so a node that joins one never uses its snapshot.
 //! 2. The nodes wait until the members that stopped together are back, or for `restore-wait`.
-//! 3. Each node computes the same [`Sources`] from the offers, loads its slots, and claims them.
+//! 3. Each node computes the same [`RestoreSources`] from the offers, loads its slots, and claims them.
 //!
 //! Two nodes whose views differ may both claim a slot. That is an ordinary dispute, which their change lists settle.
 //!
@@ -129,12 +129,12 @@ pub enum RestartMessage {
 }
 
 /// The snapshots that may be used, among the offers of all live members.
-pub struct Sources<'a> {
+pub struct RestoreSources<'a> {
     offers: &'a BTreeMap<Identity, Offer>,
     usable: Vec<(Identity, &'a Header)>,
 }
 
-impl<'a> Sources<'a> {
+impl<'a> RestoreSources<'a> {
     /// Selects the usable snapshots. The snapshot of a planned stop is outdated if any node has served since, because
     /// its clients may have deleted keys.
     pub fn of(offers: &'a BTreeMap<Identity, Offer>) -> Self {
@@ -213,9 +213,9 @@ mod tests {
     #[test]
     fn slot_goes_to_its_owner_else_to_a_replica_else_to_the_oldest_node() {
         let offers = BTreeMap::from([stopped(1), stopped(2)]);
-        let claimants = [0, 1, 2, 3].map(|slot| Sources::of(&offers).claimant(slot).unwrap());
+        let claimants = [0, 1, 2, 3].map(|slot| RestoreSources::of(&offers).claimant(slot).unwrap());
         assert_eq!(claimants, [(node(2), true), (node(1), true), (node(2), true), (node(1), false)]);
-        assert!(Sources::of(&offers).awaited().contains(&run(0, 10)));
+        assert!(RestoreSources::of(&offers).awaited().contains(&run(0, 10)));
     }
 
     #[test]
@@ -223,14 +223,14 @@ mod tests {
         // Clocks are compared only for a node that was not a member (7), not for a member (0).
         for (served, is_used) in [(run(0, 10), true), (run(0, 11), false), (run(7, 499), true), (run(7, 501), false)] {
             let offers = BTreeMap::from([(node(0), Offer { served: Some(served), ..Offer::default() }), stopped(1)]);
-            assert_eq!(Sources::of(&offers).uses(node(1)), is_used, "{served:?}");
+            assert_eq!(RestoreSources::of(&offers).uses(node(1)), is_used, "{served:?}");
         }
     }
 
     #[test]
     fn node_that_was_cut_off_voids_a_stop_without_it() {
         let cut_off = |served| Offer { served: Some(served), was_cut_off: true, ..Offer::default() };
-        let uses = |served| Sources::of(&BTreeMap::from([(node(0), cut_off(served)), stopped(1)])).uses(node(1));
+        let uses = |served| RestoreSources::of(&BTreeMap::from([(node(0), cut_off(served)), stopped(1)])).uses(node(1));
         assert!(!uses(run(7, 5)) && uses(run(0, 10)));
     }
 
@@ -238,10 +238,10 @@ mod tests {
     fn absent_member_is_awaited_and_voids_a_stop_if_it_went_on_without_its_members() {
         let (me, mut offer) = stopped(1);
         offer.snapshot.as_mut().unwrap().absent.push(run(7, 5));
-        assert!(Sources::of(&BTreeMap::from([(me, offer.clone())])).awaited().contains(&run(7, 5)));
+        assert!(RestoreSources::of(&BTreeMap::from([(me, offer.clone())])).awaited().contains(&run(7, 5)));
         for (stayed, is_used) in [(vec![], true), (vec![run(7, 5), run(1, 10)], true), (vec![run(7, 5)], false)] {
             let absent = (node(7), Offer { served: Some(run(7, 5)), stayed, ..Offer::default() });
-            assert_eq!(Sources::of(&BTreeMap::from([(me, offer.clone()), absent])).uses(me), is_used);
+            assert_eq!(RestoreSources::of(&BTreeMap::from([(me, offer.clone()), absent])).uses(me), is_used);
         }
     }
 
@@ -249,7 +249,7 @@ mod tests {
     fn node_that_left_waits_for_those_that_stayed_until_a_stop_is_known() {
         let left =
             (node(7), Offer { served: Some(run(7, 5)), stayed: vec![run(0, 10), run(8, 5)], ..Offer::default() });
-        assert!(Sources::of(&BTreeMap::from([left.clone()])).awaited().contains(&run(8, 5)));
-        assert!(!Sources::of(&BTreeMap::from([left, stopped(0)])).awaited().contains(&run(8, 5)));
+        assert!(RestoreSources::of(&BTreeMap::from([left.clone()])).awaited().contains(&run(8, 5)));
+        assert!(!RestoreSources::of(&BTreeMap::from([left, stopped(0)])).awaited().contains(&run(8, 5)));
     }
 }

@@ -87,9 +87,9 @@ pub fn shows_steps() -> bool {
 
 /// Places each slot on the nodes with the lowest hashes of slot and node. So few slots move when a node joins or
 /// leaves.
-pub struct Favourites;
+pub struct RendezvousPlacer;
 
-impl Placer for Favourites {
+impl Placer for RendezvousPlacer {
     fn place(&self, members: &[&MemberInfo], table: &SlotTable, replicas: usize) -> Vec<Vec<Identity>> {
         let nodes: Vec<Identity> =
             members.iter().filter(|member| !member.is_leaving).map(|member| member.identity).collect();

@@ -79,8 +79,8 @@ impl ClientPorts {
         if main.is_empty() {
             return Self::default();
         }
-        let redirect = given_or_beside(redirect, &main, REDIRECT_OFFSET);
-        let replica = given_or_beside(replica, &main, REPLICA_OFFSET);
+        let redirect = given_or_offset(redirect, &main, REDIRECT_OFFSET);
+        let replica = given_or_offset(replica, &main, REPLICA_OFFSET);
         Self { main, redirect, replica }
     }
 }
@@ -119,7 +119,7 @@ impl Settings {
     /// The addresses for other nodes: connections, and gossip datagrams.
     #[must_use]
     pub fn bus_addrs(&self) -> Vec<SocketAddr> {
-        given_or_beside(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
+        given_or_offset(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
     }
 
     /// The addresses for clients of Sentinel. They use TLS if the node has any port with TLS.
@@ -132,12 +132,12 @@ impl Settings {
     /// The addresses of the admin HTTP server.
     #[must_use]
     pub fn admin_addrs(&self) -> Vec<SocketAddr> {
-        given_or_beside(&self.cluster.admin_listen, &self.main_addrs(), ADMIN_OFFSET)
+        given_or_offset(&self.cluster.admin_listen, &self.main_addrs(), ADMIN_OFFSET)
     }
 }
 
 /// The given addresses. If there are none, those of the main port, with the port that is `offset` above.
-fn given_or_beside(given: &[SocketAddr], main: &[SocketAddr], offset: u16) -> Vec<SocketAddr> {
+fn given_or_offset(given: &[SocketAddr], main: &[SocketAddr], offset: u16) -> Vec<SocketAddr> {
     if !given.is_empty() {
         return given.to_vec();
     }

@@ -14,7 +14,7 @@ use rondache_store::{DATABASES, rdb::Format, util::glob};
 use crate::{
     parameters,
     parameters::Parameter,
-    settings::{AsRedis, EvictionPolicy, Settings},
+    settings::{EvictionPolicy, RedisCompat, Settings},
     source::{ConfigError, Given, Origin, nearest},
 };
 
@@ -76,7 +76,7 @@ impl CommandLine {
         (settings.maxmemory_policy, settings.ttl_jitter_percent) = (EvictionPolicy::NoEviction, 0);
         settings.snapshots.points = POINTS.to_vec();
         settings.listen = parameters::read_bind("* -::*", &settings.listen).unwrap_or_default();
-        let mut redis = AsRedis { format: self.format, ignored: Vec::new(), renamed: Vec::new() };
+        let mut redis = RedisCompat { format: self.format, ignored: Vec::new(), renamed: Vec::new() };
         let mut given: Vec<Given> = Vec::new();
         for directive in directives {
             let refused = |problem| ConfigError::Refused {
@@ -110,7 +110,7 @@ fn merge(Directive { name, words, origin }: Directive, given: &mut Vec<Given>) {
 ///
 /// # Errors
 /// The directive is unsupported, and ignoring it would lose data or security. The text names the remedy.
-fn translate(Directive { name, words, .. }: &Directive, redis: &mut AsRedis) -> Result<bool, String> {
+fn translate(Directive { name, words, .. }: &Directive, redis: &mut RedisCompat) -> Result<bool, String> {
     let value = words.join(" ").to_ascii_lowercase();
     let is_ignored = match (name.as_str(), words.as_slice()) {
         ("rename-command", [old, new]) => {
@@ -252,7 +252,7 @@ pub(crate) fn finish(settings: &mut Settings) {
     {
         settings.snapshots.points.push(AT_SHUTDOWN);
     }
-    if !settings.is_closed_redis() {
+    if !settings.is_standalone_redis() {
         return;
     }
     let (cluster, tls) = (&mut settings.cluster, &mut settings.tls);

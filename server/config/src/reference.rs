@@ -54,7 +54,7 @@ pub(crate) fn markdown() -> String {
 }
 
 fn describe(page: &mut String, parameter: &Parameter, defaults: &Settings) {
-    let when = match (parameter.is_fixed, parameter.is_of_cluster) {
+    let when = match (parameter.is_fixed, parameter.is_cluster_wide) {
         (true, _) => "fixed at the start",
         (false, true) => "live, for the whole cluster",
         (false, false) => "live",

@@ -203,7 +203,7 @@ pub struct Settings {
     /// `aclfile`: the file with all users; empty: none.
     pub acl_file: String,
     /// `acl-pubsub-default`: whether new users may use all channels.
-    pub allows_channels: bool,
+    pub new_users_get_channels: bool,
     /// `acllog-max-len`
     pub acl_log_len_max: usize,
     /// `audit-log`: a path, or `stdout`; empty: none.
@@ -251,7 +251,7 @@ pub struct Settings {
     /// `daemonize`, `pidfile` and `logfile`. Only the program uses them.
     pub process: ProcessSettings,
     /// Set if the node was started as `redis-server`, as `valkey-server`, or with a redis.conf.
-    pub as_redis: Option<AsRedis>,
+    pub as_redis: Option<RedisCompat>,
     /// Values of the file that were accepted, but may not mean what their author thinks.
     pub warnings: Vec<String>,
 }
@@ -262,7 +262,7 @@ pub struct SnapshotSettings {
     /// `save`: pairs of seconds and changes. A snapshot is due when both numbers of a pair are reached.
     pub points: Vec<(u64, u64)>,
     /// `appendonly`: asks for a snapshot about every ten seconds. There is no append-only file.
-    pub wants_log: bool,
+    pub is_append_only: bool,
     /// `dbfilename`
     pub file_name: String,
     /// `restore-wait`: how long a restarting cluster waits for members that may have snapshots, in ms.
@@ -287,7 +287,7 @@ pub struct ProcessSettings {
 
 /// The extra settings of a node that was started as `redis-server`, as `valkey-server`, or with a redis.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AsRedis {
+pub struct RedisCompat {
     /// The format of the node's snapshots, if they have hashes with field deadlines.
     pub format: rdb::Format,
     /// The directives that have no meaning here.
@@ -296,7 +296,7 @@ pub struct AsRedis {
     pub renamed: Vec<(u16, String)>,
 }
 
-impl AsRedis {
+impl RedisCompat {
     #[inline(never)]
     pub(crate) fn command(&self, name: &[u8]) -> Option<u16> {
         let renamed = self.renamed.iter().find(|(_, new)| !new.is_empty() && new.as_bytes().eq_ignore_ascii_case(name));
@@ -326,7 +326,7 @@ impl Settings {
     }
 
     /// Whether the node replaces a single Redis, and has neither seeds nor a cluster secret.
-    pub fn is_closed_redis(&self) -> bool {
+    pub fn is_standalone_redis(&self) -> bool {
         self.as_redis.is_some() && self.cluster.join.is_empty() && self.cluster.secret.is_empty()
     }
 
@@ -334,12 +334,12 @@ impl Settings {
     #[must_use]
     pub fn client_bytes_max(&self) -> u64 {
         /// Below this no client could connect to raise the limit.
-        const LEAST: u64 = 128 * 1024;
+        const BYTES_MIN: u64 = 128 * 1024;
         let bytes = match u64::try_from(self.maxmemory_clients) {
             Ok(bytes) => bytes,
             Err(_) => (self.maxmemory_bytes / 100).saturating_mul(self.maxmemory_clients.unsigned_abs()),
         };
-        if bytes == 0 { 0 } else { bytes.max(LEAST) }
+        if bytes == 0 { 0 } else { bytes.max(BYTES_MIN) }
     }
 
     /// Sets the password of the default user, which clients without a user name log in with. Empty: none is needed.
@@ -414,7 +414,7 @@ impl Default for Settings {
             password_file: SecretFile::default(),
             users: Arc::default(),
             acl_file: String::new(),
-            allows_channels: false,
+            new_users_get_channels: false,
             acl_log_len_max: 128,
             audit_log: String::new(),
             audits_keys: false,
@@ -438,7 +438,7 @@ impl Default for Settings {
             cluster: ClusterSettings::default(),
             snapshots: SnapshotSettings {
                 points: Vec::new(),
-                wants_log: false,
+                is_append_only: false,
                 file_name: "dump.rdb".to_owned(),
                 restore_wait_ms: 30_000,
                 restore_age_ms_max: 3_600_000,

@@ -49,7 +49,7 @@ fuzz_target!(|input: &[u8]| {
     let mut coordinator = Coordinator::new(me.identity, settings, Box::new(BalancedPlacer), 1);
     let (mut storage, mut now_ms) = (AcceptingStorage, 1_000_000);
     let io = &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() };
-    coordinator.found_vacant(io, 0..SLOTS, rondache_cluster::coordinator::Founding::First);
+    coordinator.claim_vacant(io, 0..SLOTS, rondache_cluster::coordinator::Founding::First);
     coordinator.view_changed(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, view);
     for piece in pieces(input) {
         read::<Question>(piece);

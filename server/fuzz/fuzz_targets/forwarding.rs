@@ -3,19 +3,19 @@
 
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{World, pieces};
-use rondache_protocol::bus::forward::{ForwardEncoder, Manner, kind};
+use rondache_protocol::bus::forward::{ForwardEncoder, RequestOptions, kind};
 
 /// Requests as an entry node sends them.
 fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
     let is_set = |bit: u8| flags >> bit & 1 == 1;
-    let manner = Manner {
+    let manner = RequestOptions {
         is_resp3: is_set(0),
         is_retry: is_set(1),
         is_unit: is_set(2),
         is_watched: is_set(3),
         reads_replica: is_set(4),
         client: u64::from(is_set(5)),
-        ..Manner::default()
+        ..RequestOptions::default()
     };
     let mut payload = Vec::new();
     let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);

@@ -2,12 +2,12 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rondache_cluster::membership::{Membership, Tuning};
+use rondache_cluster::membership::{Membership, GossipSettings};
 use rondache_fuzz::{member, pieces};
 
 fuzz_target!(|input: &[u8]| {
     let mut now_ms = 1_000_000;
-    let mut membership = Membership::new(member(1), Tuning::default(), 1, now_ms);
+    let mut membership = Membership::new(member(1), GossipSettings::default(), 1, now_ms);
     membership.on_joiner(now_ms, member(2));
     for payload in pieces(input) {
         // Invalid data is dropped. The caller counts it.

@@ -9,7 +9,7 @@ use rondache_cluster::{
 use rondache_node::{Node, peers::routing::Peer};
 use rondache_protocol::{
     bus::{
-        forward::{ForwardEncoder, Manner, kind},
+        forward::{ForwardEncoder, RequestOptions, kind},
         identity::{Identity, NodeId},
     },
     slot::SLOTS,
@@ -97,7 +97,7 @@ pub fn check_in_lua(script: &str, arguments: &[&[u8]]) {
     World::with(|world| {
         let mut payload = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
-        encoder.request(&mut payload, Manner::default(), world.number(), &request);
+        encoder.request(&mut payload, RequestOptions::default(), world.number(), &request);
         encoder.finish(&mut payload);
         let reply = world.wire.take_requests(kind::FORWARD, &payload).expect("a well-formed frame");
         assert!(reply.ends_with(b"it holds\r\n"), "{}", reply.escape_ascii());

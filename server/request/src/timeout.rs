@@ -38,7 +38,7 @@ pub fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u
 ///
 /// # Errors
 /// It is not an integer, negative, or too large for a deadline.
-pub fn whole_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub fn integer_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
     let timeout_ms =
         args.integer(index).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
     with_deadline(u64::try_from(timeout_ms).map_err(|_| NEGATIVE)?, now_ms)
@@ -61,7 +61,7 @@ pub fn timeout(spec: &CommandSpec, args: &Args<'_>) -> Option<Duration> {
     let index = spec.timeout_at(args.len(), |index| args.get(index))?;
     let timeout_ms = match spec.timeout {
         Timeout::Seconds(_) => timeout_ms(args, index, 0),
-        _ => whole_timeout_ms(args, index, 0),
+        _ => integer_timeout_ms(args, index, 0),
     };
     timeout_ms.ok()?.map(Duration::from_millis)
 }
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn whole_timeouts_have_their_own_text() {
-        let parse = |text| whole_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS);
+        let parse = |text| integer_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS);
         assert_eq!((parse("0"), parse("20")), (Ok(None), Ok(Some(20))));
         assert_eq!(parse("-1"), Err(NEGATIVE));
         assert_eq!(parse("9223372036854775807"), Err(OUT_OF_RANGE));

@@ -12,7 +12,7 @@ use crate::{
     functions, host,
     host::{Budget, Failure, LEVELS_MAX, Returned, answering, fallible, one, place, room, with_host},
     json, msgpack, numbers, structs,
-    texts::{Texts, hex},
+    texts::{ScriptCache, hex},
 };
 
 /// Larger buffers are freed after a call.
@@ -138,7 +138,7 @@ fn sha1hex(lua: &Lua, args: MultiValue) -> Returned {
         return Err("wrong number of arguments".into());
     }
     let text = lua.coerce_string(args[0].clone())?;
-    let digest = Texts::digest_of(text.as_ref().map(|text| text.as_bytes()).as_deref().unwrap_or_default());
+    let digest = ScriptCache::digest_of(text.as_ref().map(|text| text.as_bytes()).as_deref().unwrap_or_default());
     one(Value::String(lua.create_string(hex(&digest))?))
 }
 

@@ -101,7 +101,7 @@ impl Busy {
 
     /// The error for a command that has waited too long for a shard.
     #[cold]
-    pub fn refusal_of_shard(&self) -> CommandError {
+    pub fn shard_busy_error(&self) -> CommandError {
         self.list.lock().first().map_or(Kind::Script, |overdue| overdue.kind).refusal()
     }
 
@@ -125,7 +125,7 @@ impl Busy {
     }
 
     /// As [`Busy::kill`], for a message of the cluster layer. The KILL command that follows it reports the success.
-    pub fn kill_ahead(&self, kind: Kind) {
+    pub fn kill_before_command(&self, kind: Kind) {
         for overdue in self.list.lock().iter() {
             if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {
                 *self.killed_ahead.lock() = Some((kind, Instant::now()));

@@ -18,7 +18,7 @@ use crate::host::{Budget, Failure};
 const DEPTH_MAX: usize = 200;
 
 /// The number of values that are written between two checks whether the script was killed.
-const VALUES_PER_LOOK: u32 = 4096;
+const VALUES_PER_CHECK: u32 = 4096;
 
 /// The field names that distinguish the kinds of tables. They are created once per interpreter.
 #[derive(Debug)]
@@ -180,7 +180,7 @@ impl<'r> ReplyReader<'r> {
 
 /// Why a result could not be converted to a reply.
 #[derive(Debug)]
-pub enum Unwritable {
+pub enum ResultWriteError {
     /// The result exceeds the limit for replies.
     TooLarge,
     /// The script was killed in the meantime.
@@ -189,7 +189,7 @@ pub enum Unwritable {
     Lua(mlua::Error),
 }
 
-impl From<mlua::Error> for Unwritable {
+impl From<mlua::Error> for ResultWriteError {
     fn from(error: mlua::Error) -> Self {
         Self::Lua(error)
     }
@@ -211,13 +211,13 @@ pub struct ResultWriter<'w, 'b> {
 
 impl ResultWriter<'_, '_> {
     /// Writes a value that is nested in `depth` tables.
-    pub fn write(&mut self, value: &Value, depth: usize) -> Result<(), Unwritable> {
+    pub fn write(&mut self, value: &Value, depth: usize) -> Result<(), ResultWriteError> {
         self.written = self.written.wrapping_add(1);
-        if self.written.is_multiple_of(VALUES_PER_LOOK) && !(self.goes_on)() {
-            return Err(Unwritable::Stopped);
+        if self.written.is_multiple_of(VALUES_PER_CHECK) && !(self.goes_on)() {
+            return Err(ResultWriteError::Stopped);
         }
         if !self.reply.has_room_for(0) {
-            return Err(Unwritable::TooLarge);
+            return Err(ResultWriteError::TooLarge);
         }
         match value {
             Value::String(text) => self.reply.bulk(&text.as_bytes()),
@@ -234,7 +234,7 @@ impl ResultWriter<'_, '_> {
         Ok(())
     }
 
-    fn write_table(&mut self, table: &Table, depth: usize) -> Result<(), Unwritable> {
+    fn write_table(&mut self, table: &Table, depth: usize) -> Result<(), ResultWriteError> {
         if let Some((text, _)) = self.names.error_of(table) {
             self.reply.error(text);
             return Ok(());
@@ -264,7 +264,7 @@ impl ResultWriter<'_, '_> {
     }
 
     /// Writes a table with a field such as `ok` or `double`. Returns `false` if it has none of them.
-    fn write_marked(&mut self, table: &Table, depth: usize) -> Result<bool, Unwritable> {
+    fn write_marked(&mut self, table: &Table, depth: usize) -> Result<bool, ResultWriteError> {
         let names = self.names;
         if let Value::String(text) = table.raw_get::<Value>(&names.ok)? {
             self.reply.simple_bytes(&text.as_bytes());

@@ -16,7 +16,7 @@ use crate::{
     functions::{Library, Registered},
     host,
     host::{RAISING, Step, memory_max, without_limit},
-    texts::{Digest, Script, Texts},
+    texts::{Digest, Script, ScriptCache},
 };
 
 /// If an interpreter uses more than this after a script, its garbage is collected at once.
@@ -26,11 +26,11 @@ const MEMORY_KEPT_MAX: usize = 16 * 1024 * 1024;
 const COMPILED_MAX: usize = 2048;
 
 /// The number of instructions between two calls of [`host::look`].
-const INSTRUCTIONS_PER_LOOK: u32 = 1000;
+const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
 /// Smaller changes of an interpreter's memory are not added to the shared counter, so that most scripts do not write
 /// it.
-const TOLD_BYTES_MIN: i64 = 64 * 1024;
+const REPORTED_BYTES_MIN: i64 = 64 * 1024;
 
 /// How a script ended.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ pub struct Engine {
     libraries: HashMap<Box<str>, Loaded>,
     /// [`Interpreters::generation`] when this interpreter was created.
     generation: u64,
-    told_bytes: i64,
+    reported_bytes: i64,
     /// Whether the interpreter itself has failed. Its state is unknown then, so it runs no further command.
     is_broken: Cell<bool>,
 }
@@ -104,7 +104,7 @@ fn take_current(all: &Interpreters, kind: Kind) -> Option<Box<Engine>> {
     if engine.generation == all.generation.load(Ordering::Relaxed) {
         return Some(engine);
     }
-    all.bytes.fetch_sub(engine.told_bytes, Ordering::Relaxed);
+    all.bytes.fetch_sub(engine.reported_bytes, Ordering::Relaxed);
     None
 }
 
@@ -122,7 +122,7 @@ impl Engine {
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
         // If the script catches this error, its next instruction raises it again.
         lua.set_global_hook(
-            HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_LOOK),
+            HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK),
             |_, _| match host::look() {
                 Step::GoOn => Ok(VmState::Continue),
                 Step::Stop => Err(mlua::Error::runtime("the script was ended")),
@@ -137,7 +137,7 @@ impl Engine {
             scripts: HashMap::new(),
             libraries: HashMap::new(),
             generation,
-            told_bytes: 0,
+            reported_bytes: 0,
             is_broken: Cell::new(false),
             options,
             names,
@@ -176,7 +176,7 @@ impl Engine {
     }
 
     /// A script that this thread has compiled, if the node still knows it.
-    pub fn compiled(&self, digest: &Digest, texts: &Texts) -> Option<Arc<Script>> {
+    pub fn compiled(&self, digest: &Digest, texts: &ScriptCache) -> Option<Arc<Script>> {
         self.scripts.get(digest).map(|(script, _)| script).filter(|script| script.is_known_to(texts)).cloned()
     }
 
@@ -265,13 +265,13 @@ impl Engine {
             *self.is_broken.get_mut() |= collected.is_err() || used > MEMORY_KEPT_MAX;
         }
         if self.is_broken.get() {
-            all.bytes.fetch_sub(self.told_bytes, Ordering::Relaxed);
+            all.bytes.fetch_sub(self.reported_bytes, Ordering::Relaxed);
             return false;
         }
-        let grown = used as i64 - self.told_bytes;
-        if grown.abs() >= TOLD_BYTES_MIN || self.told_bytes == 0 {
+        let grown = used as i64 - self.reported_bytes;
+        if grown.abs() >= REPORTED_BYTES_MIN || self.reported_bytes == 0 {
             all.bytes.fetch_add(grown, Ordering::Relaxed);
-            self.told_bytes = used as i64;
+            self.reported_bytes = used as i64;
         }
         true
     }

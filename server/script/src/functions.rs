@@ -21,7 +21,7 @@ use crate::{
     engine::Engine,
     flags::ScriptFlags,
     host::{Failure, Returned},
-    texts::SharedReach,
+    texts::SharedKeyUsage,
 };
 
 /// A function as its library registers it.
@@ -151,7 +151,7 @@ pub struct FunctionInfo {
     /// The flags that the function was registered with.
     pub flags: ScriptFlags,
     /// Whether the function's runs have used undeclared keys.
-    pub reach: SharedReach,
+    pub reach: SharedKeyUsage,
 }
 
 /// A library.
@@ -192,7 +192,7 @@ impl Library {
             name: function.name.into(),
             description: function.description.map(Into::into),
             flags: function.flags,
-            reach: SharedReach::default(),
+            reach: SharedKeyUsage::default(),
         });
         Ok(Self {
             name: name.into(),

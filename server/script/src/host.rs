@@ -199,7 +199,7 @@ pub(crate) fn without_limit<R, E: From<mlua::Error>>(lua: &Lua, work: impl FnOnc
 }
 
 /// The number of steps after which a [`Budget`] checks the free memory and whether the script was killed.
-const STEPS_PER_LOOK: u32 = 1024;
+const STEPS_PER_CHECK: u32 = 1024;
 
 /// Keeps a function in Rust within the script's memory limit, and ends it when the script is killed.
 pub(crate) struct Budget<'l> {
@@ -217,7 +217,7 @@ impl<'l> Budget<'l> {
     /// value. It counts twice, because it is copied into the interpreter at the end.
     pub(crate) fn step(&mut self, buffered: usize) -> Result<(), Failure> {
         self.steps = self.steps.wrapping_add(1);
-        if self.steps.is_multiple_of(STEPS_PER_LOOK) {
+        if self.steps.is_multiple_of(STEPS_PER_CHECK) {
             self.room = room(self.lua);
             if look() == Step::Stop {
                 return Err("the script was ended".into());

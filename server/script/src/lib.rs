@@ -6,7 +6,7 @@
 //!                   ▼         │ redis.call
 //!                Engine ── Lua interpreter of a worker thread ── prelude.lua: the sandbox
 //!                   ▲
-//! Texts, Libraries: scripts and functions of the node, shared by all threads; each thread compiles its own copy
+//! ScriptCache, Libraries: scripts and functions of the node, shared by all threads; each thread compiles its own copy
 //! ```
 //! A script runs on its worker's thread, with the shards of its keys locked. Clients and replicas see it as one atomic
 //! unit. Its effects are replicated, not its text.
@@ -33,14 +33,14 @@ use rondache_lua as _;
 pub use self::{
     busy::{Busy, Kind},
     functions::{Libraries, RestorePolicy},
-    texts::{Texts, hex, parse_digest},
+    texts::{ScriptCache, hex, parse_digest},
 };
 
 /// The state of scripts and functions on a node.
 #[derive(Debug, Default)]
 pub struct Scripts {
     /// The known scripts.
-    pub texts: Texts,
+    pub texts: ScriptCache,
     /// The libraries of functions.
     pub libraries: Libraries,
     /// Scripts that have run longer than `busy-reply-threshold`.

@@ -38,7 +38,7 @@ pub fn parse_digest(text: &[u8]) -> Option<Digest> {
 
 /// Which keys a script has used so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum KeyUsage {
     /// The script has not completed a run yet.
     Unknown = 0,
     /// Only declared keys.
@@ -47,22 +47,22 @@ pub enum Reach {
     Beyond = 2,
 }
 
-/// A [`Reach`] that threads share.
+/// A [`KeyUsage`] that threads share.
 #[derive(Debug, Default)]
-pub struct SharedReach(AtomicU8);
+pub struct SharedKeyUsage(AtomicU8);
 
-impl SharedReach {
+impl SharedKeyUsage {
     /// Returns which keys the script's runs have used so far.
-    pub fn get(&self) -> Reach {
+    pub fn get(&self) -> KeyUsage {
         match self.0.load(Relaxed) {
-            0 => Reach::Unknown,
-            1 => Reach::Declared,
-            _ => Reach::Beyond,
+            0 => KeyUsage::Unknown,
+            1 => KeyUsage::Declared,
+            _ => KeyUsage::Beyond,
         }
     }
 
-    /// Records which keys a run has used. [`Reach::Beyond`] is permanent.
-    pub fn note(&self, reach: Reach) {
+    /// Records which keys a run has used. [`KeyUsage::Beyond`] is permanent.
+    pub fn note(&self, reach: KeyUsage) {
         self.0.fetch_max(reach as u8, Relaxed);
     }
 }
@@ -79,8 +79,8 @@ pub struct Script {
     /// The offset of the code, after a line that names the engine.
     pub(crate) code_at: usize,
     /// Whether the script's runs have used undeclared keys.
-    pub reach: SharedReach,
-    /// The id of the [`Texts`] it belongs to. A process may run several nodes.
+    pub reach: SharedKeyUsage,
+    /// The id of the [`ScriptCache`] it belongs to. A process may run several nodes.
     of_texts: u64,
     /// Cleared when the script is dropped, because threads may still have it compiled.
     is_known: AtomicBool,
@@ -88,7 +88,7 @@ pub struct Script {
     is_loaded: AtomicBool,
     /// Whether the script was ever called with EVALSHA.
     is_named: AtomicBool,
-    /// The value of [`Texts::newest`] at the last use.
+    /// The value of [`ScriptCache::newest`] at the last use.
     used_at: AtomicU64,
 }
 
@@ -98,7 +98,7 @@ impl Script {
     }
 
     /// Whether the script belongs to `texts`, and has not been dropped.
-    pub(crate) fn is_known_to(&self, texts: &Texts) -> bool {
+    pub(crate) fn is_known_to(&self, texts: &ScriptCache) -> bool {
         self.of_texts == texts.id && self.is_known()
     }
 
@@ -112,7 +112,7 @@ impl Script {
 ///
 /// Bound: `EVALUATED_MAX` scripts from EVAL. SCRIPT LOAD checks the memory of its scripts.
 #[derive(Debug)]
-pub struct Texts {
+pub struct ScriptCache {
     /// An id that is unique in the process, which may run several nodes.
     id: u64,
     by_digest: Mutex<KeyedMap<Digest, Arc<Script>>>,
@@ -122,11 +122,11 @@ pub struct Texts {
     evicted: AtomicU64,
     /// The length of all texts.
     len: AtomicU64,
-    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many are shared: see [`Texts::must_share`].
+    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many are shared: see [`ScriptCache::must_share`].
     shared: AtomicU64,
 }
 
-impl Default for Texts {
+impl Default for ScriptCache {
     fn default() -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Self {
@@ -140,7 +140,7 @@ impl Default for Texts {
     }
 }
 
-impl Texts {
+impl ScriptCache {
     /// The digest of a text.
     pub fn digest_of(text: &[u8]) -> Digest {
         Sha1::digest(text).into()
@@ -186,7 +186,7 @@ impl Texts {
             text: text.into(),
             flags,
             code_at,
-            reach: SharedReach::default(),
+            reach: SharedKeyUsage::default(),
             of_texts: self.id,
             is_known: AtomicBool::new(true),
             is_loaded: AtomicBool::new(loaded),
@@ -249,13 +249,13 @@ impl Texts {
 mod tests {
     use super::*;
 
-    fn add(texts: &Texts, text: &str, loaded: bool) -> Arc<Script> {
-        texts.add(Texts::digest_of(text.as_bytes()), text.as_bytes(), ScriptFlags::default(), 0, loaded)
+    fn add(texts: &ScriptCache, text: &str, loaded: bool) -> Arc<Script> {
+        texts.add(ScriptCache::digest_of(text.as_bytes()), text.as_bytes(), ScriptFlags::default(), 0, loaded)
     }
 
     #[test]
     fn digests_are_read_in_any_case() {
-        let digest = Texts::digest_of(b"return 1");
+        let digest = ScriptCache::digest_of(b"return 1");
         assert_eq!(hex(&digest), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(parse_digest(hex(&digest).to_uppercase().as_bytes()), Some(digest));
         assert_eq!(parse_digest(b"e0e1"), None);
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_script_that_was_not_used_for_longest_makes_room_and_loaded_ones_stay() {
-        let texts = Texts::default();
+        let texts = ScriptCache::default();
         let loaded = add(&texts, "loaded", true);
         let scripts: Vec<_> = (0..EVALUATED_MAX).map(|at| add(&texts, &format!("return {at}"), false)).collect();
         texts.note_use(&scripts[0]);

@@ -105,7 +105,7 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
             Ok((socket, peer)) => {
                 // The kernel assigns the lowest free descriptor, so at least this many files are open.
                 let lacks_files = socket.as_raw_fd() as usize >= files_max;
-                if let Some(refusal) = refusal_at_once(&node, peer, uses_tls, lacks_files) {
+                if let Some(refusal) = refusal_at_accept(&node, peer, uses_tls, lacks_files) {
                     node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
                     // Best effort: the socket's empty buffer has room for one line.
                     let _ = socket.send(refusal.as_bytes());
@@ -125,7 +125,7 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
 
 /// Returns the error for a client that is refused right after `accept`. A TLS client cannot read an error yet: it is
 /// closed silently if the node is full, and the other checks wait until after its handshake.
-fn refusal_at_once(node: &Node, peer: Option<SocketAddr>, uses_tls: bool, lacks_files: bool) -> Option<&'static str> {
+fn refusal_at_accept(node: &Node, peer: Option<SocketAddr>, uses_tls: bool, lacks_files: bool) -> Option<&'static str> {
     let is_full = lacks_files || node.clients.len() >= node.settings.load().clients_max;
     if uses_tls {
         return is_full.then_some("");

@@ -2,7 +2,7 @@
 //! either runs the script, or waits for its shards.
 //!
 //! A worker's thread runs one task at a time. Without this module, an endless script would block all connections of such
-//! threads, and none of them could send SCRIPT KILL. The script's instruction hook and the wait for a shard call [`look`]
+//! threads, and none of them could send SCRIPT KILL. The script's instruction hook and the wait for a shard call [`serve_idle_clients`]
 //! regularly. It executes commands that are allowed meanwhile, such as SCRIPT KILL, and rejects others with a BUSY error.
 //! Connections that are in the middle of a request have to wait.
 //!
@@ -42,7 +42,7 @@ use crate::remote::worker::Worker;
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
 
-/// The bits of [`Client::missed_steps`], in the order in which `catch_up` applies them.
+/// The bits of [`Client::missed_multi_bits`], in the order in which `catch_up` applies them.
 mod step {
     pub(super) const ENDED: u8 = 1;
     pub(super) const OPENED: u8 = 1 << 1;
@@ -55,7 +55,7 @@ type Socket = (Arc<Client>, Arc<Transport>);
 thread_local! {
     /// The connections of this thread's worker.
     static SOCKETS: RefCell<HashMap<u64, Socket>> = RefCell::default();
-    /// The worker's node. [`look`] takes it out while it runs, which prevents re-entry.
+    /// The worker's node. [`serve_idle_clients`] takes it out while it runs, which prevents re-entry.
     static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
     /// The worker state for commands that this module runs. Created on first use.
     static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
@@ -64,7 +64,7 @@ thread_local! {
 /// Sets up this thread to serve its connections while a script blocks it.
 pub(super) fn install(node: &Arc<Node>) {
     NODE.set(Some(node.clone()));
-    node.store.set_stand_in(look);
+    node.store.set_stand_in(serve_idle_clients);
 }
 
 /// Adds a connection of this thread.
@@ -81,14 +81,14 @@ pub(super) fn forget(client: &Client) {
 /// worker.
 #[inline]
 pub(super) fn catch_up(node: &Node, session: &mut Session) {
-    if session.client.missed_steps.load(Relaxed) != 0 {
+    if session.client.missed_multi_bits.load(Relaxed) != 0 {
         apply_steps(node, session);
     }
 }
 
 #[cold]
 fn apply_steps(node: &Node, session: &mut Session) {
-    let steps = session.client.missed_steps.swap(0, Relaxed);
+    let steps = session.client.missed_multi_bits.swap(0, Relaxed);
     if steps & step::ENDED != 0 {
         transaction::end(session, &mut node.keyspace());
     }
@@ -109,7 +109,7 @@ enum Answer {
 }
 
 /// Serves the idle clients of this thread.
-fn look() {
+fn serve_idle_clients() {
     let Some(node) = NODE.take() else { return };
     let idle: Vec<_> =
         SOCKETS.with_borrow(|sockets| sockets.values().filter(|(client, _)| client.is_idle()).cloned().collect());
@@ -157,7 +157,7 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
     let was_open = client.facts.lock().queued.is_some();
     let is_for_operators =
         command.is_some_and(|spec| spec.group == Group::Scripting || spec.flags.contains(Flags::ADMIN));
-    let refusal = node.scripts.busy.refusal_of_shard();
+    let refusal = node.scripts.busy.shard_busy_error();
     if was_open && effect == ConnectionEffect::Executes {
         client.facts.lock().queued = None;
         ReplyWriter::new(out, version).error(format!("EXECABORT Transaction discarded because of: {refusal}"));
@@ -172,7 +172,7 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
         // The command needs the connection's state.
         return Answer::None;
     }
-    let before = client.missed_steps.load(Relaxed);
+    let before = client.missed_multi_bits.load(Relaxed);
     let steps = match (was_open, client.facts.lock().queued.is_some()) {
         (false, false) => before,
         (false, true) => before | step::OPENED,
@@ -180,7 +180,7 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
         (true, true) => before | step::BROKEN,
         (true, false) => step::ENDED,
     };
-    client.missed_steps.store(steps, Relaxed);
+    client.missed_multi_bits.store(steps, Relaxed);
     Answer::Given
 }
 

@@ -151,7 +151,7 @@ impl Workers {
     /// Gives the connection of another node to a worker. Returns `false` if each worker's queue is full or closed.
     pub fn serve_peer(&self, stream: impl Into<DetachedStream>) -> bool {
         let mut incoming = Incoming::Peer(stream.into());
-        for queue in self.in_turn(&self.next_peer) {
+        for queue in self.round_robin(&self.next_peer) {
             match queue.push(incoming) {
                 Ok(()) => return true,
                 Err(back) => incoming = back,
@@ -164,7 +164,7 @@ impl Workers {
     /// needed. `None`: no worker is free.
     fn free(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
         let now_ms = clock::boot_ms();
-        if let Some(free) = self.in_turn(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
+        if let Some(free) = self.round_robin(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
             return Some(free.clone());
         }
         if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_held_up(node, now_ms)) {
@@ -201,7 +201,9 @@ impl Workers {
 
     /// Gives a client's connection to the next worker that is not busy, or else to any. Waits if all queues are full.
     pub(crate) async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
-        let Some(queue) = self.free(node).or_else(|| self.in_turn(&self.next_client).next().cloned()) else { return };
+        let Some(queue) = self.free(node).or_else(|| self.round_robin(&self.next_client).next().cloned()) else {
+            return;
+        };
         let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };
         let mut rooms: JoinSet<_> = self.queues.iter().map(|queue| queue.sender.clone().reserve_owned()).collect();
         while let Some(room) = rooms.join_next().await {
@@ -214,7 +216,7 @@ impl Workers {
     }
 
     /// All queues in round-robin order.
-    fn in_turn(&self, next: &AtomicUsize) -> impl Iterator<Item = &Arc<Queue>> {
+    fn round_robin(&self, next: &AtomicUsize) -> impl Iterator<Item = &Arc<Queue>> {
         let (behind, from) = self.queues.split_at(next.fetch_add(1, Ordering::Relaxed) % self.queues.len());
         from.iter().chain(behind)
     }

@@ -47,13 +47,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A batch of published messages, shared by the queues of all peers.
-struct Parcel {
+struct SharedMessages {
     messages: Messages,
     node: Arc<Node>,
     _charge: Charge,
 }
 
-impl Drop for Parcel {
+impl Drop for SharedMessages {
     fn drop(&mut self) {
         self.node.hub.broadcasts.note_sent(&self.messages);
     }
@@ -61,14 +61,14 @@ impl Drop for Parcel {
 
 /// An entry in a peer's queue. Its messages count as lost if it is dropped unsent.
 struct Queued {
-    parcel: Arc<Parcel>,
+    parcel: Arc<SharedMessages>,
     queue_bytes: Arc<AtomicUsize>,
     is_sent: bool,
 }
 
 impl Drop for Queued {
     fn drop(&mut self) {
-        let Parcel { messages, node, .. } = &*self.parcel;
+        let SharedMessages { messages, node, .. } = &*self.parcel;
         self.queue_bytes.fetch_sub(messages.frames.len(), Relaxed);
         if !self.is_sent {
             node.hub.broadcasts.count_lost(messages.count);
@@ -77,14 +77,14 @@ impl Drop for Queued {
 }
 
 /// The queue to a live peer. Its task ends when this is dropped.
-struct Outlet {
+struct PeerQueue {
     /// Bound: [`QUEUE_BYTES_MAX`] and one more batch of messages.
     queue: mpsc::UnboundedSender<Queued>,
     bytes: Arc<AtomicUsize>,
     _task: DropGuard,
 }
 
-impl Outlet {
+impl PeerQueue {
     fn open(node: Arc<Node>, peer: PeerIndex) -> Self {
         let ((queue, mut queued), task) = (mpsc::unbounded_channel(), CancellationToken::new());
         tokio::spawn(task.clone().run_until_cancelled_owned(async move {
@@ -99,7 +99,7 @@ impl Outlet {
     }
 
     /// Queues messages for the peer. Returns `false` if the queue is full. They count as lost then.
-    fn push(&self, parcel: &Arc<Parcel>) -> bool {
+    fn push(&self, parcel: &Arc<SharedMessages>) -> bool {
         let before = self.bytes.fetch_add(parcel.messages.frames.len(), Relaxed);
         let queued = Queued { parcel: parcel.clone(), queue_bytes: self.bytes.clone(), is_sent: false };
         before <= QUEUE_BYTES_MAX && self.queue.send(queued).is_ok()
@@ -115,7 +115,7 @@ async fn send(
 ) -> io::Result<()> {
     let mut stream = connect(node, peer).await?;
     let socket = SockRef::from(stream.socket());
-    os::limit_silence(&socket, SILENCE_MAX).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
+    os::set_user_timeout(&socket, SILENCE_MAX).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
     let mut next = Some(first);
     while let Some(mut queued) = next {
         stream.write_all(&queued.parcel.messages.frames).await?;
@@ -136,12 +136,12 @@ async fn send(
 /// their keys. Runs as long as its worker.
 pub(crate) async fn run(node: Arc<Node>) {
     let (broadcasts, tracking) = (&node.hub.broadcasts, &node.hub.tracking);
-    let (mut was_tracking, mut outlets) = (false, BTreeMap::<u16, Outlet>::new());
+    let (mut was_tracking, mut outlets) = (false, BTreeMap::<u16, PeerQueue>::new());
     let mut ticks = node.activity.ticks(LOOK_INTERVAL);
     loop {
         tokio::select! {
             () = broadcasts.wait_filled() => {}
-            () = tracking.wait_begun() => {}
+            () = tracking.wait_tracking_enabled() => {}
             () = ticks.tick() => {}
         }
         broadcasts.set_on(node.cluster.routing.is_clustered());
@@ -153,13 +153,13 @@ pub(crate) async fn run(node: Arc<Node>) {
             broadcasts.count_lost(messages.dropped);
             let mut has_room = messages.dropped == 0;
             let _charge = node.memory.charge(messages.frames.capacity());
-            let parcel = Arc::new(Parcel { messages, node: node.clone(), _charge });
+            let parcel = Arc::new(SharedMessages { messages, node: node.clone(), _charge });
             for peer in live() {
-                has_room &= outlets.entry(peer.0).or_insert_with(|| Outlet::open(node.clone(), peer)).push(&parcel);
+                has_room &= outlets.entry(peer.0).or_insert_with(|| PeerQueue::open(node.clone(), peer)).push(&parcel);
             }
             if !has_room {
                 node.cluster.problems.raise(
-                    problems::RECENT,
+                    problems::SHOW_EVENT_FOR,
                     "published messages were dropped, because another node takes them too slowly".to_owned(),
                     "subscribe to fewer patterns, or publish fewer keyspace events; pubsub_lost_messages in INFO counts them",
                 );

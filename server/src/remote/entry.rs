@@ -1,6 +1,6 @@
 //! The entry node's side of remote requests, without a socket.
 //!
-//! [`EntryNode::collect`] executes a batch, and gathers the requests for other nodes in a [`RemoteBatch`]. [`EntryNode::go_on`]
+//! [`EntryNode::collect`] executes a batch, and gathers the requests for other nodes in a [`RemoteBatch`]. [`EntryNode::make_progress`]
 //! drives them until each has a reply: it sends them, retries, and executes those whose slot has become this node's own.
 
 use std::{
@@ -26,7 +26,7 @@ use rondache_node::{
     session::{
         Session, Watch,
         caller::Caller,
-        take_silence,
+        take_reply_suppression,
         transaction::{end, end_queue},
         written::describe,
     },
@@ -34,7 +34,7 @@ use rondache_node::{
 };
 use rondache_protocol::{
     bus::{
-        forward::{Manner, Patience, Status},
+        forward::{Patience, RequestOptions, Status},
         identity::WriteId,
         replicate::SlotPosition,
     },
@@ -56,14 +56,15 @@ use rondache_system::clock;
 
 use super::{
     batch::{
-        Kind, NO_SLOT, NewRequest, Plain, REPLIES_HELD_MAX, Reads, RemoteBatch, RemoteRequest, Schedule, State, Target,
+        Kind, NO_SLOT, NewRequest, Plain, REPLIES_HELD_MAX, RemoteBatch, RemoteRequest, Schedule, State, Target,
+        WaitingReads,
         blocking::Blocking,
         first_ready::FirstReady,
         transaction::{Transaction, Units},
         wait::WaitFor,
     },
     links::RemoteBatchKey,
-    merge::Gather,
+    merge::SplitCommand,
     worker::Worker,
 };
 
@@ -76,7 +77,7 @@ pub(crate) enum Progress {
     /// Large replies must be sent first: see [`RemoteBatch::take_ready`].
     Partial,
     /// Every request of the batch has a reply or has failed.
-    Through,
+    Complete,
 }
 
 /// A client's session, on a worker of its entry node.
@@ -85,12 +86,12 @@ pub(crate) struct EntryNode<'e> {
     session: &'e mut Session,
     worker: &'e mut Worker,
     /// A blocking command whose slot has moved to this node. From now on it waits here, like a local one.
-    pub(crate) came_home: Option<Blocked>,
+    pub(crate) blocked_locally: Option<Blocked>,
 }
 
 impl<'e> EntryNode<'e> {
     pub(crate) fn new(node: &'e Arc<Node>, session: &'e mut Session, worker: &'e mut Worker) -> Self {
-        Self { node, session, worker, came_home: None }
+        Self { node, session, worker, blocked_locally: None }
     }
 
     /// Executes a batch. Returns why it ended, and the key of the requests that still need replies or
@@ -105,7 +106,7 @@ impl<'e> EntryNode<'e> {
     ) -> (BatchEnd, Option<RemoteBatchKey>) {
         let worker = &mut *self.worker;
         worker.runner.tools.scratch.clear();
-        let mut remote = worker.links.lend();
+        let mut remote = worker.links.take_spare_batch();
         let input = Input { parser, buf, from };
         let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
         remote.unacked.append(&mut worker.runner.tools.scratch.unacked);
@@ -129,12 +130,12 @@ impl<'e> EntryNode<'e> {
 
     /// Sends, retries or locally executes a batch's waiting requests, and fails them at the deadline. Returns what the
     /// caller has to do next.
-    pub(crate) fn go_on(&mut self, key: RemoteBatchKey, now: Instant) -> Progress {
+    pub(crate) fn make_progress(&mut self, key: RemoteBatchKey, now: Instant) -> Progress {
         let node = self.node;
         let routing = &node.cluster.routing;
         let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
         loop {
-            let Some(remote) = self.worker.links.remote(key) else { return Progress::Through };
+            let Some(remote) = self.worker.links.remote(key) else { return Progress::Complete };
             if remote.schedule.pause.is_some() {
                 self.worker.links.pause_pending(key, now, patience);
                 continue;
@@ -148,7 +149,7 @@ impl<'e> EntryNode<'e> {
             // the same dead owner, and must not spin.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
             if !remote.gathers.is_empty() && is_due && !routing.is_late(remote.schedule.deadline, now) {
-                remote.leave_out(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
+                remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
             if remote.unresolved == 0 && !remote.unacked.is_empty() {
                 return Progress::Written(std::mem::take(&mut remote.unacked));
@@ -157,7 +158,7 @@ impl<'e> EntryNode<'e> {
                 if self.begin_next_round(key, now, patience) {
                     continue;
                 }
-                return Progress::Through;
+                return Progress::Complete;
             }
             if remote.replies.len() > REPLIES_HELD_MAX {
                 if remote.ready_len() > 0 {
@@ -179,29 +180,29 @@ impl<'e> EntryNode<'e> {
                 if remote.end_late_wait(now) {
                     continue;
                 }
-                if remote.give_up_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
+                if remote.fail_lacking_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
                     (remote.schedule.deadline, remote.schedule.retry_at) = (Some(now + patience / 5), None);
                     continue;
                 }
-                remote.give_up_behind_scripts(routing);
+                remote.fail_reads_at_busy_peers(routing);
                 if remote.items.iter().any(|item| matches!(item.state, State::Sent { .. })) {
                     node.cluster.problems.raise(
-                        problems::RECENT,
+                        problems::SHOW_EVENT_FOR,
                         "requests have failed because another node did not reply within request-deadline".to_owned(),
                         "look for slow commands (SLOWLOG) there, and for large values on a slow link",
                     );
                 }
-                remote.give_up(|item| why_waiting(&node.cluster, item));
+                remote.give_up(|item| timeout_failure(&node.cluster, item));
                 continue;
             }
             if !is_due && !remote.has_new_route(routing) || !remote.has_waiting() {
                 return Progress::Waiting;
             }
-            let mut here = std::mem::take(&mut self.worker.here);
-            self.worker.links.dispatch(key, routing, now, &mut here);
-            self.run_here(key, &here, now);
-            here.clear();
-            self.worker.here = here;
+            let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
+            self.worker.links.dispatch(key, routing, now, &mut local_indexes);
+            self.run_here(key, &local_indexes, now);
+            local_indexes.clear();
+            self.worker.local_indexes = local_indexes;
         }
     }
 
@@ -214,21 +215,21 @@ impl<'e> EntryNode<'e> {
             Kind::Plain(_) | Kind::Blocking(_) | Kind::Everywhere => return false,
             Kind::Transaction(_) => return remote.start_stage(),
             Kind::AllSlots(_) => {
-                let Some(has_progress) = remote.cover_again(routing) else { return false };
+                let Some(has_progress) = remote.next_cover_round(routing) else { return false };
                 if has_progress {
                     (remote.schedule.deadline, remote.schedule.tries) = (Some(now + patience), 0);
                 }
                 links.pause(key, now);
             }
             Kind::Wait(wait) => {
-                let at = remote.count_again(now, !routing.has_others());
-                let Some(remote) = at.and_then(|at| links.ask_anew(key, at)) else { return false };
-                push_count(routing, self.session, wait.new_request, remote);
+                let at = remote.next_wait_poll(now, !routing.has_others());
+                let Some(remote) = at.and_then(|at| links.schedule_next_poll(key, at)) else { return false };
+                push_wait_poll(routing, self.session, wait.new_request, remote);
                 remote.schedule.deadline = Some(wait.deadline(now, patience));
             }
             Kind::FirstReady(_) => {
                 let Some(at) = remote.take_probe(now) else { return false };
-                let Some(remote) = links.ask_anew(key, at) else { return false };
+                let Some(remote) = links.schedule_next_poll(key, at) else { return false };
                 (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
                 remote.push_probe();
             }
@@ -238,24 +239,24 @@ impl<'e> EntryNode<'e> {
 
     /// Executes the requests that this node must run itself: requests for slots that it now owns, and its part of split
     /// commands.
-    fn run_here(&mut self, key: RemoteBatchKey, here: &[usize], now: Instant) {
+    fn run_here(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) {
         let Some(mut remote) = self.worker.links.borrow(key) else { return };
         // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
-        let may_run = here.is_empty() || self.node.cluster.guard.may_run(clock::boot_ms());
-        let mut rest = if may_run { here } else { &[] };
+        let may_run = local_indexes.is_empty() || self.node.cluster.guard.may_run(clock::boot_ms());
+        let mut rest = if may_run { local_indexes } else { &[] };
         self.worker.runner.tools.scratch.clear();
         while let Some((first, others)) = rest.split_first() {
             let mut last = *first;
             let run_len = 1 + others
                 .iter()
-                .take_while(|index| joins(&remote, std::mem::replace(&mut last, **index), **index))
+                .take_while(|index| can_share_batch(&remote, std::mem::replace(&mut last, **index), **index))
                 .count();
             let (run, behind) = rest.split_at(run_len);
             self.run_items(&mut remote, run, now);
             rest = behind;
         }
         let is_waiting = |index: &usize| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting);
-        let is_refused = remote.schedule.pause.is_none() && here.iter().any(is_waiting);
+        let is_refused = remote.schedule.pause.is_none() && local_indexes.iter().any(is_waiting);
         self.worker.links.put_back(key, remote);
         if is_refused {
             self.worker.links.pause(key, now);
@@ -287,7 +288,7 @@ impl<'e> EntryNode<'e> {
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
         // Scripts need the client's permissions for their nested commands. The requests themselves are already checked.
         session.login.user.clone_from(&self.session.login.user);
-        session.take_manner(&manner, worker.links.origin());
+        session.adopt_request_options(&manner, worker.links.origin());
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
         session.modes.reads_replicas = self.session.modes.reads_replicas;
         session.pushes.tracking = self.session.pushes.tracking.take();
@@ -324,7 +325,7 @@ impl<'e> EntryNode<'e> {
         }
         if let BatchEnd::Blocked(blocked) = end {
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
-            self.came_home = Some(blocked);
+            self.blocked_locally = Some(blocked);
             served.ends.push((Status::Done, replies.len()));
         }
         if served.is_unit {
@@ -343,10 +344,10 @@ impl<'e> EntryNode<'e> {
                     remote.resolve(*index, State::Done { from, len: end - from });
                     remote.end_read_wait();
                 }
-                Status::Pending => remote.put_off(*index, now),
+                Status::Pending => remote.mark_pending(*index, now),
                 Status::Unknown => remote.resolve(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
-                Status::TooFewReplicas => remote.note_lacking(*index, true),
-                Status::NotMine | Status::Moved => remote.note_lacking(*index, false),
+                Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
+                Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
                 // `Unconfirmed` and `Lost` only concern writes that have waited for replicas.
                 Status::Later | Status::Unconfirmed | Status::Lost => {}
             }
@@ -359,7 +360,7 @@ impl<'e> EntryNode<'e> {
 }
 
 /// Whether two requests can be executed in the same batch.
-fn joins(remote: &RemoteBatch, before: usize, after: usize) -> bool {
+fn can_share_batch(remote: &RemoteBatch, before: usize, after: usize) -> bool {
     let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
     before.request.end == after.request.start
         && before.manner == after.manner
@@ -370,7 +371,7 @@ fn joins(remote: &RemoteBatch, before: usize, after: usize) -> bool {
 }
 
 /// The error for a request that was not executed before its deadline.
-fn why_waiting(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
+fn timeout_failure(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
     match item.target {
         // Without a quorum, `partition-policy majority` allows no failover. The slot is then unreachable, not between
         // owners.
@@ -419,7 +420,7 @@ impl Collector for RemoteBatch {
         // a blocked command reads. And with NOLOOP, the client's own earlier write may remove the record of this read
         // without an invalidation.
         let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
-            let is_tracked = state.remembers() && (runs_more || is_blocking || state.tracker.options.noloop);
+            let is_tracked = state.records_reads() && (runs_more || is_blocking || state.tracker.options.noloop);
             state.caching = false;
             is_tracked
         });
@@ -429,10 +430,10 @@ impl Collector for RemoteBatch {
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            manner: Manner { user, is_tracked, ..manner_of(session, is_blocking || is_watch || is_tracked) },
+            manner: RequestOptions { user, is_tracked, ..manner_of(session, is_blocking || is_watch || is_tracked) },
             is_write: flags.contains(Flags::WRITE),
             is_blocking,
-            is_silent: take_silence(session),
+            is_silent: take_reply_suppression(session),
             lacks_replicas,
             at,
         };
@@ -486,14 +487,14 @@ impl Collector for RemoteBatch {
             Place::Everywhere(Merge::Replicas) => {
                 self.kind =
                     WaitFor::of(&planned.args, new_request, clock::instant()).map(Kind::Wait).unwrap_or_default();
-                push_count(&executor.node.cluster.routing, session, new_request, self);
+                push_wait_poll(&executor.node.cluster.routing, session, new_request, self);
             }
             Place::AllSlots(merge) => {
                 if merge == Merge::Flushed {
                     session.remote.written.get_or_insert_default().note_all();
                 }
                 self.push(new_request, Some(0), |requests| write_request(planned.args.from(0), requests));
-                self.gathers.push(Gather {
+                self.gathers.push(SplitCommand {
                     merge,
                     parts: 1,
                     places: Vec::new(),
@@ -512,7 +513,7 @@ impl Collector for RemoteBatch {
 }
 
 /// Whether a read may share its reply with equal ones: see `links/merging.rs`.
-fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &Manner) -> bool {
+fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &RequestOptions) -> bool {
     spec.is_mergeable()
         && manner.client == 0
         && manner.user == 0
@@ -542,9 +543,9 @@ fn for_reader(
     if patience != Patience::None
         && let Kind::Plain(plain) = &mut remote.kind
     {
-        plain.reads = Some(Reads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
+        plain.reads = Some(WaitingReads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
     }
-    NewRequest { manner: Manner { reader: reader.id, patience, ..new_request.manner }, ..new_request }
+    NewRequest { manner: RequestOptions { reader: reader.id, patience, ..new_request.manner }, ..new_request }
 }
 
 /// Addresses a read to a replica, if there is one. If the batch already has a request for the same slot, the read goes
@@ -556,7 +557,7 @@ fn to_replica(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &Rem
     };
     match target {
         Some(target @ Target::Replica(_)) => {
-            NewRequest { target, manner: Manner { reads_replica: true, ..new_request.manner }, ..new_request }
+            NewRequest { target, manner: RequestOptions { reads_replica: true, ..new_request.manner }, ..new_request }
         }
         _ => new_request,
     }
@@ -571,7 +572,7 @@ fn push_unit(
 ) {
     let Some(queued) = session.transaction.take() else { return };
     executor.scratch.refused.insert(new_request.slot);
-    let manner = Manner {
+    let manner = RequestOptions {
         is_unit: true,
         is_watched: session.watch.is_some() || session.remote.watched != Slots::None,
         client: if session.remote.watched == Slots::None { new_request.manner.client } else { session.client.id },
@@ -623,12 +624,12 @@ fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests
 
 /// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests. If that
 /// includes the client's id, also records that other nodes hold state for the client.
-fn manner_of(session: &mut Session, needs_client: bool) -> Manner {
-    let mut manner = Manner {
+fn manner_of(session: &mut Session, needs_client: bool) -> RequestOptions {
+    let mut manner = RequestOptions {
         db: session.db as u8,
         is_resp3: session.resp == RespVersion::V3,
         no_touch: session.modes.no_touch,
-        ..Manner::default()
+        ..RequestOptions::default()
     };
     // The owner must be able to recognise the client's own writes.
     manner.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
@@ -660,7 +661,7 @@ fn push_split(
     }
     hold_back(&mut executor.scratch.refused, &keys);
     let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
-    remote.gathers.push(Gather { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
+    remote.gathers.push(SplitCommand { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
 }
 
 /// Adds one part for this node, and one per peer that owns slots. Pub/sub and scripting commands go to all live peers.
@@ -691,11 +692,11 @@ fn push_everywhere(
         });
         parts += 1;
     }
-    remote.gathers.push(Gather { merge, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
+    remote.gathers.push(SplitCommand { merge, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
 }
 
 /// WAIT: asks each owner of slots that the connection has written to how many replicas have all of these writes.
-pub(crate) fn push_count(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
+pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
     type Slots = Vec<(u16, Option<SlotPosition>)>;
     let mut asked: Vec<(Target, Slots)> = vec![(Target::Here, Vec::new())];
     for (slot, at) in session.remote.written.iter().flat_map(|written| written.iter()) {
@@ -717,7 +718,7 @@ pub(crate) fn push_count(routing: &Routing, session: &Session, new_request: NewR
             write_request([&b"WAIT"[..], b"0", slots.as_bytes()].into_iter(), requests);
         });
     }
-    remote.gathers.push(Gather {
+    remote.gathers.push(SplitCommand {
         merge: Merge::Replicas,
         parts,
         places: Vec::new(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rondache_node::{
     Node,
-    clients::hub::late::Late,
+    clients::hub::late::LateFrames,
     state::{
         blocked::{Blocked, Unblocked},
         unacked,
@@ -36,12 +36,12 @@ pub(super) fn write_written(id: u64, written: &[Written], out: &mut Vec<u8>) {
 /// Appends what the entry node needs to send a blocked request to the next owner: its position among blocked clients,
 /// and its rewritten arguments, if any.
 pub(super) fn write_blocked(id: u64, blocked: &Blocked, out: &mut Vec<u8>) {
-    if !blocked.yields_to_input() {
+    if !blocked.ends_on_client_input() {
         let begun = frame::begin(out, kind::TURN, 0);
         forward::encode_turn(id, blocked.turn(), out);
         let _ = frame::finish(out, begun, FRAME_LEN_MAX);
     }
-    if !blocked.is_resolved() {
+    if !blocked.has_rewritten_args() {
         return;
     }
     let begun = frame::begin(out, kind::REWRITTEN, 0);
@@ -58,7 +58,7 @@ pub(super) async fn confirm(
     mut payload: Vec<u8>,
     count: usize,
     mut unacked: Vec<UnackedWrite>,
-    late: Arc<Late>,
+    late: Arc<LateFrames>,
 ) {
     let mut writes: Vec<usize> = unacked.iter().filter_map(|write| write.nth).collect();
     writes.dedup();
@@ -80,7 +80,13 @@ pub(super) async fn confirm(
 
 /// Waits until a blocked command has its reply, times out, or its slot moves. Then queues the reply to the frame `id`.
 /// Sends nothing if `ended` is cancelled, because the client is gone.
-pub(super) async fn wait(node: Arc<Node>, id: u64, mut blocked: Blocked, ended: CancellationToken, late: Arc<Late>) {
+pub(super) async fn wait(
+    node: Arc<Node>,
+    id: u64,
+    mut blocked: Blocked,
+    ended: CancellationToken,
+    late: Arc<LateFrames>,
+) {
     let unblocked = tokio::select! {
         biased;
         unblocked = blocked.wait(&node, Instant::now()) => unblocked,

@@ -16,7 +16,7 @@ use super::batch::RemoteBatch;
 
 /// A split command. Its parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
-pub(crate) struct Gather {
+pub(crate) struct SplitCommand {
     pub(crate) merge: Merge,
     /// The number of parts.
     pub(crate) parts: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Gather {
     pub(crate) is_resp3: bool,
 }
 
-impl Gather {
+impl SplitCommand {
     /// Appends the combined reply to `out`. `first` is the index of the first part. For most commands, the first error
     /// among the parts becomes the reply. A write that has run only in part gets `UNKNOWN`.
     pub(crate) fn write(&self, remote: &RemoteBatch, first: usize, out: &mut Vec<u8>) {
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     fn combined(merge: Merge, places: &[u32], parts: &[&[u8]]) -> String {
-        let gather = Gather { merge, parts: parts.len(), places: places.to_vec(), is_resp3: false };
+        let gather = SplitCommand { merge, parts: parts.len(), places: places.to_vec(), is_resp3: false };
         let mut out = Vec::new();
         gather.merge(parts, &mut ReplyWriter::new(&mut out, RespVersion::V2));
         out.escape_ascii().to_string()

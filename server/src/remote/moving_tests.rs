@@ -20,7 +20,7 @@ use rondache_node::{
 };
 use rondache_protocol::{
     bus::{
-        forward::{Forward, ForwardEncoder, Manner, Reply, ReplyEncoder, Status, encode_rewritten, kind},
+        forward::{Forward, ForwardEncoder, Reply, ReplyEncoder, RequestOptions, Status, encode_rewritten, kind},
         frame::{self, Frame},
         identity::{Identity, NodeId, WriteId},
         replicate::Write,
@@ -34,7 +34,7 @@ use rondache_system::clock;
 use super::{
     entry::{EntryNode, Progress},
     links::RemoteBatchKey,
-    owner::Serving,
+    owner::LinkServer,
     worker::Worker,
 };
 
@@ -77,7 +77,7 @@ fn requests(lines: &[&str]) -> Vec<u8> {
 /// The owner of a slot, with a new link.
 struct Owner {
     node: Arc<Node>,
-    serving: Serving,
+    serving: LinkServer,
 }
 
 impl Owner {
@@ -86,15 +86,15 @@ impl Owner {
     fn new() -> Self {
         let node = node(Settings::default());
         node.store.control(slot(), |control| control.own(1, true, &[], clock::unix_ms()));
-        let serving = Serving::new(&node, node.clients.unlisted(addr(), addr(), 0));
+        let serving = LinkServer::new(&node, node.clients.create_unregistered(addr(), addr(), 0));
         Self { node, serving }
     }
 
     /// Sends the transaction over the link. Returns its status and reply.
-    fn exec(&mut self, manner: Manner) -> (Status, String) {
+    fn exec(&mut self, manner: RequestOptions) -> (Status, String) {
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, Self::ID.origin);
-        let manner = Manner { is_unit: true, client: 7, ..manner };
+        let manner = RequestOptions { is_unit: true, client: 7, ..manner };
         encoder.request(&mut payload, manner, Self::ID.number, &requests(&EXEC));
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
@@ -112,21 +112,21 @@ impl Owner {
     }
 }
 
-fn plain() -> Manner {
-    Manner::default()
+fn plain() -> RequestOptions {
+    RequestOptions::default()
 }
 
-fn watched() -> Manner {
-    Manner { is_watched: true, ..plain() }
+fn watched() -> RequestOptions {
+    RequestOptions { is_watched: true, ..plain() }
 }
 
-fn retried() -> Manner {
-    Manner { is_retry: true, ..watched() }
+fn retried() -> RequestOptions {
+    RequestOptions { is_retry: true, ..watched() }
 }
 
 #[test]
 fn owner_without_the_watch_aborts_a_transaction_that_did_not_run_before() {
-    let in_resp3 = Manner { is_resp3: true, ..watched() };
+    let in_resp3 = RequestOptions { is_resp3: true, ..watched() };
     for (manner, aborted) in [(watched(), "*-1|"), (in_resp3, "_|"), (retried(), "*-1|")] {
         let mut owner = Owner::new();
         assert_eq!(owner.exec(manner), (Status::Done, aborted.to_owned()));
@@ -174,7 +174,7 @@ impl Entering {
         let mut entry = Self::new(Settings::default());
         entry.route(Route::Peer(PEER));
         let watch = entry.send(&["WATCH k"]);
-        assert_eq!(entry.go_on(watch), None);
+        assert_eq!(entry.make_progress(watch), None);
         let frame = entry.take_frame();
         let mut reply = Vec::new();
         let mut encoder = ReplyEncoder::begin(&mut reply, frame, 1);
@@ -182,7 +182,7 @@ impl Entering {
         encoder.end_reply(&mut reply, Status::Done);
         encoder.finish(&mut reply, Status::Done);
         entry.worker.links.take_reply(PEER, &reply, entry.now).unwrap();
-        assert_eq!(entry.go_on(watch).as_deref(), Some("+OK|"));
+        assert_eq!(entry.make_progress(watch).as_deref(), Some("+OK|"));
         entry
     }
 
@@ -204,9 +204,9 @@ impl Entering {
     }
 
     /// Continues a waiting batch. Returns the replies once all are available.
-    fn go_on(&mut self, key: RemoteBatchKey) -> Option<String> {
-        let progress = EntryNode::new(&self.node, &mut self.session, &mut self.worker).go_on(key, self.now);
-        let Progress::Through = progress else { return None };
+    fn make_progress(&mut self, key: RemoteBatchKey) -> Option<String> {
+        let progress = EntryNode::new(&self.node, &mut self.session, &mut self.worker).make_progress(key, self.now);
+        let Progress::Complete = progress else { return None };
         let remote = self.worker.links.remove(key).expect("it was there");
         let mut out = Vec::new();
         remote.assemble(&mut out);
@@ -235,14 +235,14 @@ impl Entering {
     /// sets what this node, as a replica, knows about the write with that id.
     fn exec_and_take_over(&mut self, learn: impl FnOnce(&Node, WriteId)) -> String {
         let exec = self.send(&EXEC);
-        assert_eq!(self.go_on(exec), None);
+        assert_eq!(self.make_progress(exec), None);
         self.take_frame();
         self.worker.links.lose(PEER, self.now);
         let links = &mut self.worker.links;
         let id = WriteId { origin: links.origin(), number: links.remote(exec).unwrap().items[0].number };
         learn(&self.node, id);
         self.route(Route::Mine);
-        self.go_on(exec).expect("the slot is this node's own")
+        self.make_progress(exec).expect("the slot is this node's own")
     }
 
     /// Runs a command of another client of this node.
@@ -254,7 +254,7 @@ impl Entering {
             &mut session,
             &mut Tools::new(1),
             &words,
-            rondache_store::keyspace::Circumstances::at(rondache_commands::executor::harness::NOW_MS),
+            rondache_store::keyspace::CommandContext::at(rondache_commands::executor::harness::NOW_MS),
         ))
     }
 }
@@ -264,9 +264,9 @@ fn transaction_is_aborted_if_its_slot_moves_to_the_entry_node_without_the_watch(
     let mut entry = Entering::watching();
     entry.route(Route::Parked);
     let exec = entry.send(&EXEC);
-    assert_eq!(entry.go_on(exec), None);
+    assert_eq!(entry.make_progress(exec), None);
     entry.route(Route::Mine);
-    assert_eq!(entry.go_on(exec).as_deref(), Some("*-1|"));
+    assert_eq!(entry.make_progress(exec).as_deref(), Some("*-1|"));
     assert_eq!(entry.run("EXISTS k"), ":0|");
 }
 
@@ -300,7 +300,7 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
         entry.node.cluster.awaited.set_possible(1);
         assert_eq!(entry.collect(&["WATCH k"]), None, "its own node watches");
         let exec = entry.send(&EXEC);
-        assert_eq!(entry.go_on(exec), None, "there is no replica yet");
+        assert_eq!(entry.make_progress(exec), None, "there is no replica yet");
         let lowered = entry.node.settings.update(|settings| {
             settings.cluster.write_acks = 0;
             Ok::<_, ()>(())
@@ -309,7 +309,7 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
         entry.worker.runner.settings.refresh(&entry.node.settings);
         entry.run(change);
         entry.now = entry.worker.links.remote(exec).unwrap().schedule.retry_at.unwrap();
-        assert_eq!(entry.go_on(exec).as_deref(), Some(reply), "{change}");
+        assert_eq!(entry.make_progress(exec).as_deref(), Some(reply), "{change}");
     }
 }
 
@@ -320,22 +320,22 @@ fn blocked_command_that_loses_its_owner_gets_the_full_deadline_again() {
     entry.route(Route::Peer(PEER));
     let waits = entry.send(&["BLPOP k 0"]);
     for _ in 0..2 {
-        assert_eq!(entry.go_on(waits), None);
+        assert_eq!(entry.make_progress(waits), None);
         entry.take_frame();
         entry.now += 10 * deadline;
         entry.worker.links.lose(PEER, entry.now);
         entry.route(Route::Parked);
-        assert_eq!(entry.go_on(waits), None, "it waits for the slot's next owner");
+        assert_eq!(entry.make_progress(waits), None, "it waits for the slot's next owner");
         entry.now += deadline - Duration::from_millis(1);
-        assert_eq!(entry.go_on(waits), None);
+        assert_eq!(entry.make_progress(waits), None);
         entry.route(Route::Peer(PEER));
     }
-    assert_eq!(entry.go_on(waits), None);
+    assert_eq!(entry.make_progress(waits), None);
     entry.worker.links.lose(PEER, entry.now);
     entry.route(Route::Parked);
-    assert_eq!(entry.go_on(waits), None);
+    assert_eq!(entry.make_progress(waits), None);
     entry.now += deadline;
-    assert!(entry.go_on(waits).is_some(), "no owner was to be reached");
+    assert!(entry.make_progress(waits).is_some(), "no owner was to be reached");
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn next_owner_gets_a_blocked_command_with_the_rest_of_its_timeout() {
         let mut entry = Entering::new(Settings::default());
         entry.route(Route::Peer(PEER));
         let waits = entry.send(&[line]);
-        assert_eq!(entry.go_on(waits), None);
+        assert_eq!(entry.make_progress(waits), None);
         let frame = entry.take_frame();
         if let Some(rewritten) = rewritten {
             let mut payload = Vec::new();
@@ -359,7 +359,7 @@ fn next_owner_gets_a_blocked_command_with_the_rest_of_its_timeout() {
         entry.now += Duration::from_secs(20);
         entry.worker.links.lose(PEER, entry.now);
         entry.now += Duration::from_secs(1);
-        assert_eq!(entry.go_on(waits), None);
+        assert_eq!(entry.make_progress(waits), None);
         assert_eq!(show_reply(&entry.take_requests().1), show_reply(&requests(&[rest])), "{line}");
     }
 }

@@ -19,7 +19,7 @@ use rondache_node::{
     Node,
     clients::{
         client::Client,
-        hub::late::{Late, write_invalidation},
+        hub::late::{LateFrames, write_invalidation},
     },
     memory::budget::Charge,
     peers::{
@@ -32,7 +32,8 @@ use rondache_node::{
 use rondache_protocol::{
     bus::{
         forward::{
-            self, ChannelKind, Forward, Group, Invalidation, Manner, Preface, Publish, ReplyEncoder, Status, kind,
+            self, ChannelKind, Forward, Group, Invalidation, Preface, Publish, ReplyEncoder, RequestOptions, Status,
+            kind,
         },
         frame::{self, Frame},
     },
@@ -65,7 +66,7 @@ const DELIVERY_TURN: Duration = Duration::from_micros(500);
 pub(crate) struct PeerConnection {
     stream: BusStream,
     inbox: Inbox,
-    serving: Serving,
+    serving: LinkServer,
     /// Replies that the socket has not taken yet. While there are any, nothing more is read.
     unsent: Vec<u8>,
     /// The published messages of the last read. While there are any, nothing more is read.
@@ -74,7 +75,7 @@ pub(crate) struct PeerConnection {
 }
 
 /// The state that the requests of a link run with. It knows only frames, no sockets.
-pub(crate) struct Serving {
+pub(crate) struct LinkServer {
     node: Arc<Node>,
     /// The shared session for requests that need no state of their client.
     session: Session,
@@ -87,7 +88,7 @@ pub(crate) struct Serving {
     /// Blocked clients: the guard that ends the wait, and their ids at this node.
     waiting: HashMap<u64, (DropGuard, u64)>,
     /// The queue for invalidations and delayed replies.
-    pub(crate) late: Arc<Late>,
+    pub(crate) late: Arc<LateFrames>,
     parser: RequestParser,
 }
 
@@ -97,11 +98,11 @@ impl PeerConnection {
         let socket = stream.socket();
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
-        let client = node.clients.unlisted(socket.peer_addr()?, socket.local_addr()?, clock::unix_ms());
+        let client = node.clients.create_unregistered(socket.peer_addr()?, socket.local_addr()?, clock::unix_ms());
         Ok(Self {
             stream,
             inbox: Inbox::new(node),
-            serving: Serving::new(node, client),
+            serving: LinkServer::new(node, client),
             unsent: Vec::new(),
             published: Vec::new(),
             charge: node.memory.charge(0),
@@ -214,7 +215,7 @@ impl PeerConnection {
     }
 }
 
-impl Serving {
+impl LinkServer {
     pub(crate) fn new(node: &Arc<Node>, client: Arc<Client>) -> Self {
         Self {
             node: node.clone(),
@@ -283,7 +284,7 @@ impl Serving {
         worker.runner.settings.refresh(&self.node.settings);
         worker.runner.tools.scratch.clear();
         if out.len() > OUT_BYTES_MAX || !self.node.cluster.guard.may_run(clock::boot_ms()) {
-            return hold_off(forward.id, count, out);
+            return reply_retry_later(forward.id, count, out);
         }
         let start = out.len();
         let begun = frame::begin(out, kind::REPLY, 0);
@@ -338,7 +339,7 @@ impl Serving {
     }
 
     /// Replies to a frame once its only request is no longer blocked.
-    fn reply_later(&mut self, id: u64, manner: &Manner, blocked: Blocked) {
+    fn reply_later(&mut self, id: u64, manner: &RequestOptions, blocked: Blocked) {
         let ended = CancellationToken::new();
         // A read that waits for a load needs no entry: it has no client state here, and waits only briefly.
         if manner.client != 0 {
@@ -372,13 +373,13 @@ impl Serving {
         let mut own = (manner.client != 0).then(|| {
             self.clients.remove(&manner.client).unwrap_or_else(|| {
                 let of = &self.session.client;
-                let client = self.node.clients.unlisted(of.addr, of.local_addr, of.created_ms);
+                let client = self.node.clients.create_unregistered(of.addr, of.local_addr, of.created_ms);
                 Box::new(Session::new(client, Caller::Node))
             })
         });
         own.iter_mut().for_each(|own| own.remote.preface.clone_from(&self.session.remote.preface));
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
-        session.take_manner(manner, group.first.origin);
+        session.adopt_request_options(manner, group.first.origin);
         session.login.user = user;
         // The link on which the client watched its keys is gone, or the slot belonged to another node meanwhile. So the
         // transaction is aborted, unless it is a retry of one that was executed before.
@@ -451,7 +452,7 @@ fn deliver(node: &Node, payload: &[u8]) -> io::Result<()> {
 }
 
 /// Replies that nothing was run: this node must first send earlier replies, or find out whether it still owns its slots.
-fn hold_off(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
+fn reply_retry_later(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     let begun = frame::begin(out, kind::REPLY, 0);
     ReplyEncoder::begin(out, id, count).finish(out, Status::Later);
     frame::finish(out, begun, FRAME_LEN_MAX).map_err(io::Error::other)
@@ -479,7 +480,7 @@ fn refuse_too_long(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
 pub struct Wire {
     node: Arc<Node>,
     worker: Worker,
-    serving: Serving,
+    serving: LinkServer,
 }
 
 impl Wire {
@@ -487,8 +488,8 @@ impl Wire {
     #[must_use]
     pub fn new(node: &Arc<Node>) -> Self {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let client = node.clients.unlisted(nowhere, nowhere, 0);
-        Self { node: node.clone(), worker: Worker::without_sockets(node), serving: Serving::new(node, client) }
+        let client = node.clients.create_unregistered(nowhere, nowhere, 0);
+        Self { node: node.clone(), worker: Worker::without_sockets(node), serving: LinkServer::new(node, client) }
     }
 
     /// Handles a frame with requests for this node's slots. Returns the frames that it sends back.
@@ -519,9 +520,9 @@ mod tests {
     use super::*;
 
     /// Sends one request to a node as another node would. Returns the status and the length of the reply.
-    fn ask(node: &Arc<Node>, manner: Manner, request: &[u8]) -> (Status, usize) {
+    fn ask(node: &Arc<Node>, manner: RequestOptions, request: &[u8]) -> (Status, usize) {
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        let mut serving = Serving::new(node, node.clients.unlisted(addr, addr, 0));
+        let mut serving = LinkServer::new(node, node.clients.create_unregistered(addr, addr, 0));
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 2);
         encoder.request(&mut payload, manner, 3, request);
@@ -542,7 +543,7 @@ mod tests {
         let mut send = |number, is_retry, request: &[u8]| {
             let mut payload = Vec::new();
             let mut encoder = ForwardEncoder::begin(&mut payload, number, 2);
-            encoder.request(&mut payload, Manner { is_retry, ..Manner::default() }, number, request);
+            encoder.request(&mut payload, RequestOptions { is_retry, ..RequestOptions::default() }, number, request);
             encoder.finish(&mut payload);
             wire.take_requests(kind::FORWARD, &payload).unwrap()
         };
@@ -557,9 +558,10 @@ mod tests {
         let set: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
         let transaction = [b"*1\r\n$5\r\nMULTI\r\n", set, b"*1\r\n$4\r\nEXEC\r\n"].concat();
         let node = Node::new(Settings::default());
-        node.cluster.routing.set_refuses(true);
+        node.cluster.routing.set_refuses_writes(true);
         for (request, is_unit) in [(set, false), (&transaction, true)] {
-            let answer = |is_retry| ask(&node, Manner { is_unit, is_retry, ..Manner::default() }, request);
+            let answer =
+                |is_retry| ask(&node, RequestOptions { is_unit, is_retry, ..RequestOptions::default() }, request);
             let (status, error_len) = answer(false);
             assert!(status == Status::Done && error_len > 0, "{status:?}");
             assert_eq!(answer(true), (Status::Unknown, 0));

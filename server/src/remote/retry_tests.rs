@@ -7,7 +7,7 @@ use rondache_config::settings::Settings;
 use rondache_node::Node;
 use rondache_protocol::{
     bus::{
-        forward::{ForwardEncoder, Manner, Reply, Status, kind},
+        forward::{ForwardEncoder, Reply, RequestOptions, Status, kind},
         frame::{self, Frame},
     },
     slot::slot_of,
@@ -15,7 +15,7 @@ use rondache_protocol::{
 use rondache_request::encode::{FRAME_LEN_MAX, write_request};
 use rondache_system::{clock, clock::simulated::Times};
 
-use super::{owner::Serving, worker::Worker};
+use super::{owner::LinkServer, worker::Worker};
 
 const HOUR_MS: u64 = 3_600_000;
 const ORIGIN: u64 = 2;
@@ -23,7 +23,7 @@ const ORIGIN: u64 = 2;
 /// The owner of a slot. The test sets its clocks.
 struct Owner {
     node: Arc<Node>,
-    serving: Serving,
+    serving: LinkServer,
     times: Times,
 }
 
@@ -37,7 +37,7 @@ impl Owner {
         node.store.record_effects(true);
         node.store.control(slot_of(b"k"), |control| control.own(1, true, &[], times.unix_ms));
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        let serving = Serving::new(&node, node.clients.unlisted(addr, addr, 0));
+        let serving = LinkServer::new(&node, node.clients.create_unregistered(addr, addr, 0));
         Self { node, serving, times }
     }
 
@@ -64,8 +64,11 @@ impl Owner {
         write_request(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(), &mut request);
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, ORIGIN);
-        let manner =
-            Manner { is_retry: tried_ms_ago.is_some(), age_ms: tried_ms_ago.unwrap_or(0), ..Manner::default() };
+        let manner = RequestOptions {
+            is_retry: tried_ms_ago.is_some(),
+            age_ms: tried_ms_ago.unwrap_or(0),
+            ..RequestOptions::default()
+        };
         encoder.request(&mut payload, manner, number, &request);
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };

@@ -279,7 +279,7 @@ async fn run_timer(node: Arc<Node>) {
         });
         let is_idle = node.activity.is_idle() && with_worker(|worker| worker.links.waiting() == 0);
         tokio::select! {
-            () = routing.wait_beyond(seen) => {}
+            () = routing.wait_for_change(seen) => {}
             () = earlier_tick.notified() => {}
             () = tokio::time::sleep_until(next_tick.into()), if !is_idle => {}
             () = ticks.tick(), if is_idle => {}
@@ -302,7 +302,7 @@ impl Dial for BusDial {
     fn dial(&self, peer: Peer) -> Dialled {
         let credentials = self.credentials.clone();
         let node = self.node.upgrade();
-        let others = node.map(|node| node.cluster.routing.bus_addrs_but(&peer.identity)).unwrap_or_default();
+        let others = node.map(|node| node.cluster.routing.bus_addrs_except(&peer.identity)).unwrap_or_default();
         Box::pin(async move {
             let dialled = dial_member(peer.addrs.bus, &credentials, Purpose::Forward, peer.identity, others).await;
             let (stream, _) = dialled.map_err(io::Error::other)?;

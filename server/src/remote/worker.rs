@@ -21,7 +21,7 @@ pub(crate) struct Worker {
     /// A buffer for the ends of the replies to another node's requests.
     pub(crate) ends: Vec<(Status, usize)>,
     /// A buffer for the indexes of remote requests that run on this node.
-    pub(crate) here: Vec<usize>,
+    pub(crate) local_indexes: Vec<usize>,
 }
 
 impl Worker {
@@ -39,7 +39,7 @@ impl Worker {
             runner: Runner::new(node),
             links: Links::new(fastrand::u64(..)),
             ends: Vec::new(),
-            here: Vec::new(),
+            local_indexes: Vec::new(),
         }
     }
 }

@@ -17,7 +17,7 @@ use rondache_store::{SHARDS, Store};
 const AHEAD_MAX: usize = 64;
 
 /// A prepared record.
-pub(super) enum Ahead<'f> {
+pub(super) enum PreparedRecord<'f> {
     /// An effect whose command was parsed.
     Effect(Planned<'f>),
     /// Any other record.
@@ -37,7 +37,7 @@ pub(super) struct Planned<'f> {
 
 /// The next records, and their words.
 pub(super) struct Window<'f> {
-    pub(super) records: Vec<Ahead<'f>>,
+    pub(super) records: Vec<PreparedRecord<'f>>,
     pub(super) words: Vec<ArgRange>,
 }
 
@@ -55,7 +55,7 @@ impl<'f> Window<'f> {
         self.records.clear();
         self.words.clear();
         for record in coming.take(AHEAD_MAX) {
-            let ahead = self.look_at(record?, store);
+            let ahead = self.prepare_record(record?, store);
             self.records.push(ahead);
         }
         if self.records.len() > 1 {
@@ -64,11 +64,11 @@ impl<'f> Window<'f> {
         Ok(!self.records.is_empty())
     }
 
-    fn look_at(&mut self, record: Record<'f>, store: &Store) -> Ahead<'f> {
-        let Record::Effect(effect) = record else { return Ahead::Other(record) };
+    fn prepare_record(&mut self, record: Record<'f>, store: &Store) -> PreparedRecord<'f> {
+        let Record::Effect(effect) = record else { return PreparedRecord::Other(record) };
         let from = self.words.len();
         if effect.words.ranges(&mut self.words).is_err() || self.words.len() == from {
-            return Ahead::Other(record);
+            return PreparedRecord::Other(record);
         }
         let args = Args::new(effect.words.bytes(), &self.words[from..]);
         let command = command::lookup(args.get(0)).and_then(registry::by_index);
@@ -79,14 +79,14 @@ impl<'f> Window<'f> {
             store.prefetch_slot(key.slot);
             HashedKey { index: first_key, hash: key.hash, slot: key.slot }
         });
-        Ahead::Effect(Planned { effect, command, words: (from, self.words.len()), key })
+        PreparedRecord::Effect(Planned { effect, command, words: (from, self.words.len()), key })
     }
 
     /// Prefetches the keys' entries. Their hash buckets were prefetched earlier, and should be in the CPU cache by now.
     fn prefetch_entries(&self, store: &Store) {
         let pinned = crossbeam_epoch::pin();
         for ahead in &self.records {
-            if let Ahead::Effect(Planned { key: Some(key), .. }) = ahead {
+            if let PreparedRecord::Effect(Planned { key: Some(key), .. }) = ahead {
                 store.prefetch_entry(key.hash, usize::from(key.slot) % SHARDS, &pinned);
             }
         }

@@ -39,7 +39,7 @@ use rondache_request::{
 use rondache_store::{
     DATABASES, SHARDS,
     evict::EVICTION_EFFECT,
-    keyspace::{Circumstances, ExpiryRole, Keyspace, Options, Ttl},
+    keyspace::{CommandContext, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
     rdb,
     replicate::{EMPTY_EFFECT, control::SlotControl, filling::limits_for},
@@ -48,7 +48,7 @@ use rondache_system::clock;
 
 use super::{
     Replication,
-    ahead::{Ahead, Planned, Window},
+    ahead::{Planned, PreparedRecord, Window},
     inbound::{Inbound, Refused},
 };
 
@@ -56,7 +56,7 @@ use super::{
 const RECORD_LEN_MAX: usize = 1 << 30;
 
 /// The command context for applying effects. Its time is 0, at which no key has expired.
-const AS_REPLICA: Circumstances = Circumstances { touch: true, role: ExpiryRole::Replica, ..Circumstances::at(0) };
+const AS_REPLICA: CommandContext = CommandContext { touch: true, role: ExpiryRole::Replica, ..CommandContext::at(0) };
 
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
 const OUT_KEPT_MAX: usize = 64 * 1024;
@@ -82,7 +82,7 @@ struct Scratch {
     deleted: usize,
     /// The number of effects of the current frame that were executed.
     applied: u64,
-    arriving: Arriving,
+    arriving: KeyCountEstimator,
     /// Whether the current frame has copies of keys.
     has_copies: bool,
 }
@@ -90,7 +90,7 @@ struct Scratch {
 /// Estimates how many keys a slot copy will add to a table, so that the table can grow in advance. The keys arrive in
 /// hash order. In a small table they would cluster at the front, and each insertion would probe the whole cluster.
 #[derive(Default)]
-struct Arriving {
+struct KeyCountEstimator {
     /// The shard and the database.
     table: (usize, usize),
     /// The upper half of the first key's hash.
@@ -98,7 +98,7 @@ struct Arriving {
     count: u64,
 }
 
-impl Arriving {
+impl KeyCountEstimator {
     /// Counts a new key. For every 128th key, returns how many more are to be expected, by the density of the hashes so
     /// far.
     fn add(&mut self, table: (usize, usize), hash: u64) -> Option<usize> {
@@ -193,7 +193,7 @@ impl Applier {
             return Ok(());
         }
         if position != inbound.applied + 1 {
-            inbound.skips();
+            inbound.note_skipped_frames();
         }
         self.apply_records(position, records, &mut inbound, acks)?;
         inbound.applied = position;
@@ -239,10 +239,10 @@ impl Applier {
             self.scratch.out = Vec::new();
         }
         ks.release();
-        while node.store.age_newcomers() {}
+        while node.store.trim_small_queue() {}
         if std::mem::take(&mut self.scratch.has_copies) {
             node.memory.grant_bonus();
-            node.memory.note_unpacked(&node.store);
+            node.memory.note_uncompressed_copies(&node.store);
         }
         node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
         Ok(())
@@ -257,11 +257,11 @@ impl Frame<'_, '_, '_> {
         while window.fill(&mut coming, &self.replication.node.store)? {
             for ahead in window.records.drain(..) {
                 match (ahead, &mut parts) {
-                    (Ahead::Effect(planned), _) => self.apply_effect(&planned, &planned.args(&window.words)),
-                    (Ahead::Other(Record::Part { is_last, bytes }), Some(parts)) => {
+                    (PreparedRecord::Effect(planned), _) => self.apply_effect(&planned, &planned.args(&window.words)),
+                    (PreparedRecord::Other(Record::Part { is_last, bytes }), Some(parts)) => {
                         self.apply_part(is_last, bytes, parts)?;
                     }
-                    (Ahead::Other(record), _) => self.apply_other(record),
+                    (PreparedRecord::Other(record), _) => self.apply_other(record),
                 }
             }
         }
@@ -294,7 +294,7 @@ impl Frame<'_, '_, '_> {
             }
             Record::Changes { slot, epoch, changes } => self.control(slot, |control| control.inherit(epoch, &changes)),
             Record::FillBegin(fill) => self.begin_fill(&fill),
-            Record::FillEnd { slot, at } => self.try_control(slot, at.epoch, |control| control.fill_ends(at)),
+            Record::FillEnd { slot, at } => self.try_control(slot, at.epoch, |control| control.on_fill_end(at)),
             Record::Lead { slot, epoch, before } => {
                 self.try_control(slot, epoch, |control| control.lead(epoch, before));
             }
@@ -303,10 +303,10 @@ impl Frame<'_, '_, '_> {
             }
             Record::Drop { slot, epoch } => {
                 // A sender that does not own the slot may only drop a replica that the slot table does not list.
-                let is_owners = self.is_owners(slot);
+                let is_sender_owner = self.is_sender_owner(slot);
                 let routing = &self.replication.node.cluster.routing;
                 self.control(slot, |control| {
-                    if control.abandon_replica(epoch, is_owners) {
+                    if control.abandon_replica(epoch, is_sender_owner) {
                         routing.forget_replica(slot);
                     }
                 });
@@ -318,15 +318,16 @@ impl Frame<'_, '_, '_> {
 
     fn begin_fill(&mut self, fill: &Fill<'_>) {
         let (slot, routing) = (fill.slot, &self.replication.node.cluster.routing);
-        let is_owners = self.is_owners(slot);
-        let begun =
-            self.control(slot, |control| control.fill_begins(fill, is_owners).map(|()| routing.forget_replica(slot)));
+        let is_sender_owner = self.is_sender_owner(slot);
+        let begun = self.control(slot, |control| {
+            control.on_fill_begin(fill, is_sender_owner).map(|()| routing.forget_replica(slot))
+        });
         if begun.is_ok() {
-            self.inbound.begins(slot, fill.at.epoch);
+            self.inbound.note_replica_started(slot, fill.at.epoch);
             self.scratch.refused.retain(|refused| *refused != slot);
             let row = fill.rejoin.as_ref().and_then(|rejoin| codec::decode::<Row>(rejoin.row).ok());
-            if let Some(row) = row.filter(|row| row.slot == slot && row.is_sound()) {
-                self.replication.tell(slot, Event::Admitted(row));
+            if let Some(row) = row.filter(|row| row.slot == slot && row.is_well_formed()) {
+                self.replication.report_event(slot, Event::Admitted(row));
             }
         }
         self.refuse_on_error(slot, fill.at.epoch, begun);
@@ -338,7 +339,7 @@ impl Frame<'_, '_, '_> {
     }
 
     /// Whether the stream's sender owns the slot, as far as this node knows.
-    fn is_owners(&self, slot: u16) -> bool {
+    fn is_sender_owner(&self, slot: u16) -> bool {
         let routing = &self.replication.node.cluster.routing;
         routing.index_of(&self.from).is_some_and(|from| routing.route(slot) == Route::Peer(from))
     }
@@ -362,11 +363,11 @@ impl Frame<'_, '_, '_> {
             return;
         }
         self.scratch.refused.push(slot);
-        let is_owners = self.is_owners(slot);
+        let is_sender_owner = self.is_sender_owner(slot);
         let routing = &self.replication.node.cluster.routing;
-        let lacks_memory = self.replication.node.memory.is_breached();
+        let lacks_memory = self.replication.node.memory.is_near_oom_kill();
         let at = self.control(slot, |control| {
-            if !is_owners && !control.follows(epoch) {
+            if !is_sender_owner && !control.follows(epoch) {
                 return control.position();
             }
             let (at, was_replica) = control.abandon(reason == Refusal::Diverged || lacks_memory);
@@ -380,7 +381,7 @@ impl Frame<'_, '_, '_> {
             self.replication.stats.diverged.fetch_add(1, Relaxed);
             tracing::debug!(slot, ?at, "a replica differs from its owner");
             self.replication.node.cluster.problems.raise(
-                problems::RECENT,
+                problems::SHOW_EVENT_FOR,
                 "replicas on this node differed from their owners, and are made again".to_owned(),
                 "that is a bug or faulty memory: 'loglevel verbose' names the slots and commands",
             );
@@ -424,7 +425,7 @@ impl Frame<'_, '_, '_> {
         if !is_valid && !is_empty {
             return Err(Refusal::Diverged);
         }
-        if self.replication.node.memory.is_breached() && spec.flags.contains(Flags::DENYOOM) {
+        if self.replication.node.memory.is_near_oom_kill() && spec.flags.contains(Flags::DENYOOM) {
             return Err(Refusal::NoReplica);
         }
         let shard = usize::from(head.slot) % SHARDS;
@@ -437,7 +438,7 @@ impl Frame<'_, '_, '_> {
         }
         let is_eviction = args.get(0) == EVICTION_EFFECT;
         // A non-zero client id marks the effect as a client's write in the change list. Evictions get 0.
-        ks.begin(Circumstances { now_ms: head.now_ms, client_id: u64::from(!is_eviction), ..AS_REPLICA });
+        ks.begin(CommandContext { now_ms: head.now_ms, client_id: u64::from(!is_eviction), ..AS_REPLICA });
         self.scratch.deleted += usize::from(is_eviction);
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
@@ -456,7 +457,7 @@ impl Frame<'_, '_, '_> {
         if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {
             return Err(Refusal::Diverged);
         }
-        if self.replication.node.memory.is_breached() {
+        if self.replication.node.memory.is_near_oom_kill() {
             return Err(Refusal::NoReplica);
         }
         let limits = &limits_for(entry, &self.executor.settings.encoding);
@@ -467,7 +468,7 @@ impl Frame<'_, '_, '_> {
         let ks = &mut *self.executor.ks;
         ks.hold_one(key.shard());
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
-        ks.begin(Circumstances { db: usize::from(entry.db), ..AS_REPLICA });
+        ks.begin(CommandContext { db: usize::from(entry.db), ..AS_REPLICA });
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
         let (shard, db) = (key.shard(), usize::from(entry.db));
         let len = |ks: &mut Keyspace<'_>| ks.shard_mut(shard).db(db).map_or(0, |db| db.table.len());
@@ -505,7 +506,7 @@ mod tests {
 
     #[test]
     fn size_of_a_table_is_known_early_from_keys_in_hash_order() {
-        let (mut rng, mut arriving) = (fastrand::Rng::with_seed(1), Arriving::default());
+        let (mut rng, mut arriving) = (fastrand::Rng::with_seed(1), KeyCountEstimator::default());
         let mut hashes = Vec::from_iter((0..20_000).map(|_| rng.u64(..)));
         hashes.sort_unstable();
         let totals = hashes.iter().enumerate().filter_map(|(len, hash)| Some(len + arriving.add((1, 0), *hash)?));

@@ -26,7 +26,7 @@ pub(super) struct Inbound {
     /// may have broken. At most one per slot.
     pub(super) refusals: BTreeMap<u16, Refused>,
     /// Replicas that were started. At most one per slot.
-    begun: BTreeMap<u16, Begun>,
+    begun: BTreeMap<u16, StartedReplica>,
     connections: usize,
     /// Whether the stream ends with its last connection.
     is_closed: bool,
@@ -41,7 +41,7 @@ pub(super) struct Refused {
 }
 
 #[derive(Debug)]
-struct Begun {
+struct StartedReplica {
     epoch: u64,
     /// The session of the stream that feeds the replica. `None`: no stream does.
     session: Option<u64>,
@@ -57,7 +57,7 @@ impl Inbound {
 
     /// Records that the owner has discarded frames, and given up the replicas that this stream fed. A replica that
     /// missed an effect notices that. The others are dropped later, unless the owner starts them again.
-    pub(super) fn skips(&mut self) {
+    pub(super) fn note_skipped_frames(&mut self) {
         self.parts.clear();
         self.begun.values_mut().for_each(|begun| begun.session = None);
     }
@@ -86,9 +86,9 @@ impl Inbound {
     }
 
     /// Records that this stream has started a replica of the slot, and forgets the slot's last refusal.
-    pub(super) fn begins(&mut self, slot: u16, epoch: u64) {
+    pub(super) fn note_replica_started(&mut self, slot: u16, epoch: u64) {
         self.refusals.remove(&slot);
-        self.begun.insert(slot, Begun { epoch, session: Some(self.session), looks: 0 });
+        self.begun.insert(slot, StartedReplica { epoch, session: Some(self.session), looks: 0 });
     }
 
     /// Checks the started replicas. Call it about once a second. Returns the slots and epochs of those that are
@@ -124,7 +124,7 @@ mod tests {
     fn begun() -> Inbound {
         let mut inbound = Inbound { session: SESSION, ..Inbound::default() };
         inbound.connected();
-        inbound.begins(3, 2);
+        inbound.note_replica_started(3, 2);
         inbound
     }
 
@@ -159,18 +159,18 @@ mod tests {
     #[test]
     fn a_stream_in_another_life_forsakes_what_it_does_not_begin_anew() {
         let mut inbound = begun();
-        inbound.begins(4, 2);
+        inbound.note_replica_started(4, 2);
         let mut renewed = inbound.renew(SESSION + 1);
         renewed.connected();
-        renewed.begins(4, 5);
+        renewed.note_replica_started(4, 5);
         assert_eq!(looks(&mut renewed, ABANDONED_CHECKS), [(3, 2)]);
     }
 
     #[test]
     fn a_stream_that_threw_something_away_forsakes_what_it_began_before() {
         let mut inbound = begun();
-        inbound.skips();
-        inbound.begins(4, 2);
+        inbound.note_skipped_frames();
+        inbound.note_replica_started(4, 2);
         assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(3, 2)]);
         assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), []);
     }
@@ -179,7 +179,7 @@ mod tests {
     fn replica_of_a_peer_that_counted_as_dead_is_abandoned_after_its_connection_ends() {
         let mut inbound = begun();
         inbound.close();
-        inbound.begins(4, 2);
+        inbound.note_replica_started(4, 2);
         assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(3, 2)]);
         inbound.disconnected();
         assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(4, 2)]);

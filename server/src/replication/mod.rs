@@ -67,7 +67,7 @@ pub struct Replication {
     /// The queue of slots to copy to new replicas. At most one per slot and peer.
     fills: Mutex<VecDeque<(u16, Identity)>>,
     fills_changed: Condvar,
-    reach: Mutex<Reach>,
+    reach: Mutex<AckWatch>,
     /// Stream failures whose replicas the store has not removed yet.
     losses: Mutex<Losses>,
     /// The node's counters.
@@ -177,15 +177,15 @@ impl Replication {
         let to = outgoing.to;
         for event in outgoing.take_events() {
             match event {
-                StreamEvent::Synced { slot, epoch } => self.tell(slot, Event::Synced { epoch, to }),
-                StreamEvent::CaughtUp { slot, epoch } => self.tell(slot, Event::CaughtUp { epoch, to }),
-                StreamEvent::Lost { slot, epoch } => self.tell(slot, Event::Lost { epoch, to }),
+                StreamEvent::Synced { slot, epoch } => self.report_event(slot, Event::Synced { epoch, to }),
+                StreamEvent::CaughtUp { slot, epoch } => self.report_event(slot, Event::CaughtUp { epoch, to }),
+                StreamEvent::Lost { slot, epoch } => self.report_event(slot, Event::Lost { epoch, to }),
             }
         }
     }
 
     /// Counts a slot's event, and sends it to the coordinator.
-    pub(crate) fn tell(&self, slot: u16, event: Event) {
+    pub(crate) fn report_event(&self, slot: u16, event: Event) {
         match event {
             Event::Synced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
             Event::Lost { .. } => self.stats.copies_lost.fetch_add(1, Relaxed),
@@ -210,7 +210,7 @@ impl Replication {
                 self.losses.lock().has_overflowed = true;
                 if let Some(peer) = peer_of(&stream.to).filter(|peer| !peer.is_dead) {
                     self.node.cluster.problems.raise(
-                        problems::RECENT,
+                        problems::SHOW_EVENT_FOR,
                         format!(
                             "replicas on {} fell too far behind, and were dropped to be made again",
                             peer.addrs.client
@@ -226,7 +226,7 @@ impl Replication {
     /// Sends heartbeats on idle streams, and checks which peers have stopped acknowledging. Call it about once a
     /// second.
     pub(crate) fn beat(&self, now_ms: u64) {
-        self.look_at_reach();
+        self.check_peer_acks();
         self.streams().iter().for_each(|stream| stream.beat(now_ms));
     }
 
@@ -242,7 +242,7 @@ impl Replication {
         for stream in losses.closed {
             for event in stream.take_events() {
                 if let StreamEvent::Lost { slot, epoch } = event {
-                    self.tell(slot, Event::Lost { epoch, to: stream.to });
+                    self.report_event(slot, Event::Lost { epoch, to: stream.to });
                 }
             }
         }
@@ -279,7 +279,7 @@ impl Replication {
         for slot in 0..slots {
             self.node.store.control(slot, |control| control.forget_lost(&mut lost));
             for (epoch, to) in lost.drain(..) {
-                self.tell(slot, Event::Lost { epoch, to });
+                self.report_event(slot, Event::Lost { epoch, to });
             }
         }
     }
@@ -333,7 +333,7 @@ impl Replication {
         let lost = self.node.store.control(slot, |control| control.refused(outgoing.to, position, clock::unix_ms()));
         if let Some((epoch, to)) = lost {
             tracing::debug!(slot, epoch, ?to, ?reason, ?at, "a replica refused what it was sent");
-            self.tell(slot, Event::Lost { epoch, to });
+            self.report_event(slot, Event::Lost { epoch, to });
         }
     }
 
@@ -351,10 +351,10 @@ const SILENT_BEATS: u8 = 4;
 
 /// The acknowledgements of each peer that has streams. Bound: the number of peers.
 #[derive(Debug, Default)]
-struct Reach(BTreeMap<Identity, Heard>);
+struct AckWatch(BTreeMap<Identity, PeerAcks>);
 
 #[derive(Debug, Default)]
-struct Heard {
+struct PeerAcks {
     /// The sum of the acknowledged positions of all streams to the peer, at the last beat.
     acked: u64,
     /// For how many beats `acked` has not changed although records were waiting.
@@ -363,7 +363,7 @@ struct Heard {
 
 impl Replication {
     /// Checks which peers have acknowledged something since the last beat.
-    fn look_at_reach(&self) {
+    fn check_peer_acks(&self) {
         let mut reach = self.reach.lock();
         let peers = self.outgoing.read();
         reach.0.retain(|peer, _| peers.contains_key(peer));

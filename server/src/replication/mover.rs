@@ -42,7 +42,7 @@ const BACKLOG_REST_MS: u64 = 5;
 const FULL_REST_MS: u64 = 20;
 
 /// How often existing replicas are checked, in ms.
-const CARE_MS: u64 = 100;
+const CHECK_INTERVAL_MS: u64 = 100;
 /// Abandoned replicas are dropped once in this many checks: about once a second.
 const ABANDONED_EVERY: u64 = 10;
 /// How many shards are swept for keys of discarded slots in each check. A full pass takes about three seconds.
@@ -69,7 +69,7 @@ pub(crate) enum Step {
 /// Copies slots to new replicas. See the [module](self).
 pub(crate) struct Mover {
     replication: Arc<Replication>,
-    pace: Pace,
+    pace: TokenBucket,
     /// The slot that is being copied, and its target node.
     current: Option<(u16, Identity)>,
     /// The bytes sent for `current` since it was taken from the queue.
@@ -77,10 +77,10 @@ pub(crate) struct Mover {
     /// A flow-control window for each stream that has carried chunks since the mover was last idle.
     windows: Vec<(Arc<Outgoing>, Window)>,
     /// The number of checks of existing replicas so far, and the time of the next check.
-    cares: u64,
-    care_due_ms: u64,
+    check_count: u64,
+    next_check_ms: u64,
     /// The next slot to be compared with its replicas.
-    compared: u16,
+    next_compared_slot: u16,
     /// The checks that pass before that.
     checks_to_skip: usize,
 }
@@ -91,13 +91,13 @@ impl Mover {
     pub(crate) const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
         Self {
             replication,
-            pace: Pace::new(now_ms),
+            pace: TokenBucket::new(now_ms),
             current: None,
             turn_bytes: 0,
             windows: Vec::new(),
-            cares: 0,
-            care_due_ms: 0,
-            compared: 0,
+            check_count: 0,
+            next_check_ms: 0,
+            next_compared_slot: 0,
             checks_to_skip: 0,
         }
     }
@@ -117,17 +117,17 @@ impl Mover {
 
     /// Does the periodic work, if it is due: removes lost and abandoned replicas, deletes the keys of discarded slots,
     /// and sends digests to replicas. `slots` is the number of slots. `boot_ms` is a clock that never goes back.
-    pub(crate) fn care(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
-        if boot_ms < self.care_due_ms {
+    pub(crate) fn maintain(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
+        if boot_ms < self.next_check_ms {
             return;
         }
-        (self.care_due_ms, self.cares) = (boot_ms + CARE_MS, self.cares + 1);
+        (self.next_check_ms, self.check_count) = (boot_ms + CHECK_INTERVAL_MS, self.check_count + 1);
         self.replication.forget_lost_replicas(slots);
-        if self.cares.is_multiple_of(ABANDONED_EVERY) || self.replication.node.activity.is_idle() {
+        if self.check_count.is_multiple_of(ABANDONED_EVERY) || self.replication.node.activity.is_idle() {
             self.replication.drop_abandoned();
         }
         // Downwards: a worker that counts the keys locks the shards upwards, and would wait behind each sweep in turn.
-        let swept = (0..SWEPT_SHARDS).rev().map(|at| ((self.cares * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
+        let swept = (0..SWEPT_SHARDS).rev().map(|at| ((self.check_count * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
         swept
             .filter(|slot| *slot < slots)
             .for_each(|slot| self.replication.node.store.control(slot, |control| control.sweep()));
@@ -135,13 +135,13 @@ impl Mover {
             self.checks_to_skip -= 1;
             return;
         }
-        let first = self.compared;
+        let first = self.next_compared_slot;
         let shard = self.replication.node.store.lock(usize::from(first) % SHARDS);
         let keys: usize = (0..shard.db_count()).filter_map(|db| shard.db(db)).map(|db| db.table.len()).sum();
         drop(shard);
         self.checks_to_skip = (keys / KEYS_PER_SKIPPED_CHECK).min(SKIPPED_CHECKS_MAX);
         self.replication.compare((first..slots).take(usize::from(COMPARED_SLOTS)), now_ms);
-        self.compared = if first + COMPARED_SLOTS < slots { first + COMPARED_SLOTS } else { 0 };
+        self.next_compared_slot = if first + COMPARED_SLOTS < slots { first + COMPARED_SLOTS } else { 0 };
     }
 
     /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
@@ -206,7 +206,7 @@ impl Mover {
                 }
                 // The copy was started earlier, and was put back into the queue.
                 Some(false) => return Some((slot, to)),
-                None => self.replication.lost_before_it_began(slot, to),
+                None => self.replication.report_unstarted_replica(slot, to),
             }
         }
     }
@@ -260,7 +260,7 @@ impl Mover {
         memory.spawn("mover", move || {
             let mut mover = Self::new(replication.clone(), clock::unix_ms());
             while !replication.node.shutdown.is_cancelled() {
-                mover.care(SLOTS, clock::boot_ms(), clock::unix_ms());
+                mover.maintain(SLOTS, clock::boot_ms(), clock::unix_ms());
                 let began = Instant::now();
                 let step = mover.work_from(began);
                 replication.node.memory.publish();
@@ -274,7 +274,7 @@ impl Mover {
                     }
                     Step::Wait(ms) => thread::sleep(Duration::from_millis(ms).min(REST_MAX)),
                     Step::Idle if replication.node.activity.park_if_idle() => {}
-                    Step::Idle => replication.await_fills(Duration::from_millis(CARE_MS)),
+                    Step::Idle => replication.await_fills(Duration::from_millis(CHECK_INTERVAL_MS)),
                 }
             }
         })
@@ -320,7 +320,7 @@ impl Replication {
 /// A token bucket. Tokens are bytes. The balance may become negative, because a chunk's size is known only after it was
 /// sent.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct TokenBucket {
     tokens: i64,
     filled_ms: u64,
 }
@@ -328,7 +328,7 @@ pub(crate) struct Pace {
 /// The bucket's capacity, in ms of traffic at the configured rate.
 const BURST_MS: u64 = 100;
 
-impl Pace {
+impl TokenBucket {
     /// An empty bucket that fills from `now_ms` on.
     #[must_use]
     pub(crate) const fn new(now_ms: u64) -> Self {
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn no_more_is_sent_than_the_rate_allows() {
-        let mut pace = Pace::new(0);
+        let mut pace = TokenBucket::new(0);
         let (mut now_ms, mut sent) = (1, 0_usize);
         while now_ms < 10_000 {
             match pace.wait_ms(1_000_000, now_ms) {
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn without_a_limit_there_is_no_wait() {
-        let mut pace = Pace::new(0);
+        let mut pace = TokenBucket::new(0);
         pace.spend(usize::MAX);
         assert_eq!(pace.wait_ms(0, 1), 0);
         assert_eq!(pace.wait_ms(1000, 2), 0, "a later limit begins without a debt");

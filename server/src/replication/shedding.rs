@@ -3,7 +3,7 @@
 use rondache_commands::executor::blocking;
 use rondache_node::{
     Node,
-    memory::{pressure, pressure::Demand},
+    memory::{pressure, pressure::EvictionDemand},
     peers::problems,
 };
 use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
@@ -14,8 +14,8 @@ use super::Replication;
 
 /// The replica's side, for one connection of a stream.
 pub(super) struct ShedRequests {
-    demand: watch::Receiver<Demand>,
-    /// [`Demand::shares`] at the last request.
+    demand: watch::Receiver<EvictionDemand>,
+    /// [`EvictionDemand::shares`] at the last request.
     sent_shares: u64,
     /// Whether the last request has said that compression is behind.
     was_behind: bool,
@@ -42,7 +42,7 @@ impl ShedRequests {
     /// Returns whether the request asks for evictions.
     pub(super) fn put(&mut self, node: &Node, acks: &mut Vec<u8>) -> bool {
         if node.memory.needs_relief() {
-            blocking::with_keyspace(node, |ks, settings, rng| node.memory.relieve(ks, settings, rng));
+            blocking::with_keyspace(node, |ks, settings, rng| node.memory.relieve_pressure(ks, settings, rng));
         }
         let demand = self.demand.borrow_and_update();
         let is_behind = node.memory.is_compression_behind();
@@ -63,7 +63,7 @@ impl Replication {
         let stays_full = blocking::with_keyspace(&self.node, |ks, settings, rng| {
             if share > 0.0 && self.node.memory.shed(ks, settings, outgoing.to, share, rng) {
                 self.node.cluster.problems.raise(
-                    problems::RECENT,
+                    problems::SHOW_EVENT_FOR,
                     "this node has room, but evicts keys because a member that replicates them is full".to_owned(),
                     "give all members a maxmemory, and the smallest one more; 'rondache status' shows which is full",
                 );

@@ -22,7 +22,7 @@ use rondache_system::clock;
 use super::Replication;
 
 /// How long an order waits for its slot's shard. Nearly all commands hold a shard for microseconds.
-const LOCK_PATIENCE: Duration = Duration::from_micros(500);
+const LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 
 /// In a healthy cluster, a change stays in the change list for this long after the replicas have it. By then gossip
 /// suspects any member that has missed it.
@@ -44,9 +44,9 @@ pub struct NodeStorage {
     has_new_routes: bool,
     /// Whether a slot's data has changed without a command since the last `publish_routes`. Client-side caches must
     /// then be invalidated.
-    has_other_content: bool,
-    /// When [`NodeStorage::tend_changes`] was last called, by the boot clock.
-    tended_ms: u64,
+    must_invalidate_clients: bool,
+    /// When [`NodeStorage::maintain_change_lists`] was last called, by the boot clock.
+    last_upkeep_ms: u64,
     /// Since when the cluster has been healthy, by the boot clock.
     calm_since_ms: u64,
     /// Changes before this time are dropped from the change lists.
@@ -72,8 +72,8 @@ impl NodeStorage {
             replication,
             now_ms,
             has_new_routes: false,
-            has_other_content: false,
-            tended_ms: 0,
+            must_invalidate_clients: false,
+            last_upkeep_ms: 0,
             calm_since_ms: 0,
             kept_from_ms: 0,
             late: BTreeMap::new(),
@@ -88,18 +88,18 @@ impl NodeStorage {
             self.replication.node.cluster.routing.publish();
         }
         let hub = &self.replication.node.hub;
-        if std::mem::take(&mut self.has_other_content) && hub.interest().tracking() {
+        if std::mem::take(&mut self.must_invalidate_clients) && hub.interest().tracking() {
             hub.invalidated_all(0, None);
         }
     }
 
     /// Whether all orders so far are carried out.
-    pub(crate) fn is_current(&self) -> bool {
+    pub(crate) fn has_no_deferred_orders(&self) -> bool {
         self.late.is_empty()
     }
 
     /// Carries out deferred orders whose shards are free now. Call it at least with every tick.
-    pub(crate) fn carry_out_late(&mut self) {
+    pub(crate) fn retry_deferred(&mut self) {
         for (slot, mut orders) in std::mem::take(&mut self.late) {
             while let Some(order) = orders.front() {
                 if !self.carry_out(slot, order) {
@@ -127,18 +127,18 @@ impl NodeStorage {
         };
         let mut doubtful_keys = 0;
         let done = self.try_control(slot, |control| {
-            let mut has_other_content = false;
+            let mut must_invalidate_clients = false;
             match order {
-                Order::Doubt(is_in_doubt) => control.set_in_doubt(*is_in_doubt),
+                Order::Doubt(is_in_doubt) => control.set_provisional(*is_in_doubt),
                 Order::Own { epoch, start, .. } => {
-                    has_other_content = *start != Start::Continued || control.role() == Role::Filling;
+                    must_invalidate_clients = *start != Start::Continued || control.role() == Role::Filling;
                     control.own(*epoch, *start != Start::Empty, &streams, now_ms);
                     if *start == Start::WholeDatabase {
                         control.drop_spread_databases();
                     }
                 }
                 Order::Follow { epoch, is_replica, .. } => {
-                    has_other_content = control.is_sealed();
+                    must_invalidate_clients = control.is_sealed();
                     cluster.routing.set(slot, route, control.follow(*epoch, *is_replica, now_ms));
                 }
                 Order::Discard => {
@@ -149,7 +149,7 @@ impl NodeStorage {
                 Order::Merge(theirs) => {
                     let deleted = control.merge(theirs, now_ms, clock::boot_ms());
                     replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
-                    has_other_content = deleted > 0;
+                    must_invalidate_clients = deleted > 0;
                     if theirs.changes.iter().any(|change| change.db == ALL_DATABASES && change.hash != EVERY_KEY) {
                         doubtful_keys = deleted as u64;
                     }
@@ -159,7 +159,7 @@ impl NodeStorage {
                     match is_begun.then(|| control.fill(*to, now_ms)) {
                         Some(FillStep::More(_)) => replication.enqueue_fill(slot, *to),
                         Some(FillStep::Done(_) | FillStep::Gone) => {}
-                        None => replication.tell(slot, Event::Lost { epoch: row.epoch, to: *to }),
+                        None => replication.report_event(slot, Event::Lost { epoch: row.epoch, to: *to }),
                     }
                 }
                 Order::List(to) => control.list_replica(*to),
@@ -176,13 +176,13 @@ impl NodeStorage {
                 Role::Parked => cluster.routing.set(slot, Route::Parked, false),
                 _ => {}
             }
-            (has_other_content, if *order == Order::Park { control.streams() } else { Vec::new() })
+            (must_invalidate_clients, if *order == Order::Park { control.streams() } else { Vec::new() })
         });
-        let Some((has_other_content, parked)) = done else { return false };
+        let Some((must_invalidate_clients, parked)) = done else { return false };
         // Replicas that have applied all effects already are reported at once.
         parked.iter().for_each(|outgoing| replication.forward_events(outgoing));
         self.doubtful_keys += doubtful_keys;
-        self.has_other_content |= has_other_content;
+        self.must_invalidate_clients |= must_invalidate_clients;
         self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
         if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {
             // Writes that wait for replicas check the slot again.
@@ -194,7 +194,7 @@ impl NodeStorage {
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
     fn try_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
         // If orders are already deferred, do not wait: other shards may be locked, too, and the waits would add up.
-        let patience = if self.late.is_empty() { LOCK_PATIENCE } else { Duration::ZERO };
+        let patience = if self.late.is_empty() { LOCK_TIMEOUT } else { Duration::ZERO };
         self.replication.node.store.try_control(slot, Instant::now() + patience, change)
     }
 
@@ -203,16 +203,16 @@ impl NodeStorage {
         if self.late.contains_key(&slot) { None } else { self.try_control(slot, read) }
     }
 
-    /// Sets the clock and the limits of the change lists. Call it with every tick. `is_calm`: the cluster is healthy,
+    /// Sets the clock and the limits of the change lists. Call it with every tick. `is_stable`: the cluster is healthy,
     /// so old changes may be dropped.
-    pub(crate) fn tend_changes(&mut self, is_calm: bool) {
+    pub(crate) fn maintain_change_lists(&mut self, is_stable: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
         let pause_ms = if node.activity.is_idle() { ROUND_MS } else { 0 };
         // After a freeze the view is old, and seems calm.
-        if !is_calm || now_ms > self.tended_ms + pause_ms + CHANGES_KEPT_MS {
+        if !is_stable || now_ms > self.last_upkeep_ms + pause_ms + CHANGES_KEPT_MS {
             self.calm_since_ms = now_ms;
         }
-        self.tended_ms = now_ms;
+        self.last_upkeep_ms = now_ms;
         if now_ms >= self.calm_since_ms + CALM_MS {
             let lag_ms = self.replication.lag((self.now_ms)()).ms;
             self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGES_KEPT_MS).max(self.kept_from_ms);
@@ -275,8 +275,8 @@ impl Storage for NodeStorage {
 
 impl Replication {
     /// Reports a replica that could not be started: this node does not own the slot, or the stream overflows.
-    pub(super) fn lost_before_it_began(&self, slot: u16, to: Identity) {
+    pub(super) fn report_unstarted_replica(&self, slot: u16, to: Identity) {
         let epoch = self.node.store.control(slot, |control| control.position()).epoch;
-        self.tell(slot, Event::Lost { epoch, to });
+        self.report_event(slot, Event::Lost { epoch, to });
     }
 }

@@ -11,7 +11,7 @@ use rondache_config::settings::Settings;
 use rondache_node::peers::thread::seeds::Seed;
 
 /// How long a start waits for the machine's first address, and how often it checks.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 const NETWORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Finds the address to advertise. Uses the host name in `advertise`, if set. A node that listens on all interfaces
@@ -31,7 +31,7 @@ pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpA
         return Ok(None);
     }
     // A node with a secret and seeds expects a network. Wait for the network, which may come up after the node.
-    let deadline = Instant::now() + NETWORK_PATIENCE;
+    let deadline = Instant::now() + NETWORK_TIMEOUT;
     let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
     for attempt in 0.. {
         let own = own_addrs(prefers_v6);
@@ -41,7 +41,7 @@ pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpA
         }
         if attempt == 0 {
             tracing::warn!(
-                "this machine has no address but loopback: waiting up to {NETWORK_PATIENCE:?} for its network"
+                "this machine has no address but loopback: waiting up to {NETWORK_TIMEOUT:?} for its network"
             );
         }
         thread::sleep(NETWORK_CHECK_INTERVAL);
@@ -64,8 +64,8 @@ fn by_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
     let beyond = beyond.into_iter().filter(|ip| ip.is_ipv6() == prefers_v6).map(|ip| SocketAddr::new(ip, 9));
     // The machine's own name may be among the seeds, and resolve to loopback.
     let own =
-        seeds.filter(|seed| seed.is_ipv6() == prefers_v6).filter_map(on_the_way_to).min_by_key(IpAddr::is_loopback);
-    own.or_else(|| beyond.filter_map(on_the_way_to).next())
+        seeds.filter(|seed| seed.is_ipv6() == prefers_v6).filter_map(local_ip_towards).min_by_key(IpAddr::is_loopback);
+    own.or_else(|| beyond.filter_map(local_ip_towards).next())
 }
 
 fn resolve(host: &str, prefers_v6: bool) -> io::Result<IpAddr> {
@@ -75,7 +75,7 @@ fn resolve(host: &str, prefers_v6: bool) -> io::Result<IpAddr> {
 }
 
 /// The local address that packets to `there` would have. No packet is sent.
-fn on_the_way_to(there: SocketAddr) -> Option<IpAddr> {
+fn local_ip_towards(there: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if there.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(there).ok()?;

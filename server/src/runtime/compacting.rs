@@ -21,7 +21,7 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(5);
 /// Starts the thread, which ends with the node.
 pub(super) fn spawn(node: &Arc<Node>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory) = (node.clone(), node.memory.clone());
-    memory.compaction.may_gain.store(node.settings.load().compresses, Relaxed);
+    memory.compaction.may_free_memory.store(node.settings.load().compresses, Relaxed);
     memory.spawn("compactor", move || run(&node))
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         node.memory.measure_kept(&node.store, &node.settings.load(), KEPT_STEPS);
         let began = Instant::now();
-        while began.elapsed() < TICK && !node.pause.holds_writes(clock::unix_ms()) && node.memory.lower_limit() {
+        while began.elapsed() < TICK && !node.pause.delays_writes(clock::unix_ms()) && node.memory.lower_limit() {
             // If the policy permits no further eviction, writes are refused instead.
             with_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));
             tokio::time::sleep(REST).await;

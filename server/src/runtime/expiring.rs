@@ -15,7 +15,7 @@ use rondache_commands::executor::blocking;
 use rondache_node::{Node, report::stats::WorkerStats};
 use rondache_store::{
     expire::Sweeper,
-    keyspace::{Circumstances, Keyspace, Options},
+    keyspace::{CommandContext, Keyspace, Options},
 };
 use rondache_system::clock;
 
@@ -26,7 +26,7 @@ const SLICE: Duration = Duration::from_micros(100);
 /// A slice stops doubling once it is at least this long.
 const SLICE_MAX: Duration = Duration::from_millis(2);
 /// The time slices double each time a round has run for this much longer.
-const ROUND_PATIENCE: Duration = Duration::from_secs(2);
+const SLICE_DOUBLING_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a slice in which at least a tenth of the visited keys had expired.
 const REST: Duration = Duration::from_millis(1);
 /// The pause after any other slice. With slices of the initial length, the sweep then uses 1 % of a core.
@@ -66,9 +66,9 @@ impl ExpiryRounds {
     async fn run(&mut self, node: &Node) {
         let started = Instant::now();
         let mut slice_len = SLICE;
-        let mut patience = ROUND_PATIENCE;
+        let mut patience = SLICE_DOUBLING_INTERVAL;
         while node.housekeeping.expires_actively.load(Relaxed)
-            && !node.pause.holds_writes(clock::unix_ms())
+            && !node.pause.delays_writes(clock::unix_ms())
             && !node.shutdown.is_cancelled()
         {
             let slice = self.slice(node, slice_len);
@@ -82,7 +82,7 @@ impl ExpiryRounds {
             }
             let round = started.elapsed();
             if round > patience && slice_len < SLICE_MAX {
-                patience += ROUND_PATIENCE;
+                patience += SLICE_DOUBLING_INTERVAL;
                 slice_len *= 2;
             }
             let is_worthwhile = slice.expired * 10 >= slice.visited;
@@ -103,7 +103,7 @@ impl ExpiryRounds {
             rules: Some(&settings.shield),
             ..Options::default()
         };
-        let mut ks = Keyspace::with_options(&node.store, &node.hub, Circumstances::at(clock::unix_ms()), options);
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::at(clock::unix_ms()), options);
         let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);
@@ -145,13 +145,13 @@ mod tests {
     use super::*;
 
     fn keys(node: &Node) -> usize {
-        let circumstances = Circumstances::at(0);
+        let circumstances = CommandContext::at(0);
         Keyspace::new(&node.store, &node.hub, circumstances).len()
     }
 
     fn node_with_expired_keys(count: u32) -> Arc<Node> {
         let node = Node::new(Settings::default());
-        let circumstances = Circumstances::at(0);
+        let circumstances = CommandContext::at(0);
         let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
         for index in 0..count {
             let name = index.to_string();

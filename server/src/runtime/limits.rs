@@ -52,7 +52,7 @@ pub(super) fn fit_files(settings: &mut Settings) {
 /// Reports problems if the node may run into its resource limits. `members` is the size of the cluster.
 pub(super) fn raise_problems(node: &Node, members: usize) {
     let settings = node.settings.load();
-    let raise = |what, remedy| node.cluster.problems.raise(problems::PRESENT, what, remedy);
+    let raise = |what, remedy| node.cluster.problems.raise(problems::SHOW_ONGOING_FOR, what, remedy);
     // Per peer and direction: one control link, plus a forward link and a replication stream for each worker.
     let links = members.saturating_sub(1) * (4 * settings.threads + 2);
     let files = limits::files();
@@ -82,7 +82,7 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
     }
     if node.memory.is_capped() {
         node.cluster.problems.raise(
-            problems::RECENT,
+            problems::SHOW_EVENT_FOR,
             "this node holds less than maxmemory allows, because its process is near its container's limit".to_owned(),
             "that passes if values have changed their size; otherwise raise the limit, or lower maxmemory-clients",
         );

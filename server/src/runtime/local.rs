@@ -29,11 +29,11 @@ use crate::remote::worker::Worker;
 pub struct LocalNode {
     node: Arc<Node>,
     /// The pool of idle execution contexts. Locked only to take or return one, never while a command runs.
-    seats: Arc<Mutex<Vec<Seat>>>,
+    seats: Arc<Mutex<Vec<CallContext>>>,
 }
 
 /// The execution context of one caller: worker state, session and buffers. There is one per concurrent caller.
-struct Seat {
+struct CallContext {
     worker: Worker,
     session: Session,
     parser: RequestParser,
@@ -41,8 +41,8 @@ struct Seat {
     reply: Vec<u8>,
 }
 
-/// The largest number of idle `Seat`s that are kept.
-const SEATS_KEPT_MAX: usize = 64;
+/// The largest number of idle `CallContext`s that are kept.
+const IDLE_CONTEXTS_MAX: usize = 64;
 
 /// If a reply buffer is larger than this, it is freed.
 const REPLY_KEPT_MAX: usize = 64 * 1024;
@@ -64,8 +64,8 @@ impl LocalNode {
             return false;
         }
         let visit = self.node.memory.visit();
-        let mut seat = self.seats.lock().pop().unwrap_or_else(|| Seat::new(&self.node));
-        // If a command has panicked, its `Seat` is discarded, because its state may be inconsistent.
+        let mut seat = self.seats.lock().pop().unwrap_or_else(|| CallContext::new(&self.node));
+        // If a command has panicked, its `CallContext` is discarded, because its state may be inconsistent.
         let outcome = seat.run(&self.node, request);
         let has_panicked = outcome.is_none();
         let is_answered = outcome.unwrap_or(true) && !seat.reply.starts_with(b"-MOVED ");
@@ -85,12 +85,12 @@ impl LocalNode {
         is_answered
     }
 
-    fn give_back(&self, mut seat: Seat) {
+    fn give_back(&self, mut seat: CallContext) {
         if seat.reply.capacity() > REPLY_KEPT_MAX {
             seat.reply = Vec::new();
         }
         let mut seats = self.seats.lock();
-        if seats.len() < SEATS_KEPT_MAX {
+        if seats.len() < IDLE_CONTEXTS_MAX {
             seats.push(seat);
         }
     }
@@ -119,10 +119,11 @@ impl std::fmt::Debug for LocalNode {
     }
 }
 
-impl Seat {
+impl CallContext {
     fn new(node: &Arc<Node>) -> Self {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let mut session = Session::new(node.clients.unlisted(nowhere, nowhere, clock::unix_ms()), Caller::Embedding);
+        let mut session =
+            Session::new(node.clients.create_unregistered(nowhere, nowhere, clock::unix_ms()), Caller::Embedding);
         session.resp = RespVersion::V3;
         let parser = RequestParser::new(RequestLimits::default());
         Self { worker: Worker::without_sockets(node), session, parser, reply: Vec::new() }
@@ -139,7 +140,7 @@ impl Seat {
         worker.runner.tools.scratch.clear();
         let (session, parser, reply, mut from) = (&mut self.session, &mut self.parser, &mut self.reply, 0);
         let (end, was_remote) = if node.cluster.routing.is_clustered() {
-            let mut remote = worker.links.lend();
+            let mut remote = worker.links.take_spare_batch();
             let input = Input { parser, buf: request, from: &mut from };
             let end = worker.runner.run(node, session, input, reply, BatchMode::Collect(&mut *remote));
             let was_remote = !remote.is_empty();

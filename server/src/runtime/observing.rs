@@ -12,24 +12,28 @@ use std::{
 
 use rondache_admin::History;
 use rondache_config::settings::EvictionPolicy;
-use rondache_node::{Node, advice::Size, peers::survey::Pulse, report::histogram::Distribution};
+use rondache_node::{Node, advice::Size, peers::survey::RecentTraffic, report::histogram::Distribution};
 use rondache_request::table;
-use rondache_store::sample::{self, Conditions, Policy};
+use rondache_store::sample::{self, Policy, SamplerInputs};
 use rondache_system::clock;
 use tokio::task::JoinSet;
 
 /// The time between two looks at the cluster's status.
-const LOOK: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two points of the console's charts, and between two comparisons of the sample with the real keys.
-const STEP: Duration = Duration::from_secs(5);
+const CHART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the thread. It ends when the node shuts down.
 pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
-    let mut observer =
-        Observer { size: None, counters: Counters::of(&node), looked: Instant::now(), history: Arc::default() };
+    let mut observer = Observer {
+        size: None,
+        counters: Counters::of(&node),
+        status_checked_at: Instant::now(),
+        history: Arc::default(),
+    };
     observer.tick(&node);
-    observer.look(&node, clock::unix_ms());
+    observer.update_console(&node, clock::unix_ms());
     let mut inbox = node.survey.open_inbox();
     let run = async move {
         let mut ports = JoinSet::new();
@@ -55,9 +59,9 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
 struct Observer {
     /// The configuration that the advice statistics apply to: `maxmemory`, its policy, and the numbers of nodes and
     /// replicas.
-    size: Option<(u64, EvictionPolicy, rondache_node::advice::Shape)>,
+    size: Option<(u64, EvictionPolicy, rondache_node::advice::ClusterShape)>,
     counters: Counters,
-    looked: Instant,
+    status_checked_at: Instant,
     history: Arc<History>,
 }
 
@@ -77,14 +81,14 @@ impl Counters {
         Self { at: Instant::now(), counts, times: node.stats.times_in(0..table::counters()) }
     }
 
-    fn pulse_since(&self, before: &Self) -> Pulse {
+    fn pulse_since(&self, before: &Self) -> RecentTraffic {
         let [commands, hits, misses, loads_saved] =
             std::array::from_fn(|at| self.counts[at].saturating_sub(before.counts[at]));
         let times = self.times.since(&before.times);
         let latency_ns =
             (times.count() > 0).then(|| [50.0, 99.0].map(|rank| (times.percentile_us(rank) * 1000.0) as u64));
         let elapsed_ms = (self.at - before.at).as_millis() as u64;
-        Pulse { elapsed_ms, commands, hits, misses, loads_saved, latency_ns, ..Pulse::default() }
+        RecentTraffic { elapsed_ms, commands, hits, misses, loads_saved, latency_ns, ..RecentTraffic::default() }
     }
 }
 
@@ -97,17 +101,18 @@ impl Observer {
             node.restart_observation();
         }
         let empty_bytes = node.startup_bytes.get().copied().unwrap_or(0);
-        let rooms = Size::ALL.map(|size| node.memory.room_at(size.memory(), empty_bytes) * shape.room_by_nodes(size));
+        let rooms =
+            Size::ALL.map(|size| node.memory.room_at(size.memory(), empty_bytes) * shape.relative_capacity(size));
         let policy = policy_of(settings.maxmemory_policy);
-        node.store.sampler().tick(&Conditions { limit_bytes, rooms, policy, now_ms });
-        if self.looked.elapsed() >= LOOK {
-            self.looked = Instant::now();
-            self.look(node, now_ms);
+        node.store.sampler().tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
+        if self.status_checked_at.elapsed() >= STATUS_INTERVAL {
+            self.status_checked_at = Instant::now();
+            self.update_console(node, now_ms);
         }
     }
 
-    fn look(&mut self, node: &Node, now_ms: u64) {
-        let is_step = self.counters.at.elapsed() >= STEP;
+    fn update_console(&mut self, node: &Node, now_ms: u64) {
+        let is_step = self.counters.at.elapsed() >= CHART_INTERVAL;
         let mut pulse = *node.survey.pulse.lock();
         if is_step {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));

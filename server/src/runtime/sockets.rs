@@ -47,7 +47,7 @@ impl Sockets {
             bind(&settings.sentinel_addrs(), backlog, |addr, source| refused(addr, purpose, uses_tls, source))?;
         clients.extend(sentinel.into_iter().map(|socket| Port { socket: socket.into(), purpose, uses_tls }));
         clients.extend(bind_unix(settings)?);
-        let (admin, admin_addrs) = bind(&settings.admin_addrs(), backlog, |addr, source| StartError::BindBeside {
+        let (admin, admin_addrs) = bind(&settings.admin_addrs(), backlog, |addr, source| StartError::BindOtherPort {
             addr,
             purpose: "admin HTTP",
             flag: "admin-listen",
@@ -68,8 +68,8 @@ impl Sockets {
     /// The sockets that stay open until the final snapshot is saved. They keep a new process from starting too early,
     /// and let tools see when this process has ended. A cluster's client ports must close at once, so a member keeps
     /// its admin port instead, if that is fixed.
-    pub(super) fn last_ports(&self, settings: &Settings) -> Vec<OwnedFd> {
-        let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_closed_redis();
+    pub(super) fn ports_held_until_saved(&self, settings: &Settings) -> Vec<OwnedFd> {
+        let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_standalone_redis();
         let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());
         let admin = self.admin.iter().filter(|_| settings.cluster.is_saved).map(AsFd::as_fd);
         main.chain(admin).filter_map(|socket| socket.try_clone_to_owned().ok()).collect()
@@ -86,7 +86,7 @@ fn refused(addr: SocketAddr, purpose: PortKind, uses_tls: bool, source: io::Erro
         (PortKind::Replica, true) => ("reads from replicas with TLS", "tls-replica-listen"),
         (PortKind::Sentinel, _) => ("clients of Sentinel", "sentinel-port"),
     };
-    StartError::BindBeside { addr, purpose, flag, source }
+    StartError::BindOtherPort { addr, purpose, flag, source }
 }
 
 /// Listens on the addresses. Returns the sockets with their real addresses.
@@ -119,7 +119,7 @@ fn bind_unix(settings: &Settings) -> Result<Option<Port>, StartError> {
 /// Listens for other nodes. Only the first address is used.
 fn bind_bus(settings: &Settings) -> Result<(cluster_thread::Sockets, SocketAddr), StartError> {
     let addr = settings.bus_addrs().first().copied().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)));
-    let refused = |source| StartError::BindBeside { addr, purpose: "other nodes", flag: "bus-listen", source };
+    let refused = |source| StartError::BindOtherPort { addr, purpose: "other nodes", flag: "bus-listen", source };
     let sockets = cluster_thread::bind(addr).map_err(refused)?;
     let addr = sockets.addr().map_err(refused)?;
     Ok((sockets, addr))

@@ -21,7 +21,7 @@ use rondache_node::{
     Node,
     peers::{
         saved,
-        saved::{SavedAt, SavedCluster, SavedError},
+        saved::{ClusterFile, SavedCluster, SavedError},
         thread::seeds::{Seed, SeedError},
     },
     report::{audit::Event, logging},
@@ -38,7 +38,7 @@ use super::{
     member::{self, saved_catalog::CatalogFile},
     observing, periodic,
     snapshots::{
-        files::{self, Remains},
+        files::{self, LastRunFiles},
         saving,
     },
     sockets::Sockets,
@@ -59,7 +59,7 @@ pub enum StartError {
     },
     /// The node cannot listen on another address.
     #[error("cannot listen on {addr} for {purpose}: {source}; --{flag} names another address")]
-    BindBeside {
+    BindOtherPort {
         /// The address.
         addr: SocketAddr,
         /// What the address is used for.
@@ -159,9 +159,9 @@ pub struct RunningNode {
     tls: ClientPorts,
     workers: Workers,
     threads: Vec<thread::JoinHandle<()>>,
-    /// Sockets that stay open until the final snapshot is saved: see [`Sockets::last_ports`].
-    last_ports: Vec<OwnedFd>,
-    /// The shared lock on `dir`: see [`files::move_in`].
+    /// Sockets that stay open until the final snapshot is saved: see [`Sockets::ports_held_until_saved`].
+    ports_held_until_saved: Vec<OwnedFd>,
+    /// The shared lock on `dir`: see [`files::lock_and_adopt_dir`].
     _dir_lock: Option<std::fs::File>,
 }
 
@@ -177,7 +177,7 @@ impl RunningNode {
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
             settings.admits_node(own).map_err(StartError::JoinWithoutSecret)?;
         }
-        let dir_lock = files::move_in(&settings);
+        let dir_lock = files::lock_and_adopt_dir(&settings);
         let mut saved = find_saved(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
@@ -185,10 +185,10 @@ impl RunningNode {
         settings.cluster.is_new = false;
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
         // Look for snapshots only after binding, because an earlier process keeps a port until its snapshot is saved.
-        let remains = Remains::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
+        let remains = LastRunFiles::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
         let is_loading = remains.is_alone && remains.snapshot.is_some();
-        let last_ports = sockets.last_ports(&settings);
-        if settings.is_closed_redis() {
+        let ports_held_until_saved = sockets.ports_held_until_saved(&settings);
+        if settings.is_standalone_redis() {
             // Set a random secret. Otherwise any user of the machine could join, and would get the keys.
             settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
         }
@@ -215,7 +215,7 @@ impl RunningNode {
         threads.push(compacting::spawn(&node).map_err(give_up)?);
         threads.extend(member::start(&node, &workers, bus, seeds, (saved, remains)).map_err(give_up)?);
         node.store.prepare_slots();
-        node.memory.note_empty();
+        node.memory.record_baseline();
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());
         let ports = std::mem::take(&mut sockets.clients);
         threads.push(observing::spawn(&node, sockets.admin).map_err(give_up)?);
@@ -223,7 +223,7 @@ impl RunningNode {
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings, is_loading);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
-        Ok(Self { node, plain, tls, workers, threads, last_ports, _dir_lock: dir_lock })
+        Ok(Self { node, plain, tls, workers, threads, ports_held_until_saved, _dir_lock: dir_lock })
     }
 
     /// The state that the node's threads share.
@@ -292,7 +292,7 @@ impl RunningNode {
         {
             self.node.cluster.control.loss.get_or_init(|| failure);
         }
-        drop(self.last_ports);
+        drop(self.ports_held_until_saved);
         tracing::info!("stopped");
     }
 }
@@ -343,7 +343,7 @@ fn check_as_redis(settings: &Settings) -> Result<(), String> {
     let names = ["appenddirname", "appendfilename"].into_iter().filter_map(parameters::lookup);
     let mut logs = names.map(|parameter| Path::new(&settings.dir).join(parameter.get(settings)));
     let has_content = |path: &PathBuf| path.is_file() || path.read_dir().is_ok_and(|mut files| files.next().is_some());
-    if let Some(path) = logs.find(has_content).filter(|_| settings.snapshots.wants_log) {
+    if let Some(path) = logs.find(has_content).filter(|_| settings.snapshots.is_append_only) {
         return Err(format!(
             "{} is an append-only file, which cannot be read here, and dump.rdb may be older. Start the old server once more, \
              and copy its keys with 'rondache import redis://HOST:PORT'; or send it SAVE, stop it, and move that file away",
@@ -351,7 +351,7 @@ fn check_as_redis(settings: &Settings) -> Result<(), String> {
         ));
     }
     // Nodes send each other commands by their usual names.
-    if settings.as_redis.as_ref().is_some_and(|redis| !redis.renamed.is_empty()) && !settings.is_closed_redis() {
+    if settings.as_redis.as_ref().is_some_and(|redis| !redis.renamed.is_empty()) && !settings.is_standalone_redis() {
         return Err(
             "rename-command does not work in a cluster; deny the commands instead: 'user default … -keys'".into()
         );
@@ -369,7 +369,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
                 "'user' and 'aclfile' are both set, but only one of them can name the users".to_owned(),
             ));
         }
-        let users = acl_file::load(&settings.acl_file, settings.allows_channels, &settings.users);
+        let users = acl_file::load(&settings.acl_file, settings.new_users_get_channels, &settings.users);
         settings.users = Arc::new(users.map_err(StartError::Users)?);
     }
     // The password file overrides the passwords that ACL SAVE or CONFIG REWRITE have stored, which may be outdated.
@@ -382,7 +382,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
 
 /// The file in which the node saves its cluster, and its content. `None`: the node has no such file, or uses any free
 /// bus port, at which other members could not find it again.
-fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
+fn find_saved(settings: &Settings) -> Result<Option<ClusterFile>, StartError> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     if !settings.cluster.is_saved || port == 0 {
         return Ok(None);
@@ -404,7 +404,7 @@ fn find_saved(settings: &Settings) -> Result<Option<SavedAt>, StartError> {
     {
         single.facts.whole_databases = settings.cluster.whole_databases;
     }
-    Ok(Some(SavedAt { path, before }))
+    Ok(Some(ClusterFile { path, before }))
 }
 
 /// Starts the thread that accepts clients. It locks no shard, so that no command can keep operators out.
@@ -518,7 +518,7 @@ fn log_addresses(settings: &Settings, is_loading: bool) {
         tracing::info!("clients with TLS are served on {addr}");
     }
     if !is_loading {
-        logging::say_ready(settings);
+        logging::log_ready(settings);
     }
 }
 
@@ -541,7 +541,7 @@ fn log_differences_from_redis(settings: &Settings) {
         );
     }
     settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let in_vain = parameters::all().filter(|parameter| parameter.is_set_in_vain(settings)).map(|it| it.name);
+    let in_vain = parameters::all().filter(|parameter| parameter.is_set_without_effect(settings)).map(|it| it.name);
     let unknown = settings.as_redis.iter().flat_map(|redis| &redis.ignored).map(String::as_str);
     logging::warn_without_effect(&Vec::from_iter(in_vain.chain(unknown)));
     logging::warn_of_append_only(settings);

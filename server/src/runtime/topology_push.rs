@@ -7,18 +7,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use rondache_node::{Node, clients::client::CAPABILITY};
+use rondache_node::{Node, clients::client::TOPOLOGY_CAPABILITY};
 
 /// Changes within this time cause only one message, because hundreds of slots may move at once.
-const GATHERED_FOR: Duration = Duration::from_millis(250);
+const DEBOUNCE: Duration = Duration::from_millis(250);
 
 /// Sends a push message after each burst of route changes. Runs until the node ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let routing = &node.cluster.routing;
     let mut seen = routing.changes();
     loop {
-        routing.wait_beyond(seen).await;
-        tokio::time::sleep(GATHERED_FOR).await;
+        routing.wait_for_change(seen).await;
+        tokio::time::sleep(DEBOUNCE).await;
         // Changes from here on are part of the next message.
         seen = routing.changes();
         push_to_clients(&node, seen);
@@ -28,7 +28,8 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Sends a push message to the RESP3 clients that have asked for it. The message contains the capability's name, and
 /// `version`, which grows with every route change on this node.
 fn push_to_clients(node: &Node, version: u64) {
-    let message = Bytes::from(format!(">2\r\n${}\r\n{CAPABILITY}\r\n:{version}\r\n", CAPABILITY.len()));
+    let message =
+        Bytes::from(format!(">2\r\n${}\r\n{TOPOLOGY_CAPABILITY}\r\n:{version}\r\n", TOPOLOGY_CAPABILITY.len()));
     let settings = node.settings.load();
     for client in node.clients.all() {
         // RESP2 clients cannot distinguish messages from replies.

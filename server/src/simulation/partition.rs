@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondache_linearizable::Action;
 
 use super::{
-    clients::{Subject, Told},
+    clients::{MinorityReply, Subject},
     scenarios::SETTLE_MS,
     world::World,
 };
@@ -29,7 +29,7 @@ pub(super) fn cut_in_two(world: &mut World) {
     world.run(ms);
     world.heal();
     let healed_ms = world.now_ms;
-    check_told(world, cut_ms + NOTICED_MS..healed_ms, &owners);
+    check_minority_replies(world, cut_ms + NOTICED_MS..healed_ms, &owners);
     let ms = world.random.u64(0..3_000);
     world.run(ms);
     world.settle(SETTLE_MS);
@@ -37,9 +37,9 @@ pub(super) fn cut_in_two(world: &mut World) {
 
 /// Checks the replies of nodes without a quorum, to requests that were sent after all of them had noticed it. They must
 /// refuse writes. They may serve reads of slots that they owned before the cut, but the values must not change.
-fn check_told(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u16, usize>) {
+fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u16, usize>) {
     let mut values: BTreeMap<(usize, Subject), Action> = BTreeMap::new();
-    for Told { host, ask, called_ms, told_ms, outcome } in &world.history.told {
+    for MinorityReply { host, ask, called_ms, told_ms, outcome } in &world.history.told {
         if !while_ms.contains(called_ms) || !while_ms.contains(told_ms) {
             continue;
         }

@@ -6,7 +6,7 @@ use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 
 use super::{
     partition::cut_in_two,
-    world::{Asks, Options, Situation, World},
+    world::{Options, Situation, Workload, World},
 };
 
 /// The scenarios.
@@ -76,7 +76,7 @@ impl Scenario {
         match self {
             Self::Majority => {
                 let write_acks = random.usize(1..=replicas);
-                let asks = if random.bool() { Asks::Several } else { Asks::One };
+                let asks = if random.bool() { Workload::Several } else { Workload::One };
                 Options { write_acks, asks, policy: PartitionPolicy::Majority, ..options }
             }
             Self::Rough | Self::Returning if random.u8(..3) == 0 => {
@@ -85,7 +85,7 @@ impl Scenario {
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
             Self::Blackout | Self::FalseStart | Self::Restart => Options { has_dir: true, ..options },
-            Self::Several => Options { asks: Asks::Several, ..options },
+            Self::Several => Options { asks: Workload::Several, ..options },
             Self::Replicas => {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
                 Options { read_from, ..options }
@@ -107,12 +107,12 @@ impl Scenario {
         let nodes = world.random.usize(
             if matches!(self, Self::Split | Self::Returning | Self::Flapping | Self::Restart) { 2 } else { 3 }..6,
         );
-        world.let_clients(false);
+        world.set_clients_running(false);
         world.start(nodes);
         world.settle(SETTLE_MS);
-        world.history.unfilled = world.options.slots;
+        world.history.unfilled_slots = world.options.slots;
         world.fill_ledger();
-        world.let_clients(true);
+        world.set_clients_running(true);
         world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted | Self::Upgrade);
         if self == Self::Upgrade {
             world.upgrade(|world| {
@@ -144,7 +144,7 @@ impl Scenario {
         }
         recover(world);
         world.end_round();
-        world.let_clients(false);
+        world.set_clients_running(false);
         world.check_replicas();
         assert!(world.history.answered > 100, "too little was asked to show anything: {}", world.history.answered);
     }
@@ -170,7 +170,7 @@ fn calm(world: &mut World) {
                 world.restart_all();
             }
         }
-        5 if world.may_miss_one() => {
+        5 if world.has_spare_node() => {
             let ms = world.random.u64(100..3_500);
             world.freeze(host, ms);
             world.run(ms);
@@ -282,7 +282,7 @@ fn returning(world: &mut World) {
 }
 
 fn isolation(world: &mut World) {
-    if !world.may_miss_one() {
+    if !world.has_spare_node() {
         return;
     }
     let host = world.some_host();
@@ -302,12 +302,12 @@ fn isolation(world: &mut World) {
 }
 
 fn faltering(world: &mut World) {
-    if !world.may_miss_one() {
+    if !world.has_spare_node() {
         return;
     }
     let ms = world.random.u64(500..2_000);
     world.run(ms);
-    world.let_clients(false);
+    world.set_clients_running(false);
     world.settle(SETTLE_MS);
     let host = world.some_host();
     let is_killed = world.random.bool();
@@ -327,7 +327,7 @@ fn faltering(world: &mut World) {
         world.crash(host);
     }
     world.settle(SETTLE_MS);
-    world.let_clients(true);
+    world.set_clients_running(true);
     recover(world);
 }
 

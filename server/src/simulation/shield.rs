@@ -23,12 +23,12 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
     simulation::run_all(SCENARIO, SEEDS, |seed| {
         let mut world =
             World::new(seed, Options { is_shielded: true, write_acks: 0, clients: 20, ..Options::default() });
-        world.let_clients(false);
+        world.set_clients_running(false);
         world.start(4);
         world.settle(SETTLE_MS);
-        world.let_clients(true);
-        for is_unruly in [false, true] {
-            world.look_aside.is_unruly = is_unruly;
+        world.set_clients_running(true);
+        for allows_concurrent_loads in [false, true] {
+            world.look_aside.allows_concurrent_loads = allows_concurrent_loads;
             change_owners(&mut world);
         }
         world.trace()

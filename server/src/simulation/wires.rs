@@ -8,7 +8,7 @@ use rondache_protocol::bus::identity::Identity;
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum WirePurpose {
     /// A replication stream: its number and its session.
     Stream(u16, u64),
     /// A link for remote requests.
@@ -19,7 +19,7 @@ pub(super) enum Use {
 #[derive(Clone, Debug)]
 pub(super) enum Signal {
     /// Another node connects.
-    Accept(Use, Identity),
+    Accept(WirePurpose, Identity),
     /// The other node has accepted.
     Opened,
     Bytes(Vec<u8>),
@@ -47,7 +47,7 @@ pub(super) struct Wire {
     patience_ms: u64,
 }
 
-/// How long a sender tries before it gives up: see `notice_silence` in `bus/relay.rs`.
+/// How long a sender tries before it gives up: see `set_tcp_timeouts` in `bus/relay.rs`.
 const PATIENCE_MS: std::ops::Range<u64> = 1_000..2_200;
 
 /// Bytes that were held during a cut: their wire, the index of the sender's end, and the bytes.
@@ -93,8 +93,8 @@ impl Wires {
     }
 
     /// The wires of a node, including those that it relays.
-    pub(super) fn of(&self, life: &Identity) -> Vec<u64> {
-        let is_of = |wire: &Wire| wire.ends.iter().chain(&wire.via).any(|(_, identity)| identity == life);
+    pub(super) fn of(&self, node_identity: &Identity) -> Vec<u64> {
+        let is_of = |wire: &Wire| wire.ends.iter().chain(&wire.via).any(|(_, identity)| identity == node_identity);
         self.wires.iter().filter(|(_, wire)| is_of(wire)).map(|(id, _)| *id).collect()
     }
 
@@ -127,8 +127,8 @@ impl Wire {
     }
 
     /// The index of a node's end.
-    pub(super) fn side_of(&self, life: &Identity) -> usize {
-        usize::from(self.ends[0].1 != *life)
+    pub(super) fn side_of(&self, node_identity: &Identity) -> usize {
+        usize::from(self.ends[0].1 != *node_identity)
     }
 
     /// Returns when bytes that `side` sends now will arrive. Returns `None` if they are held, together with all later

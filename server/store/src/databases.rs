@@ -8,9 +8,9 @@ use super::{
     DATABASES, SHARDS,
     entry::EntryBox,
     keyspace::{Keyspace, shielded::end_ms},
-    replicate::{ShardSlots, append_flush, changes::Listed, content::Dropped},
+    replicate::{ShardSlots, append_flush, changes::ChangeEntry, content::DroppedKeys},
     shard::{Db, Shard},
-    shield::{load::Moment, rules::Rules},
+    shield::{load::WrappingTime, rules::Rules},
     slots::SlotMask,
     waiters::WatchFlag,
 };
@@ -29,8 +29,8 @@ pub struct Flushed {
     entries: Vec<EntryBox>,
 }
 
-impl From<Dropped> for Flushed {
-    fn from(Dropped { databases, entries, .. }: Dropped) -> Self {
+impl From<DroppedKeys> for Flushed {
+    fn from(DroppedKeys { databases, entries, .. }: DroppedKeys) -> Self {
         Self { databases, entries }
     }
 }
@@ -154,7 +154,7 @@ impl Keyspace<'_> {
     /// Empties one database, or all, in these slots. Aborts transactions that watch one of the keys,
     /// and invalidates the keys that clients have cached. Clients that wait for one of the keys are served.
     pub fn flush(&mut self, db: Option<usize>, mask: &mut SlotMask) -> Flushed {
-        let mut dropped = Dropped::default();
+        let mut dropped = DroppedKeys::default();
         let now_ms = self.now_ms();
         let has_lag = self.options.rules.is_some_and(Rules::has_lag);
         let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
@@ -173,7 +173,7 @@ impl Keyspace<'_> {
                 return;
             }
             if has_lag || shard.loads.is_some() {
-                shard.loads.get_or_insert_default().note_flush(Moment::at(now_ms));
+                shard.loads.get_or_insert_default().note_flush(WrappingTime::at(now_ms));
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
                 raise_watchers(shard, |shard, of, key| {
@@ -192,7 +192,7 @@ impl Keyspace<'_> {
             for slot in slots.indexes().map(|index| (index * SHARDS + shard_index) as u16) {
                 if is_listed && only.is_none_or(|only| only == slot) {
                     let (seq, db) = (shard.position(slot).seq + 1, db.map_or(ALL_DATABASES, |db| db as u8));
-                    shard.list_change(Listed { hash: EVERY_KEY, seq, at_ms, slot, db, kind: Kind::Flush }, limits);
+                    shard.list_change(ChangeEntry { hash: EVERY_KEY, seq, at_ms, slot, db, kind: Kind::Flush }, limits);
                 }
             }
             if !is_whole {
@@ -309,12 +309,12 @@ mod tests {
     use super::*;
     use crate::{
         Store,
-        keyspace::{Circumstances, Ttl},
+        keyspace::{CommandContext, Ttl},
         observer::NoObserver,
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(1000) })
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(1000) })
     }
 
     fn put(ks: &mut Keyspace<'_>, db: usize, name: &str) {

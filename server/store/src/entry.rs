@@ -458,8 +458,8 @@ impl EntryBox {
             _ => {
                 let key = key.to_vec();
                 let payload = match self.into_value() {
-                    Taken::String(string) => Payload::Shared(string),
-                    Taken::Object(object) => Payload::Object(object),
+                    OwnedValue::String(string) => Payload::Shared(string),
+                    OwnedValue::Object(object) => Payload::Object(object),
                 };
                 Self::build(&key, payload, None, deadline_ms, access)
             }
@@ -471,14 +471,14 @@ impl EntryBox {
     }
 
     /// Returns the value. An embedded or compressed one is copied.
-    pub(crate) fn into_value(self) -> Taken {
+    pub(crate) fn into_value(self) -> OwnedValue {
         if let Value::Flat(flat) = self.as_ref().value() {
-            return Taken::Object(flat.to_object());
+            return OwnedValue::Object(flat.to_object());
         }
         let kind = self.as_ref().kind();
         if kind != KIND_SHARED && kind != KIND_OBJECT {
             let bytes = self.as_ref().value().as_bytes().unwrap_or_default();
-            return Taken::String(Arc::new(LongString::copied(&bytes)));
+            return OwnedValue::String(Arc::new(LongString::copied(&bytes)));
         }
         let this = ManuallyDrop::new(self);
         let view = this.as_ref();
@@ -487,8 +487,8 @@ impl EntryBox {
         unsafe {
             let place = this.0.as_ptr().add(payload_at(view.flags()));
             let value = match kind {
-                KIND_SHARED => Taken::String(place.cast::<SharedString>().read()),
-                _ => Taken::Object(place.cast::<Object>().read()),
+                KIND_SHARED => OwnedValue::String(place.cast::<SharedString>().read()),
+                _ => OwnedValue::Object(place.cast::<Object>().read()),
             };
             free(this.0, view.block_size());
             value
@@ -851,7 +851,7 @@ pub(crate) enum Payload<'v> {
 
 /// A value that was removed from the store.
 #[derive(Clone, Debug)]
-pub enum Taken {
+pub enum OwnedValue {
     /// A string.
     String(SharedString),
     /// A collection.

@@ -17,7 +17,7 @@ use super::{
     object::{Object, Typed},
     observer::EventClass,
     shard::Sweep,
-    shield::load::Moment,
+    shield::load::WrappingTime,
 };
 use crate::types::{bytestr::ByteStr, hash::Hash};
 
@@ -32,12 +32,12 @@ const CHUNK_FIELDS: usize = 32;
 /// not starve the other shards.
 const TURN_CHUNKS_MAX: usize = 2048;
 
-/// See [`Swept::expires_soon`].
+/// See [`SweepResult::expires_soon`].
 pub const SOON_MS: u64 = 2_500;
 
 /// The result of one chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepResult {
     /// The number of examined keys.
     pub visited: usize,
     /// The number of removed keys and fields.
@@ -62,10 +62,10 @@ pub struct Sweeper {
 
 impl Sweeper {
     /// Sweeps one chunk. `ks` has no locked shard, before and after.
-    pub fn step(&mut self, ks: &mut Keyspace<'_>) -> Swept {
+    pub fn step(&mut self, ks: &mut Keyspace<'_>) -> SweepResult {
         // If a command has locked the shard for long, skip it, so that it delays neither the other shards nor the
         // sweeping thread.
-        let mut swept = if ks.try_hold_one(self.shard) { self.sweep_shard(ks) } else { Swept::default() };
+        let mut swept = if ks.try_hold_one(self.shard) { self.sweep_shard(ks) } else { SweepResult::default() };
         ks.release();
         self.chunks += 1;
         if !swept.has_more || self.chunks == TURN_CHUNKS_MAX {
@@ -76,11 +76,11 @@ impl Sweeper {
         swept
     }
 
-    fn sweep_shard(&mut self, ks: &mut Keyspace<'_>) -> Swept {
+    fn sweep_shard(&mut self, ks: &mut Keyspace<'_>) -> SweepResult {
         let now_ms = ks.now_ms();
-        let mut swept = Swept::default();
+        let mut swept = SweepResult::default();
         let loads = &mut ks.shard_mut(self.shard).loads;
-        if loads.as_mut().is_some_and(|loads| loads.clean_sometimes(Moment::at(now_ms))) {
+        if loads.as_mut().is_some_and(|loads| loads.clean_sometimes(WrappingTime::at(now_ms))) {
             *loads = None;
         }
         let (retention, limits) = (ks.options.retention, ks.store().changes());
@@ -110,7 +110,7 @@ impl Sweeper {
     }
 
     /// Examines some buckets of a table with expired keys.
-    fn sweep_keys(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut Swept) {
+    fn sweep_keys(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut SweepResult) {
         let now_ms = ks.now_ms();
         let (due, due_lens) = &mut self.due;
         due.clear();
@@ -180,7 +180,7 @@ impl Sweeper {
     }
 
     /// Removes expired fields of some hashes.
-    fn sweep_fields(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut Swept) {
+    fn sweep_fields(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut SweepResult) {
         let now_ms = ks.now_ms();
         let owned = ks.shard(self.shard).owned_slots();
         let database = ks.database();
@@ -245,13 +245,13 @@ mod tests {
     use super::*;
     use crate::{
         Store,
-        keyspace::{Circumstances, Ttl},
+        keyspace::{CommandContext, Ttl},
         observer::NoObserver,
         types::limits::EncodingLimits,
     };
 
     fn keyspace(store: &Store, now_ms: u64) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(now_ms) })
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(now_ms) })
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, deadline_ms: u64) {

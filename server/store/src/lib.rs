@@ -68,7 +68,7 @@ pub const DATABASES: usize = 16;
 pub type Disposer = Box<dyn Fn(Flushed) + Send + Sync>;
 
 /// How often a thread that waits for a shard checks whether a script holds shards for too long.
-const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+const BUSY_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// All keys of a node.
 pub struct Store {
@@ -86,7 +86,7 @@ pub struct Store {
     stand_in: OnceLock<fn()>,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
-    wide_shards: shield::records::WideShards,
+    enlarged_shards: shield::records::EnlargedShards,
     invalidated: shield::prefixes::InvalidatedPrefixes,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
@@ -114,7 +114,7 @@ impl Store {
             stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
             invalidated: Default::default(),
-            wide_shards: shield::records::WideShards::default(),
+            enlarged_shards: shield::records::EnlargedShards::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
             sampler: sample::Sampler::default(),
@@ -267,7 +267,7 @@ impl Store {
     #[cold]
     fn wait_for(&self, shard: usize) -> ShardGuard<'_> {
         loop {
-            if let Some(guard) = self.lock_for(shard, LOOK_INTERVAL) {
+            if let Some(guard) = self.lock_for(shard, BUSY_CHECK_INTERVAL) {
                 return guard;
             }
             self.stand_in();

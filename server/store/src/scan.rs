@@ -221,7 +221,7 @@ impl Keyspace<'_> {
         if self.circumstances.role == ExpiryRole::Owner {
             for bytes in due {
                 let key = self.key(bytes);
-                if self.decides_on(&key) {
+                if self.may_expire(&key) {
                     self.locate(&key);
                 }
             }
@@ -292,12 +292,12 @@ mod tests {
     use super::*;
     use crate::{
         Store,
-        keyspace::{Circumstances, Ttl},
+        keyspace::{CommandContext, Ttl},
         observer::NoObserver,
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(1000) })
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(1000) })
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {

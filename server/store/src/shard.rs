@@ -16,7 +16,7 @@ use super::{
     prefetch::prefetch_read,
     replicate::{ShardSlots, Slots, SlotsHint},
     shield::records::Records,
-    snapshot::Unsaved,
+    snapshot::UnsavedKeys,
     stampedes::LatestMiss,
     table::{Location, Table, TableHint},
     waiters::{Waiters, WatchFlag},
@@ -212,7 +212,7 @@ pub struct Shard {
     /// Keys that are being loaded, or were changed a moment ago, if their prefix has a rule.
     pub(crate) loads: Option<Box<Records>>,
     /// The keys that a running snapshot still needs.
-    pub(crate) unsaved: Option<Box<Unsaved>>,
+    pub(crate) unsaved: Option<Box<UnsavedKeys>>,
 }
 
 impl Shard {

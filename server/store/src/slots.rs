@@ -134,14 +134,14 @@ mod tests {
     use super::*;
     use crate::{
         Store,
-        keyspace::{Circumstances, Ttl},
+        keyspace::{CommandContext, Ttl},
         observer::NoObserver,
     };
 
     #[test]
     fn keys_are_found_by_their_slot() {
         let store = Store::new(1);
-        let mut ks = Keyspace::new(&store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(1000) });
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(1000) });
         let deadlines = [Ttl::Clear, Ttl::Clear, Ttl::At(999)];
         for (name, ttl) in ["{a}1", "{a}2", "{a}3"].iter().zip(deadlines) {
             let key = ks.key(name.as_bytes());

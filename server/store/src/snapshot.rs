@@ -20,7 +20,7 @@ pub const MARKS_FIELD: &str = "rondache-marks";
 pub(crate) struct Running {
     /// Whether a snapshot is running. It is set while all shards are locked, so no write can miss it.
     pub(crate) is_on: AtomicBool,
-    pub(crate) is_disturbed: AtomicBool,
+    pub(crate) is_aborted: AtomicBool,
     /// Whether the snapshot holds keys that a client has flushed.
     pub(crate) holds_flushed: AtomicBool,
     /// The old values that writes have saved ahead of the walk. A leaf lock. Bound: each key once; the walk takes them
@@ -39,19 +39,19 @@ impl Running {
 
     /// Makes the snapshot fail.
     pub(crate) fn disturb(&self) {
-        self.is_disturbed.store(true, Relaxed);
+        self.is_aborted.store(true, Relaxed);
     }
 }
 
 /// The keys of a shard that the snapshot still needs.
-pub(crate) struct Unsaved {
+pub(crate) struct UnsavedKeys {
     pub(crate) slots: ShardSlots,
     /// The first database and position that the walk has not passed.
     pub(crate) cursor: (usize, u32),
     /// The keys beyond the cursor that were written since the snapshot began, by [`name_of`].
     pub(crate) written: HashSet<u64>,
     /// The format, and when the snapshot began (Unix time in ms).
-    pub(crate) terms: (Format, u64),
+    pub(crate) format_and_time: (Format, u64),
     /// The tables that were flushed since the snapshot began, with their databases. The walk reads them instead of the
     /// new ones.
     pub(crate) flushed: Vec<(usize, Db)>,
@@ -68,14 +68,14 @@ pub(crate) struct Unsaved {
     pub(crate) has_failed: bool,
 }
 
-impl Unsaved {
-    pub(crate) fn new(slots: ShardSlots, terms: (Format, u64), copied_bytes_max: usize) -> Self {
+impl UnsavedKeys {
+    pub(crate) fn new(slots: ShardSlots, format_and_time: (Format, u64), copied_bytes_max: usize) -> Self {
         let (cursor, written, flushed, removed, large, next_piece, pieces_ahead) = Default::default();
         Self {
             slots,
             cursor,
             written,
-            terms,
+            format_and_time,
             flushed,
             removed,
             large,

@@ -12,7 +12,7 @@ use rondache_server::LocalNode;
 use rondache_store::{
     SHARDS,
     expire::{SOON_MS, Sweeper},
-    keyspace::{Circumstances, Keyspace},
+    keyspace::{CommandContext, Keyspace},
 };
 use rondache_system::clock;
 use rondache_test_kit::PATIENCE;
@@ -86,7 +86,7 @@ fn deadline_of_a_key_wakes_an_idle_node() {
     client.call(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
     wait_for_all(&formed, true);
     for (before_ms, is_soon) in [(SOON_MS + 1, false), (SOON_MS, true)] {
-        let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances::at(deadline_ms - before_ms));
+        let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::at(deadline_ms - before_ms));
         let mut sweeper = Sweeper::default();
         // Twice, because a locked shard is skipped.
         assert_eq!((0..2 * SHARDS).any(|_| sweeper.step(&mut ks).expires_soon), is_soon);

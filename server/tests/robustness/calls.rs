@@ -9,7 +9,7 @@ use rondache_test_kit::wire::{Wire, text_of};
 use super::victim::Victim;
 
 /// Commands that return more or less than one reply, or end the connection or the node, by design.
-const APART: [&str; 11] = [
+const SKIPPED_COMMANDS: [&str; 11] = [
     "shutdown",
     "quit",
     "monitor",
@@ -24,7 +24,7 @@ const APART: [&str; 11] = [
 ];
 
 /// Subcommands that would disturb the test itself.
-const SUBCOMMANDS_APART: [(&str, &str); 6] = [
+const SKIPPED_SUBCOMMANDS: [(&str, &str); 6] = [
     ("client", "kill"),
     ("client", "pause"),
     ("client", "reply"),
@@ -108,7 +108,8 @@ fn with_arguments(mut args: Vec<Vec<u8>>, spec: &CommandSpec, rng: &mut fastrand
 
 fn is_apart(args: &[Vec<u8>]) -> bool {
     let is = |at: usize, name: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-    APART.iter().any(|name| is(0, name)) || SUBCOMMANDS_APART.iter().any(|(name, sub)| is(0, name) && is(1, sub))
+    SKIPPED_COMMANDS.iter().any(|name| is(0, name))
+        || SKIPPED_SUBCOMMANDS.iter().any(|(name, sub)| is(0, name) && is(1, sub))
 }
 
 fn shown(args: &[Vec<u8>]) -> String {

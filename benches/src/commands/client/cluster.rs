@@ -14,9 +14,9 @@ use crate::proc::{Server, ServerSpec, guard, usage};
 
 const NODES: usize = 3;
 /// How long the nodes may take to form a cluster.
-const TOGETHER_TIMEOUT: Duration = Duration::from_secs(30);
+const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-const IDLE_LOOKS_MAX: u32 = 60;
+const IDLE_CHECKS_MAX: u32 = 60;
 
 /// Nodes on this machine. They end when the value is dropped.
 pub(super) struct Cluster {
@@ -40,7 +40,7 @@ impl Cluster {
         }
         super::block_on(1, cluster.wait_together())?;
         for server in &cluster.servers {
-            usage::wait_until_idle(server.pid, IDLE_LOOKS_MAX)?;
+            usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
         }
         Ok(cluster)
     }
@@ -50,10 +50,10 @@ impl Cluster {
         let builder = self.builder().refresh_interval(LOOK_EVERY);
         let client = builder.build().await.map_err(|error| failed("cluster", error))?;
         while client.nodes().len() < NODES {
-            if began.elapsed() > TOGETHER_TIMEOUT {
+            if began.elapsed() > CLUSTER_FORM_TIMEOUT {
                 return Err(failed(
                     "cluster",
-                    format!("after {TOGETHER_TIMEOUT:?} only {:?} own slots", client.nodes()),
+                    format!("after {CLUSTER_FORM_TIMEOUT:?} only {:?} own slots", client.nodes()),
                 ));
             }
             tokio::time::sleep(LOOK_EVERY).await;

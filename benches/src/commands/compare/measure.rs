@@ -16,7 +16,7 @@ use super::cell::Cell;
 use super::values::ValueResult;
 
 /// How many times, 50 ms apart, a server is checked for being idle before a round starts anyway.
-const IDLE_LOOKS_MAX: u32 = 60;
+const IDLE_CHECKS_MAX: u32 = 60;
 
 /// The figures of one server in one round of one cell.
 #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ pub(crate) struct Results {
 
 /// Measures one run of `plan` on a running server.
 pub(crate) fn sample(server: &Server, plan: &LoadPlan, generator: &mut Generator) -> Result<(Sample, Outcome)> {
-    usage::wait_until_idle(server.pid, IDLE_LOOKS_MAX)?;
+    usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
     let cpu_before_ns = server.cpu_ns()?;
     let outcome = Engine::run(plan, generator, |_| ())?;
     let cpu_ns = server.cpu_ns()?.saturating_sub(cpu_before_ns);

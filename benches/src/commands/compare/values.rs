@@ -25,7 +25,7 @@ const REQUESTS_MIN: u64 = 60;
 const ROUND_BYTES: u64 = 1 << 30;
 
 /// Bytes of values that may be in flight on all connections together.
-const UNDER_WAY_BYTES_MAX: usize = 32 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
 /// The operations that are measured on each server.
 const OPERATIONS: [Operation; 2] = [Operation::Set, Operation::Get];
@@ -44,7 +44,7 @@ pub(crate) struct ValueResult {
 /// Measures a value size: every server is started afresh and filled, and then they take turns.
 pub(crate) fn measure(setting: &Setting<'_>, size: usize, results: &mut Results) -> Result<()> {
     let keys = (DATA_BYTES / size as u64).clamp(KEYS_MIN, KEYS_MAX);
-    let connections = (UNDER_WAY_BYTES_MAX / size).clamp(1, setting.args.connections);
+    let connections = (IN_FLIGHT_BYTES_MAX / size).clamp(1, setting.args.connections);
     let requests = setting.args.requests.unwrap_or((ROUND_BYTES / size as u64).clamp(REQUESTS_MIN, REQUESTS_MAX));
     let config = |operation| GeneratorConfig {
         keys,

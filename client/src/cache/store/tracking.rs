@@ -110,13 +110,13 @@ impl ConnectionObserver for Reports {
 }
 
 /// The tracking connection to one owner.
-struct Feed {
+struct TrackingConn {
     owner: Arc<Link>,
     conn: Conn,
     reports: Arc<Reports>,
 }
 
-impl Feed {
+impl TrackingConn {
     /// Sends a request. Replies and invalidations arrive in order, so the reply proves that all invalidations from
     /// before the request have arrived.
     async fn request(&self, cmd: &Cmd) -> Result<Outcome, Refusal> {
@@ -152,7 +152,7 @@ impl Feed {
 #[derive(Default)]
 pub(super) struct Tracker {
     /// Each tracking connection with the task that watches it.
-    feeds: Mutex<Vec<(Arc<Feed>, AbortOnDropHandle<()>)>>,
+    feeds: Mutex<Vec<(Arc<TrackingConn>, AbortOnDropHandle<()>)>>,
     has_warned: OnceLock<()>,
 }
 
@@ -183,7 +183,7 @@ impl Tracker {
         None
     }
 
-    fn feed(&self, inner: &Arc<Inner>, owner: &Arc<Link>, listeners: &Arc<Listeners>) -> Arc<Feed> {
+    fn feed(&self, inner: &Arc<Inner>, owner: &Arc<Link>, listeners: &Arc<Listeners>) -> Arc<TrackingConn> {
         let mut feeds = self.feeds.lock();
         feeds.retain(|(_, watcher)| !watcher.is_finished());
         if let Some((feed, _)) = feeds.iter().find(|(feed, _)| Arc::ptr_eq(&feed.owner, owner)) {
@@ -198,7 +198,7 @@ impl Tracker {
         let mut config = LinkConfig { reads_replicas: false, ..inner.config.link.clone() };
         config.observers.push(reports.clone());
         let conn = Conn::new(owner.addr.clone(), Arc::new(config), Arc::clone(&inner.runtime));
-        let feed = Arc::new(Feed { owner: Arc::clone(owner), conn, reports });
+        let feed = Arc::new(TrackingConn { owner: Arc::clone(owner), conn, reports });
         let watcher = tokio::spawn(Arc::clone(&feed).watch(Arc::clone(inner), inner.topology()));
         feeds.push((Arc::clone(&feed), AbortOnDropHandle::new(watcher)));
         feed

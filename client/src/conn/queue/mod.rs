@@ -250,7 +250,7 @@ impl Queue {
     }
 
     /// Adds a request whose reply is dropped.
-    pub(crate) fn enqueue_unattended(&mut self, deadline: Instant, bytes: &[u8]) {
+    pub(crate) fn enqueue_without_caller(&mut self, deadline: Instant, bytes: &[u8]) {
         self.append(NOBODY, 1, deadline, |out| {
             out.extend_from_slice(bytes);
             bytes.len()
@@ -444,7 +444,7 @@ impl Queue {
     }
 
     /// Returns the driver's waker if the driver must be woken, for example to close the connection.
-    pub(crate) fn rouse(&mut self) -> Option<Waker> {
+    pub(crate) fn take_driver_waker(&mut self) -> Option<Waker> {
         self.wake_driver()
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct BreakerConfig {
     /// How many requests a half-open breaker allows at the same time. The same number must succeed to close it.
     pub(crate) probes: u32,
     /// After this time without a result a probe counts as lost, and another one is allowed.
-    pub(crate) probe_patience: Duration,
+    pub(crate) probe_timeout: Duration,
 }
 
 impl Default for BreakerConfig {
@@ -42,7 +42,7 @@ impl Default for BreakerConfig {
             open_first: Duration::from_millis(250),
             open_longest: Duration::from_secs(10),
             probes: 3,
-            probe_patience: Duration::from_secs(1),
+            probe_timeout: Duration::from_secs(1),
         }
     }
 }
@@ -118,12 +118,12 @@ impl CircuitBreaker {
 
     /// Whether recording a success would change nothing. Takes no lock.
     #[inline]
-    pub(crate) fn is_surely_well(&self) -> bool {
+    pub(crate) fn has_no_recent_failures(&self) -> bool {
         self.is_well.load(Ordering::Relaxed)
     }
 
     /// Decides whether a request may be sent to the node. After [`Admission::Pass`] and [`Admission::Probe`] the caller
-    /// should record the result. A probe without a result is replaced after [`BreakerConfig::probe_patience`].
+    /// should record the result. A probe without a result is replaced after [`BreakerConfig::probe_timeout`].
     pub(crate) fn admit(&self, now: Instant) -> Admission {
         if self.is_closed.load(Ordering::Relaxed) {
             return Admission::Pass;
@@ -137,7 +137,7 @@ impl CircuitBreaker {
                 Admission::Probe
             }
             Phase::HalfOpen { in_flight, succeeded, last_sent } => {
-                let lost_at = *last_sent + self.config.probe_patience;
+                let lost_at = *last_sent + self.config.probe_timeout;
                 if now >= lost_at {
                     *in_flight = 0;
                 }

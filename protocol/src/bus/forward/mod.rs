@@ -26,7 +26,7 @@ mod tests;
 pub use self::{
     preface::{Preface, decode_turn, encode_turn},
     reply::{Reply, ReplyEncoder, Status, set_reply_status},
-    request::{Forward, ForwardEncoder, GROUP_LEN_MAX, Group, Manner, Patience},
+    request::{Forward, ForwardEncoder, GROUP_LEN_MAX, Group, Patience, RequestOptions},
 };
 use super::replicate::SlotPosition;
 

@@ -25,7 +25,7 @@ pub enum Patience {
 
 /// How the requests of a group are to be executed. Consecutive requests with the same values share a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Manner {
+pub struct RequestOptions {
     /// The selected database.
     pub db: u8,
     /// Whether replies are written in RESP3.
@@ -80,7 +80,7 @@ mod flag {
 pub struct ForwardEncoder {
     /// Where the header of the open group begins.
     group_at: Option<usize>,
-    manner: Manner,
+    manner: RequestOptions,
     /// The number that a request must have to join the open group.
     next_number: u64,
     count: u16,
@@ -91,11 +91,11 @@ impl ForwardEncoder {
     pub fn begin(buf: &mut Vec<u8>, id: u64, origin: u64) -> Self {
         buf.extend_from_slice(&id.to_le_bytes());
         buf.extend_from_slice(&origin.to_le_bytes());
-        Self { group_at: None, manner: Manner::default(), next_number: 0, count: 0 }
+        Self { group_at: None, manner: RequestOptions::default(), next_number: 0, count: 0 }
     }
 
     /// Appends a request, or all requests of one transaction. `number` is the request's number at its origin.
-    pub fn request(&mut self, buf: &mut Vec<u8>, manner: Manner, number: u64, request: &[u8]) {
+    pub fn request(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64, request: &[u8]) {
         let fits = self.group_at.is_some()
             && !manner.is_unit
             && self.manner == manner
@@ -115,7 +115,7 @@ impl ForwardEncoder {
         self.close_group(buf);
     }
 
-    fn open_group(&mut self, buf: &mut Vec<u8>, manner: Manner, number: u64) {
+    fn open_group(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64) {
         self.group_at = Some(buf.len());
         (self.manner, self.count) = (manner, 0);
         let has_reader = manner.client == 0 && manner.reader != 0;
@@ -165,7 +165,7 @@ pub struct Forward<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group<'a> {
     /// How the requests are executed.
-    pub manner: Manner,
+    pub manner: RequestOptions,
     /// The number of replies: one per request, or one for a transaction.
     pub count: u16,
     /// The id of the first request. The others have consecutive ids.
@@ -217,7 +217,7 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, For
     let mut body = Reader(reader.take(len)?);
     let user = if db & flag::USER != 0 { body.u64()? } else { 0 };
     let has_reader = flags & flag::READER != 0;
-    let manner = Manner {
+    let manner = RequestOptions {
         db: db & !(flag::USER | flag::TRACKED),
         is_resp3: flags & flag::RESP3 != 0,
         no_touch: flags & flag::NO_TOUCH != 0,

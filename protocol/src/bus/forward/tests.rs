@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
     let mut buf = Vec::new();
-    let plain = Manner::default();
-    let other = Manner { db: 3, is_resp3: true, client: 9, user: 5, ..plain };
+    let plain = RequestOptions::default();
+    let other = RequestOptions { db: 3, is_resp3: true, client: 9, user: 5, ..plain };
     let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
     encoder.request(&mut buf, plain, 1, b"a");
     encoder.request(&mut buf, plain, 2, b"bc");
@@ -25,7 +25,7 @@ fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
 fn reader_needs_no_state_at_the_peer() {
     for (reader, patience) in [(5, Patience::Blocks), (5, Patience::Retries), (5, Patience::None), (0, Patience::None)]
     {
-        let manner = Manner { reader, patience, is_resp3: true, ..Manner::default() };
+        let manner = RequestOptions { reader, patience, is_resp3: true, ..RequestOptions::default() };
         let mut buf = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
         encoder.request(&mut buf, manner, 1, b"a");
@@ -37,7 +37,7 @@ fn reader_needs_no_state_at_the_peer() {
 #[test]
 fn transaction_has_its_own_group() {
     let mut buf = Vec::new();
-    let unit = Manner { is_unit: true, ..Manner::default() };
+    let unit = RequestOptions { is_unit: true, ..RequestOptions::default() };
     let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
     encoder.request(&mut buf, unit, 1, b"a");
     encoder.request(&mut buf, unit, 2, b"b");

@@ -3,8 +3,8 @@
 use snow::{HandshakeState, TransportState};
 
 use super::{
-    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, PSK_PLACE, Peer, Refusal, check_clusters, framed,
-    kind, noise, padding, records,
+    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, PSK_POSITION, Peer, Refusal, check_clusters,
+    framed, kind, noise, padding, records,
 };
 use crate::bus::{codec, frame::Frame, record::Records, secret::ClusterKey};
 
@@ -62,7 +62,7 @@ impl Accepter {
         if let (Err(_), Some(key)) = (&read, self.second_key) {
             // Retry with the second key. That is safe: the greeting does not depend on the key, and a failed read
             // leaves the Noise state unchanged.
-            self.noise.set_psk(PSK_PLACE.into(), key.bytes())?;
+            self.noise.set_psk(PSK_POSITION.into(), key.bytes())?;
             read = self.noise.read_message(frame.payload, &mut said);
             self.local.key = key;
         }

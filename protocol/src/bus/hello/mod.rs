@@ -59,7 +59,7 @@ pub const NAME_LEN_MAX: usize = 64;
 /// The name of the protocol in Noise's notation. AES-256-GCM is the fastest cipher on processors with AES instructions.
 const NOISE: &str = "Noise_NNpsk2_25519_AESGCM_SHA256";
 /// The position of the pre-shared key in the pattern.
-const PSK_PLACE: u8 = 2;
+const PSK_POSITION: u8 = 2;
 
 /// The kinds of handshake frames.
 mod kind {
@@ -159,7 +159,7 @@ fn check_clusters(mine: Option<ClusterId>, theirs: Option<ClusterId>, purpose: P
 /// Starts the cryptography of either side. `opening` is the unencrypted beginning: if it was changed on the way,
 /// nothing after it can be decrypted.
 fn noise(key: &ClusterKey, opening: &[u8], is_accepter: bool) -> Result<HandshakeState, snow::Error> {
-    let builder = Builder::new(NOISE.parse()?).psk(PSK_PLACE, key.bytes())?.prologue(opening)?;
+    let builder = Builder::new(NOISE.parse()?).psk(PSK_POSITION, key.bytes())?.prologue(opening)?;
     if is_accepter { builder.build_initiator() } else { builder.build_responder() }
 }
 

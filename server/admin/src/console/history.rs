@@ -7,7 +7,7 @@ use rondache_node::{
     advice::{Level, count},
     peers::{
         status::{ClusterStatus, MemberState},
-        survey::Pulse,
+        survey::RecentTraffic,
     },
 };
 use serde::Serialize;
@@ -48,8 +48,8 @@ pub struct History {
 
 impl History {
     /// Adds a chart point from the traffic reports (pulses) of the live members.
-    pub fn add_point(&self, pulses: &[Pulse], at_ms: u64) {
-        let rate = |of: fn(&Pulse) -> u64| {
+    pub fn add_point(&self, pulses: &[RecentTraffic], at_ms: u64) {
+        let rate = |of: fn(&RecentTraffic) -> u64| {
             pulses.iter().map(|it| of(it) as f32 * 1000.0 / it.elapsed_ms.max(1) as f32).sum::<f32>()
         };
         let slowest =

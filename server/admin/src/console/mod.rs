@@ -22,7 +22,7 @@ use rondache_node::{
         status::{ClusterStatus, MemberState, MemberStatus},
         survey::RuleCounts,
     },
-    state::survey::{Gathered, may_read, may_read_slow_log},
+    state::survey::{GatheredDetails, may_read, may_read_slow_log},
 };
 use rondache_protocol::slot::SLOTS;
 use rondache_store::DATABASES;
@@ -96,7 +96,7 @@ pub(crate) fn router(node: Arc<Node>, history: Arc<History>) -> Router {
     FILES.iter().fold(api, with_file).layer(middleware::map_response(secure)).with_state(console)
 }
 
-async fn gather(node: &Node) -> Gathered {
+async fn gather(node: &Node) -> GatheredDetails {
     loop {
         match node.try_gather() {
             Some(gathered) => return gathered,
@@ -151,7 +151,7 @@ fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
 }
 
 /// The problems that `rondache doctor` reports, except its checks of the members' ports.
-fn problems_of(status: &ClusterStatus, gathered: &Gathered) -> Vec<Value> {
+fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value> {
     let mut found =
         BTreeMap::<Problem, Vec<&str>>::from_iter(problems::of_cluster(status).into_iter().map(|it| (it, Vec::new())));
     // A planned join or leave is not a problem, and the health summary already mentions it.

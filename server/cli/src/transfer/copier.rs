@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     Result, Transfer, TransferError,
-    peer::{Dumped, Peer},
+    peer::{DumpedKey, Peer},
     report::Report,
 };
 use crate::{Target, client::Requests};
@@ -147,11 +147,11 @@ impl<'a> Copier<'a> {
     }
 
     /// Writes keys to the destination, and deletes those without a payload. Returns how many it has written.
-    pub(super) fn store(&mut self, db: usize, mut keys: &[Dumped]) -> Result<u64> {
+    pub(super) fn store(&mut self, db: usize, mut keys: &[DumpedKey]) -> Result<u64> {
         let mut written = 0;
         while !keys.is_empty() {
             let mut bytes = 0;
-            let fills = |key: &Dumped| {
+            let fills = |key: &DumpedKey| {
                 bytes += key.payload.as_ref().map_or(0, Bytes::len);
                 bytes >= PACED_BYTES
             };
@@ -162,10 +162,10 @@ impl<'a> Copier<'a> {
         Ok(written)
     }
 
-    fn store_at_once(&mut self, db: usize, keys: &[Dumped]) -> Result<u64> {
+    fn store_at_once(&mut self, db: usize, keys: &[DumpedKey]) -> Result<u64> {
         let (report, transfer) = (&self.job.report, self.job.transfer);
         let (mut requests, mut sent) = (Requests::default(), Vec::new());
-        for Dumped { key, payload, deadline_ms } in keys {
+        for DumpedKey { key, payload, deadline_ms } in keys {
             if payload.is_some() && !self.has_database(db, key) {
                 continue;
             }
@@ -223,7 +223,7 @@ impl<'a> Copier<'a> {
         })
     }
 
-    fn store_counted(&mut self, db: usize, keys: &[Dumped]) -> Result<()> {
+    fn store_counted(&mut self, db: usize, keys: &[DumpedKey]) -> Result<()> {
         self.job.check()?;
         let written = self.store(db, keys)?;
         self.counted += written;
@@ -309,7 +309,7 @@ impl<'a> Copier<'a> {
 
     /// Calls `visit` with all keys of the source. Uses smaller batches after large values, because servers buffer the
     /// replies.
-    fn walk_values(&mut self, mut visit: impl FnMut(&mut Self, usize, &[Dumped]) -> Result<()>) -> Result<()> {
+    fn walk_values(&mut self, mut visit: impl FnMut(&mut Self, usize, &[DumpedKey]) -> Result<()>) -> Result<()> {
         let mut count = 1;
         self.walk(true, None, |this, db, mut keys| {
             while !keys.is_empty() {
@@ -349,8 +349,11 @@ impl<'a> Copier<'a> {
             self.job.report.uncount_copied(std::mem::take(&mut self.counted));
         }
         self.walk(false, only, |this, db, keys| {
-            this.store(db, &Vec::from_iter(keys.into_iter().map(|key| Dumped { key, payload: None, deadline_ms: 0 })))
-                .map(drop)
+            this.store(
+                db,
+                &Vec::from_iter(keys.into_iter().map(|key| DumpedKey { key, payload: None, deadline_ms: 0 })),
+            )
+            .map(drop)
         })?;
         // Also forget the keys that the scan did not find: they have expired or were evicted.
         self.written.retain(|hash| only.is_some_and(|db| *hash as u32 != db as u32));
@@ -379,7 +382,7 @@ impl<'a> Copier<'a> {
                 keys = this.source()?.absent(db, keys)?;
             }
             // A key may have expired on both sides since the SCAN.
-            for Dumped { key, .. } in this.destination.dump(db, &keys)?.iter().filter(|it| is_alive(it)) {
+            for DumpedKey { key, .. } in this.destination.dump(db, &keys)?.iter().filter(|it| is_alive(it)) {
                 let is_own = this.has_written(db, key);
                 job.report
                     .differs(if is_own { "the source lacks them" } else { "another client has written them" }, key);
@@ -399,14 +402,14 @@ impl<'a> Copier<'a> {
         })
     }
 
-    fn compare(&mut self, db: usize, wanted: &[Dumped]) -> Result<()> {
+    fn compare(&mut self, db: usize, wanted: &[DumpedKey]) -> Result<()> {
         if db >= DATABASES {
             wanted.iter().for_each(|it| _ = self.has_database(db, &it.key));
             return Ok(());
         }
         let found = self.destination.dump(db, &Vec::from_iter(wanted.iter().map(|dumped| dumped.key.clone())))?;
         let soon_ms = clock::unix_ms() + SKEW_MS;
-        let digest = |dumped: &Dumped| decode(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
+        let digest = |dumped: &DumpedKey| decode(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
         // Before Redis 7 a deadline can only be computed from the TTL.
         let slack_ms =
             self.source.as_ref().map_or(0, Peer::deadline_slack_ms).max(self.destination.deadline_slack_ms());
@@ -433,7 +436,7 @@ fn name_hash(db: usize, key: &[u8]) -> u128 {
 }
 
 /// Whether a key exists, and is not about to expire.
-fn is_alive(dumped: &Dumped) -> bool {
+fn is_alive(dumped: &DumpedKey) -> bool {
     let soon_ms = clock::unix_ms() + SKEW_MS;
     let has_fields = |payload: &Bytes| {
         !rdb::has_field_deadlines(payload)
@@ -450,7 +453,7 @@ pub(super) fn decode(payload: &[u8]) -> Option<rdb::Restored<'static>> {
 fn in_batches(
     rdb: &mut dyn Read,
     mut other: impl FnMut(Record<'_>),
-    mut visit: impl FnMut(usize, &[Dumped]) -> Result<()>,
+    mut visit: impl FnMut(usize, &[DumpedKey]) -> Result<()>,
 ) -> Result<Vec<u8>> {
     let (mut batch, mut batch_db, mut bytes, mut now_ms) = (Vec::new(), 0, 0, clock::unix_ms());
     let rest = file::read(rdb, &EncodingLimits::default(), |record| {
@@ -469,7 +472,7 @@ fn in_batches(
         }
         (batch_db, bytes) = (*db, bytes + payload.len());
         let (key, deadline_ms) = (Bytes::copy_from_slice(key), deadline_ms.unwrap_or(0));
-        batch.push(Dumped { key, payload: Some(payload.into()), deadline_ms });
+        batch.push(DumpedKey { key, payload: Some(payload.into()), deadline_ms });
         Ok::<_, TransferError>(())
     })?;
     visit(batch_db, &batch)?;

@@ -15,13 +15,13 @@ use rondache_system::clock;
 use super::{Result, TransferError};
 use crate::{
     Target,
-    client::{Client, ClientError, Requests, is_passing},
+    client::{Client, ClientError, Requests, is_transient},
 };
 
 /// How long requests are retried while a server is unavailable.
-const ABSENCE_MAX: Duration = Duration::from_secs(30);
+const RETRY_FOR_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for a server's reply.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two attempts.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
 /// The COUNT argument of SCAN.
@@ -29,7 +29,7 @@ const SCAN_COUNT: &[u8] = b"256";
 
 /// A key with its serialized value and its deadline.
 #[derive(Clone, Debug)]
-pub(super) struct Dumped {
+pub(super) struct DumpedKey {
     pub(super) key: Bytes,
     /// The key's DUMP payload. `None`: the key does not exist.
     pub(super) payload: Option<Bytes>,
@@ -42,7 +42,7 @@ pub(super) struct Peer {
     /// The connection, and the database that it has selected.
     client: Option<(Client, usize)>,
     /// Whether the server knows PEXPIRETIME, which came with Redis 7.
-    knows_deadlines: bool,
+    has_pexpiretime: bool,
     is_cluster: bool,
     /// If the server is a Rondache: the addresses of all members, the next one to try first.
     members: VecDeque<String>,
@@ -60,11 +60,11 @@ impl Peer {
         };
         let addrs = members.iter().filter_map(|member| member.addrs.for_clients(target.tls.is_some()));
         let members = addrs.filter(|_| members.len() > 1).map(|addrs| addrs.main.to_string()).collect();
-        let client = Some((client.with_patience(PATIENCE), 0));
+        let client = Some((client.with_timeout(REPLY_TIMEOUT), 0));
         let mut peer =
-            Self { target: target.clone(), client, knows_deadlines: true, is_cluster: false, members, cluster_id };
+            Self { target: target.clone(), client, has_pexpiretime: true, is_cluster: false, members, cluster_id };
         let version = peer.info("server", "redis_version")?;
-        peer.knows_deadlines =
+        peer.has_pexpiretime =
             version.and_then(|it| it.split('.').next()?.parse().ok()).is_none_or(|major: u32| major >= 7);
         peer.is_cluster = peer.info("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
         Ok(peer)
@@ -77,7 +77,7 @@ impl Peer {
 
     /// The largest error of a deadline that is read from this server.
     pub(super) fn deadline_slack_ms(&self) -> u64 {
-        if self.knows_deadlines { 0 } else { 1000 }
+        if self.has_pexpiretime { 0 } else { 1000 }
     }
 
     pub(super) fn refusal(&self, text: &[u8]) -> TransferError {
@@ -108,7 +108,7 @@ impl Peer {
     pub(super) fn send_once(&mut self, db: usize, requests: &Requests) -> std::result::Result<Vec<Value>, ClientError> {
         let (mut client, selected) = match self.client.take() {
             Some(connected) => connected,
-            None => (self.connect_again()?.with_patience(PATIENCE), 0),
+            None => (self.connect_again()?.with_timeout(REPLY_TIMEOUT), 0),
         };
         if selected != db {
             client.ask(&["SELECT", &db.to_string()])?;
@@ -124,20 +124,20 @@ impl Peer {
         let (began, mut is_told) = (Instant::now(), false);
         loop {
             let failure = match self.send_once(db, requests) {
-                Ok(replies) => match replies.iter().filter_map(Value::as_error).find(|error| is_passing(error)) {
+                Ok(replies) => match replies.iter().filter_map(Value::as_error).find(|error| is_transient(error)) {
                     None => return Ok(replies),
                     Some(error) => self.refusal(error),
                 },
-                Err(error) if error.is_passing() => error.into(),
+                Err(error) if error.is_transient() => error.into(),
                 Err(error) => return Err(error.into()),
             };
-            if began.elapsed() > ABSENCE_MAX {
+            if began.elapsed() > RETRY_FOR_MAX {
                 // Return `Other`, so that callers do not treat the failure as transient and retry again.
                 return Err(TransferError::Other(failure.to_string()));
             }
             if !std::mem::replace(&mut is_told, true) {
                 // If the output is closed, the copy goes on.
-                let _ = writeln!(io::stderr(), "Trying again for {ABSENCE_MAX:?}: {failure}");
+                let _ = writeln!(io::stderr(), "Trying again for {RETRY_FOR_MAX:?}: {failure}");
             }
             thread::sleep(PAUSE);
         }
@@ -203,7 +203,7 @@ impl Peer {
     }
 
     /// Reads keys.
-    pub(super) fn dump(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<Dumped>> {
+    pub(super) fn dump(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<DumpedKey>> {
         let mut requests = Requests::default();
         keys.iter().for_each(|key| self.push_dump(&mut requests, key));
         let replies = self.send(db, &requests)?;
@@ -211,7 +211,7 @@ impl Peer {
     }
 
     /// Reads keys, each with the offset of the replication stream at that moment.
-    pub(super) fn dump_with_offsets(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<(Dumped, u64)>> {
+    pub(super) fn dump_with_offsets(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<(DumpedKey, u64)>> {
         let mut requests = Requests::default();
         for key in keys {
             requests.push(&[b"MULTI"]);
@@ -236,23 +236,23 @@ impl Peer {
 
     fn push_dump(&self, requests: &mut Requests, key: &[u8]) {
         requests.push(&[b"DUMP", key]);
-        requests.push(&[if self.knows_deadlines { b"PEXPIRETIME" } else { b"PTTL" }, key]);
+        requests.push(&[if self.has_pexpiretime { b"PEXPIRETIME" } else { b"PTTL" }, key]);
     }
 
-    fn dumped(&self, key: &Bytes, replies: &[Value]) -> Result<Dumped> {
+    fn dumped(&self, key: &Bytes, replies: &[Value]) -> Result<DumpedKey> {
         let (payload, deadline_ms) = match replies {
             // Valkey dumps a hash whose fields have all expired: a type that is not a string, no elements, and the footer.
             [Value::Bulk(payload), _] if matches!(payload[..], [1..=255, 0, _, _, _, _, _, _, _, _, _, _]) => (None, 0),
             [Value::Bulk(payload), Value::Integer(-1)] => (Some(payload.clone()), 0),
             [Value::Bulk(payload), Value::Integer(ms @ 0..)] => {
-                (Some(payload.clone()), ms.unsigned_abs() + if self.knows_deadlines { 0 } else { clock::unix_ms() })
+                (Some(payload.clone()), ms.unsigned_abs() + if self.has_pexpiretime { 0 } else { clock::unix_ms() })
             }
             _ => match replies.iter().find_map(Value::as_error) {
                 Some(error) => return Err(self.refusal(error)),
                 None => (None, 0),
             },
         };
-        Ok(Dumped { key: key.clone(), payload: payload.map(readable), deadline_ms })
+        Ok(DumpedKey { key: key.clone(), payload: payload.map(readable), deadline_ms })
     }
 
     /// The source code of the server's function libraries. If the server refuses FUNCTION DUMP, that is an error only

@@ -30,7 +30,7 @@ use rondache_store::{
 use super::{
     Result, TransferError,
     copier::{BATCH_KEYS, Copier},
-    peer::{PATIENCE, PAUSE},
+    peer::{PAUSE, REPLY_TIMEOUT},
 };
 use crate::{
     Target,
@@ -83,7 +83,7 @@ pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
         let reason = match replica.run() {
             Ok(None) => return Ok(true),
             Ok(Some(refusal)) => return replica.give_up(&format!("it refuses PSYNC ({refusal})")),
-            Err(TransferError::Client(error)) if error.is_passing() => error.to_string(),
+            Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
             Err(TransferError::Rdb(error @ FileError { fault: Fault::Cut | Fault::Io(_), .. })) => error.to_string(),
             Err(TransferError::Rdb(error)) => return replica.give_up(&format!("its snapshot cannot be read: {error}")),
             Err(error) => return Err(error),
@@ -93,7 +93,7 @@ pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
             heard = Instant::now();
         }
         job.report.note(&format!("The link to {} is broken, and is made again ({reason}).", source.node));
-        if heard.elapsed() > PATIENCE || job.is_stopped.load(Relaxed) && heard.elapsed() > 10 * PAUSE {
+        if heard.elapsed() > REPLY_TIMEOUT || job.is_stopped.load(Relaxed) && heard.elapsed() > 10 * PAUSE {
             return Err(TransferError::Other(format!(
                 "the copy may lack the last writes of {}: {reason}",
                 source.node
@@ -168,7 +168,7 @@ impl Replica<'_, '_> {
 
     /// Uses one connection until it breaks, or the copy is complete. Returns the error of a source that allows no replica.
     fn run(&mut self) -> Result<Option<String>> {
-        let mut link = Client::connect(self.source)?.with_patience(PATIENCE / 2);
+        let mut link = Client::connect(self.source)?.with_timeout(REPLY_TIMEOUT / 2);
         // Valkey sends hashes with field deadlines only to a replica that says it knows them. Other servers refuse that.
         for words in
             [&[&b"REPLCONF"[..], b"capa", b"eof", b"capa", b"psync2"][..], &[b"REPLCONF", b"version", b"9.1.0"]]
@@ -190,7 +190,7 @@ impl Replica<'_, '_> {
             _ => {
                 let refused =
                     ClientError::Refused { node: self.source.node.clone(), refusal: reply.replacen('-', "", 1) };
-                let is_first = self.position.is_none() && !refused.is_passing();
+                let is_first = self.position.is_none() && !refused.is_transient();
                 return if is_first { Ok(Some(reply)) } else { Err(refused.into()) };
             }
         }
@@ -257,7 +257,7 @@ impl Replica<'_, '_> {
             }
             if self.pass_on(link)? {
                 heard = Instant::now();
-            } else if heard.elapsed() > PATIENCE / 2 {
+            } else if heard.elapsed() > REPLY_TIMEOUT / 2 {
                 // A live source sends PING every ten seconds, so this silence means a broken link.
                 return Err(link.unreachable(std::io::ErrorKind::TimedOut.into()).into());
             }

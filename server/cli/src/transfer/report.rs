@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Result, TransferError};
 
 /// The time between two lines of progress, if there is no terminal.
-const MENTION_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many example keys the summary lists for each reason.
 const EXAMPLES_MAX: usize = 3;
 const FOLLOWING: &str = "following";
@@ -95,7 +95,7 @@ impl Report {
             let lag = HumanBytes(state.lags.values().sum());
             format!("{FOLLOWING}: {} writes, {lag} behind", HumanCount(state.writes))
         });
-        if self.bar.is_hidden() && state.mentioned.unwrap_or(self.began).elapsed() >= MENTION_EVERY {
+        if self.bar.is_hidden() && state.mentioned.unwrap_or(self.began).elapsed() >= PROGRESS_LINE_INTERVAL {
             state.mentioned = Some(Instant::now());
             let percent = (self.bar.position() * 100 / self.bar.length().unwrap_or(0).max(1)).min(100);
             let left = || format!("{}: {percent} %, {} left", state.step, HumanDuration(self.bar.eta()));

@@ -14,7 +14,7 @@ use rondache_protocol::resp::value::Value;
 use super::{
     Result, TransferError,
     copier::{BATCH_KEYS, Copier},
-    peer::{PATIENCE, PAUSE},
+    peer::{PAUSE, REPLY_TIMEOUT},
 };
 use crate::{
     Target,
@@ -38,7 +38,7 @@ struct Tracker {
 
 impl Tracker {
     fn connect(source: &Target) -> Result<Self> {
-        let mut link = Client::connect(source)?.with_patience(PATIENCE / 2);
+        let mut link = Client::connect(source)?.with_timeout(REPLY_TIMEOUT / 2);
         link.ask(&["HELLO", "3"])?;
         link.ask(&["CLIENT", "TRACKING", "ON", "BCAST"])?;
         Ok(Self { link, dirty: BTreeSet::new(), is_flushed: false })
@@ -82,11 +82,11 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
         let reason = match Tracker::connect(source)
             .and_then(|mut tracker| run(copier, &mut tracker, source, broken.take().is_some()))
         {
-            Err(TransferError::Client(error)) if error.is_passing() => error.to_string(),
+            Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
             ended => return ended,
         };
         job.report.note(&format!("{} is copied again ({reason}).", source.node));
-        if broken.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+        if broken.get_or_insert_with(Instant::now).elapsed() > REPLY_TIMEOUT {
             return Err(TransferError::Other(reason));
         }
         job.check()?;

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The interval between table exchanges while some slot has no row yet.
-const DIGEST_HURRY_MS: u64 = 200;
+const DIGEST_WHILE_INCOMPLETE_MS: u64 = 200;
 /// The largest number of new members that this node exchanges tables with at once. Every node starts such exchanges, so
 /// a few are enough.
 const NEW_MEMBERS_MAX: usize = 3;
@@ -37,7 +37,8 @@ impl Coordinator {
         if io.now_ms < self.exchange_due_ms {
             return;
         }
-        let wait_ms = if self.table.is_complete() { self.settings.digest_ms } else { DIGEST_HURRY_MS };
+        let wait_ms =
+            if self.table.is_complete() { self.settings.digest_interval_ms } else { DIGEST_WHILE_INCOMPLETE_MS };
         self.exchange_due_ms = io.now_ms + wait_ms;
         if let Some(peer) = self.random.choice(&self.members.others).copied() {
             self.send_digest(io, peer);

@@ -125,7 +125,7 @@ pub struct Coordinator {
     table: SlotTable,
     slots: slots::Slots,
     placement: Option<Placement>,
-    publishing: placement::Publishing,
+    publishing: placement::PublishSchedule,
     /// When tables are exchanged next.
     exchange_due_ms: u64,
     thaw: thaw::Thaw,
@@ -157,7 +157,7 @@ impl Coordinator {
             table: SlotTable::new(settings.slots),
             slots: slots::Slots::new(settings.slots),
             placement: None,
-            publishing: placement::Publishing::default(),
+            publishing: placement::PublishSchedule::default(),
             exchange_due_ms: 0,
             thaw: thaw::Thaw::default(),
             reconcile: reconcile::Reconcile::default(),
@@ -177,7 +177,7 @@ impl Coordinator {
     }
 
     /// Makes this node the first owner of each of `slots` that has no row yet. The slots keep their local keys.
-    pub fn found_vacant(&mut self, io: &mut Io<'_>, slots: impl Iterator<Item = u16>, founding: Founding) {
+    pub fn claim_vacant(&mut self, io: &mut Io<'_>, slots: impl Iterator<Item = u16>, founding: Founding) {
         let claim = match founding {
             Founding::First => Claim::firm(1),
             Founding::Again | Founding::Restored => {
@@ -186,7 +186,7 @@ impl Coordinator {
         };
         for slot in slots {
             if self.table.owner(slot).is_none() {
-                self.found_slot(io, &Row::first(slot, self.me, claim));
+                self.claim_new_slot(io, &Row::first(slot, self.me, claim));
             }
         }
         self.reconsider_all();
@@ -201,15 +201,15 @@ impl Coordinator {
         if self.members == before {
             return;
         }
-        self.put_off_replicas_without_quorum(io.now_ms);
-        self.publishing.await_another(io.now_ms + self.settings.placement_wait_ms);
+        self.delay_replicas_without_quorum(io.now_ms);
+        self.publishing.expect_new_placement(io.now_ms + self.settings.placement_wait_ms);
         if self.members.others.iter().any(|node| !before.others.contains(node)) {
             self.thaw.await_witnesses(io.now_ms);
         }
         self.exchange_with_new(io, &view_before);
         let is_changed = |node: &&Identity| before.standing(node) != self.members.standing(node);
         let changed: Vec<Identity> = self.table.nodes().iter().filter(is_changed).copied().collect();
-        self.pass_members(io, |node| changed.contains(node));
+        self.notify_member_change(io, |node| changed.contains(node));
         self.reconsider_all();
         self.flush(io);
     }
@@ -238,7 +238,7 @@ impl Coordinator {
     pub fn tick(&mut self, io: &mut Io<'_>) {
         self.tick_thaw(io);
         self.tick_slots(io);
-        self.tick_members(io);
+        self.tick_reachability(io);
         self.tick_reconcile(io);
         self.tick_publishing(io);
         self.tick_exchange(io);
@@ -248,19 +248,19 @@ impl Coordinator {
     /// Whether anything is under way. Otherwise one tick a second is enough, from some seconds after the last change on.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.slots.has_work() || self.reconcile.has_work() || !self.table.is_complete() || !self.is_calm()
+        self.slots.has_work() || self.reconcile.has_work() || !self.table.is_complete() || !self.is_stable()
     }
 
     /// Whether [`Coordinator::flush`] should be called before the next tick, because requests may wait for it.
     #[must_use]
-    pub fn has_urgent_news(&self) -> bool {
+    pub fn needs_flush(&self) -> bool {
         self.slots.is_urgent
     }
 
     /// Whether no member is suspect or missing, this node is not thawing, and no slot waits for anything but a handoff.
     /// Only then is it certain that no other node will need the older entries of this node's change lists.
     #[must_use]
-    pub fn is_calm(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
         is_well
             && !self.members.misses_members

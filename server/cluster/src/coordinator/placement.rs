@@ -92,12 +92,12 @@ impl Placement {
 
     /// The slot's planned owner and replicas, most preferred first.
     pub fn nodes(&self, slot: u16) -> impl Iterator<Item = Identity> {
-        self.places(slot).iter().filter_map(|place| self.nodes.get(usize::from(*place)).copied())
+        self.node_indexes(slot).iter().filter_map(|place| self.nodes.get(usize::from(*place)).copied())
     }
 
     /// The slot's nodes as indexes into [`Placement::all_nodes`].
     #[must_use]
-    pub(super) fn places(&self, slot: u16) -> &[u16] {
+    pub(super) fn node_indexes(&self, slot: u16) -> &[u16] {
         let run_of_slot = self.run_of_slot.0.get_or_init(|| {
             let mut run_of_slot = Vec::new();
             // A placement from another node may be invalid. Runs whose ends do not increase are treated as empty.
@@ -129,7 +129,7 @@ impl Placement {
     }
 
     /// Whether both placements name the same nodes for each slot.
-    fn wants_the_same(&self, other: &Self) -> bool {
+    fn has_same_assignment(&self, other: &Self) -> bool {
         self.nodes == other.nodes && self.runs == other.runs
     }
 }
@@ -166,23 +166,23 @@ impl Placer for BalancedPlacer {
 
 /// When the oldest member makes the next placement.
 #[derive(Debug, Default)]
-pub(super) struct Publishing {
+pub(super) struct PublishSchedule {
     due_ms: Option<u64>,
     /// Until this time, a placement counts as outdated if it gives nothing to a living member.
     awaited_until_ms: u64,
-    check_ms: u64,
+    check_due_ms: u64,
     /// How many slots had another owner than the planned one at the last check.
-    drifted: usize,
+    misplaced_slots: usize,
 }
 
-impl Publishing {
+impl PublishSchedule {
     pub(super) fn put_off(&mut self, due_ms: u64) {
         self.due_ms = Some(due_ms);
     }
 
     /// Expects a new placement until `until_ms`. Meanwhile no slot moves by a placement that omits a live member,
     /// unless this node is leaving.
-    pub(super) fn await_another(&mut self, until_ms: u64) {
+    pub(super) fn expect_new_placement(&mut self, until_ms: u64) {
         self.awaited_until_ms = until_ms;
     }
 }
@@ -191,8 +191,8 @@ impl Coordinator {
     /// Publishes a placement if one is due, this node is the oldest member, and every slot's owner is known. Also
     /// checks from time to time whether rebalancing is stuck.
     pub(super) fn tick_publishing(&mut self, io: &mut Io<'_>) {
-        if io.now_ms >= self.publishing.check_ms {
-            self.publishing.check_ms = io.now_ms + self.settings.placement_check_ms;
+        if io.now_ms >= self.publishing.check_due_ms {
+            self.publishing.check_due_ms = io.now_ms + self.settings.placement_check_ms;
             self.check_placement(io.now_ms);
         }
         let is_mine = self.view.oldest().is_some_and(|oldest| oldest.info.identity == self.me);
@@ -206,7 +206,7 @@ impl Coordinator {
     /// Whether slots belong to members that are not in the view yet. A new placement would treat them as dead.
     fn awaits_unknown_owners(&self) -> bool {
         let mut owners = self.slots.open().filter_map(|slot| Some((self.slots.get(slot), self.table.owner(slot)?)));
-        owners.any(|(state, owner)| self.members.standing(&owner) == Standing::Unknown && state.may_meet_unknown())
+        owners.any(|(state, owner)| self.members.standing(&owner) == Standing::Unknown && state.waits_for_unknown())
     }
 
     /// Whether the placement leaves out a live member, so that slots should wait for the next placement. A node that
@@ -230,7 +230,7 @@ impl Coordinator {
             }
             if !placement.names(&self.me) {
                 // The publisher may have been cut off so briefly that this node's view has not changed.
-                self.publishing.await_another(now_ms + self.settings.placement_wait_ms);
+                self.publishing.expect_new_placement(now_ms + self.settings.placement_wait_ms);
             }
             self.placement = Some(placement);
             self.reconsider_all();
@@ -244,7 +244,7 @@ impl Coordinator {
         let slots = self.placer.place(&members, &self.table, self.settings.replicas);
         let number = self.placement.as_ref().map_or(0, Placement::number) + 1;
         let placement = Placement::new(number, self.me, &slots);
-        if self.placement.as_ref().is_some_and(|before| before.wants_the_same(&placement)) {
+        if self.placement.as_ref().is_some_and(|before| before.has_same_assignment(&placement)) {
             return;
         }
         io.broadcast(CoordinatorMessage::Placement(placement.clone()));
@@ -253,11 +253,11 @@ impl Coordinator {
 
     /// Schedules a new placement if rebalancing is stuck: as many slots have the wrong owner as at the last check.
     fn check_placement(&mut self, now_ms: u64) {
-        let drifted = self.survey().slots_to_move();
-        if drifted > 0 && drifted == self.publishing.drifted {
+        let misplaced_slots = self.survey().slots_to_move();
+        if misplaced_slots > 0 && misplaced_slots == self.publishing.misplaced_slots {
             self.publishing.put_off(now_ms);
         }
-        self.publishing.drifted = drifted;
+        self.publishing.misplaced_slots = misplaced_slots;
     }
 }
 

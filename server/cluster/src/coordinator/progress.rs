@@ -8,18 +8,18 @@ use crate::{storage::Start, table::SlotTable};
 /// The slot table and the placement side by side, for walks over all slots.
 ///
 /// Both name nodes by indexes into lists of their own. These lists are matched once; after that a walk compares small
-/// numbers and costs a few nanoseconds per slot. Here, nodes are indexes into [`Survey::nodes`].
+/// numbers and costs a few nanoseconds per slot. Here, nodes are indexes into [`PlacementDiff::nodes`].
 #[derive(Debug)]
-pub struct Survey<'a> {
+pub struct PlacementDiff<'a> {
     table: &'a SlotTable,
     placement: Option<&'a Placement>,
     /// The nodes of the table, then those that only the placement names.
     nodes: Vec<Identity>,
     /// For each node of the placement its index in `nodes`.
-    places: Vec<u32>,
+    node_indexes: Vec<u32>,
 }
 
-impl Survey<'_> {
+impl PlacementDiff<'_> {
     /// The nodes that the table or the placement names.
     #[must_use]
     pub fn nodes(&self) -> &[Identity] {
@@ -28,13 +28,13 @@ impl Survey<'_> {
 
     /// The planned owner and then the planned replicas.
     pub fn planned(&self, slot: u16) -> impl Iterator<Item = u32> {
-        let places = self.placement.map_or(&[][..], |placement| placement.places(slot));
-        places.iter().filter_map(|place| self.places.get(usize::from(*place)).copied())
+        let node_indexes = self.placement.map_or(&[][..], |placement| placement.node_indexes(slot));
+        node_indexes.iter().filter_map(|place| self.node_indexes.get(usize::from(*place)).copied())
     }
 
     /// The owner and then the replicas.
     pub fn holders(&self, slot: u16) -> impl Iterator<Item = u32> {
-        self.table.places(slot).map(u32::from)
+        self.table.node_indexes(slot).map(u32::from)
     }
 
     /// Whether the placement wants another owner for the slot.
@@ -83,7 +83,7 @@ impl Survey<'_> {
 impl Coordinator {
     /// Returns a comparison of the present table with the placement.
     #[must_use]
-    pub fn survey(&self) -> Survey<'_> {
+    pub fn survey(&self) -> PlacementDiff<'_> {
         let mut nodes = self.table.nodes().to_vec();
         let mut place_of = |node: &Identity| {
             let known = nodes.iter().position(|known| known == node);
@@ -92,8 +92,8 @@ impl Coordinator {
                 nodes.len() - 1
             }) as u32
         };
-        let places = self.placement.iter().flat_map(Placement::all_nodes).map(&mut place_of).collect();
-        Survey { table: &self.table, placement: self.placement.as_ref(), nodes, places }
+        let node_indexes = self.placement.iter().flat_map(Placement::all_nodes).map(&mut place_of).collect();
+        PlacementDiff { table: &self.table, placement: self.placement.as_ref(), nodes, node_indexes }
     }
 }
 
@@ -184,12 +184,12 @@ impl Coordinator {
             let planned = survey.planned(slot).next();
             progress.moving_in += usize::from(planned.is_some() && planned == me && !self.owns(slot));
         }
-        progress.is_warm = self.table.is_complete() && progress.moving_in == 0 && self.has_part(progress.owned);
+        progress.is_warm = self.table.is_complete() && progress.moving_in == 0 && self.knows_own_share(progress.owned);
         progress
     }
 
     /// Whether this node's share of the slots is known: it owns slots, the placement names it, or its weight is 0.
-    fn has_part(&self, owned: usize) -> bool {
+    fn knows_own_share(&self, owned: usize) -> bool {
         let is_planned = || self.placement.as_ref().is_some_and(|placement| placement.names(&self.me));
         let gets_none = || self.view.get(&self.me).is_some_and(|me| me.info.weight == 0);
         owned > 0 || is_planned() || gets_none()

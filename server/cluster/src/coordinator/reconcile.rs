@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The interval at which this node recomputes its share of the cluster's handoff budget.
-const HANDOFFS_SHARED_MS: u64 = 200;
+const HANDOFF_BUDGET_INTERVAL_MS: u64 = 200;
 /// The lower bound of an owner's budget of handoffs per tick.
 const HANDOFFS_MIN: usize = 4;
 /// An owner begins no further handoff while this many of its slots are parked (paused for a handoff).
@@ -32,7 +32,7 @@ pub(super) struct Reconcile {
     todo: SlotSet,
     cursor: u16,
     /// How many replicas are being made on each node.
-    per_peer: BTreeMap<Identity, usize>,
+    fills_per_peer: BTreeMap<Identity, usize>,
     /// Nodes that get no new replicas or handoffs until the given time. They have just lost a replica, or handed off a
     /// slot that the placement wants on them.
     paused_until_ms: BTreeMap<Identity, u64>,
@@ -45,9 +45,9 @@ pub(super) struct Reconcile {
     /// Living members that this node cannot reach although others can.
     unreachable: BTreeSet<Identity>,
     /// When survivors without a quorum start to make replicas, unless the members change before.
-    alone_from_ms: u64,
-    /// Whether replicas are made without a quorum: the policy is `Available`, and `alone_from_ms` has passed.
-    is_alone: bool,
+    replicate_without_quorum_at_ms: u64,
+    /// Whether replicas are made without a quorum: the policy is `Available`, and `replicate_without_quorum_at_ms` has passed.
+    copies_without_quorum: bool,
 }
 
 impl Reconcile {
@@ -62,7 +62,7 @@ impl Reconcile {
 
     /// How many replicas are being made.
     pub(super) fn copying(&self) -> usize {
-        self.per_peer.values().sum()
+        self.fills_per_peer.values().sum()
     }
 
     pub(super) fn pause(&mut self, peer: Identity, until_ms: u64) {
@@ -73,12 +73,12 @@ impl Reconcile {
         self.paused_until_ms.get(peer).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
-    /// Updates `per_peer`. `before` and `after` are the nodes that a slot was being copied to before and after a step.
+    /// Updates `fills_per_peer`. `before` and `after` are the nodes that a slot was being copied to before and after a step.
     pub(super) fn count_fills(&mut self, before: &[Identity], after: &[Identity]) {
-        after.iter().for_each(|to| *self.per_peer.entry(*to).or_default() += 1);
+        after.iter().for_each(|to| *self.fills_per_peer.entry(*to).or_default() += 1);
         for to in before {
-            if self.per_peer.get_mut(to).is_some_and(|count| std::mem::replace(count, *count - 1) == 1) {
-                self.per_peer.remove(to);
+            if self.fills_per_peer.get_mut(to).is_some_and(|count| std::mem::replace(count, *count - 1) == 1) {
+                self.fills_per_peer.remove(to);
             }
         }
     }
@@ -102,7 +102,7 @@ impl Coordinator {
         }
         if io.now_ms >= self.reconcile.handoffs_due_ms {
             self.reconcile.handoffs_max = self.handoffs_max();
-            self.reconcile.handoffs_due_ms = io.now_ms + HANDOFFS_SHARED_MS;
+            self.reconcile.handoffs_due_ms = io.now_ms + HANDOFF_BUDGET_INTERVAL_MS;
         }
         let slots = self.reconcile.todo.some_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
         for slot in slots {
@@ -137,7 +137,7 @@ impl Coordinator {
     /// Whether the limits on copies and handoffs block the slot's next step. During rebalancing that is true of most
     /// slots, and each tick checks them all, so this cheap check comes first.
     fn must_wait(&self, now_ms: u64, slot: u16) -> bool {
-        let is_as_usual = !self.is_leaving && self.owns(slot) && !self.departs_from_placement();
+        let is_as_usual = !self.is_leaving && self.owns(slot) && !self.may_ignore_placement();
         let Some(placement) = self.placement.as_ref().filter(|_| is_as_usual) else { return false };
         let mut planned = placement.nodes(slot);
         let Some(owner) = planned.next() else { return false };
@@ -159,7 +159,7 @@ impl Coordinator {
 
     /// Whether another replica can be started on the node now.
     fn has_room(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
-        let under_way = self.reconcile.per_peer.get(to).copied().unwrap_or_default();
+        let under_way = self.reconcile.fills_per_peer.get(to).copied().unwrap_or_default();
         let shares_a_copy = || self.slots_of_shard(slot).any(|other| self.slots.get(other).filling().contains(to));
         (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now_ms)
     }
@@ -297,7 +297,7 @@ impl Coordinator {
             return true;
         }
         if 1 + row.replicas.len() + filling.len() >= HOLDERS_MAX {
-            self.drop_unplanned_replicas(io, row);
+            self.drop_unplanned_replica(io, row);
             return false;
         }
         let has_room = self.has_room(io.now_ms, row.slot, &to);
@@ -308,7 +308,7 @@ impl Coordinator {
     }
 
     /// Drops one unplanned replica from a full row, to make room for a planned one.
-    fn drop_unplanned_replicas(&mut self, io: &mut Io<'_>, row: &Row) {
+    fn drop_unplanned_replica(&mut self, io: &mut Io<'_>, row: &Row) {
         let is_planned = |node: &Identity| self.placement.iter().any(|plan| plan.nodes(row.slot).any(|n| n == *node));
         if let Some(unplanned) = row.replicas.iter().rfind(|replica| !is_planned(replica)) {
             let kept = row.replicas.iter().filter(|replica| *replica != unplanned).copied().collect();
@@ -318,20 +318,21 @@ impl Coordinator {
 
     /// Restarts the delay after which replicas are made without a quorum. Call it when the members change, or the
     /// quorum returns.
-    pub(super) fn put_off_replicas_without_quorum(&mut self, now_ms: u64) {
-        self.reconcile.alone_from_ms = now_ms + self.settings.survivors_ms;
-        self.reconcile.is_alone = false;
+    pub(super) fn delay_replicas_without_quorum(&mut self, now_ms: u64) {
+        self.reconcile.replicate_without_quorum_at_ms = now_ms + self.settings.no_quorum_delay_ms;
+        self.reconcile.copies_without_quorum = false;
     }
 
     /// Updates which members are unreachable, and whether replicas are made without a quorum. After a change, queues
     /// all own slots to be compared with the placement.
-    pub(super) fn tick_members(&mut self, io: &mut Io<'_>) {
+    pub(super) fn tick_reachability(&mut self, io: &mut Io<'_>) {
         let unreachable: BTreeSet<Identity> =
             io.storage.unreachable().into_iter().filter(|member| self.view.is_alive(member)).collect();
-        let may_copy = self.settings.policy == PartitionPolicy::Available && io.now_ms >= self.reconcile.alone_from_ms;
-        let is_alone = !self.members.has_quorum() && may_copy;
-        if unreachable != self.reconcile.unreachable || is_alone != self.reconcile.is_alone {
-            (self.reconcile.unreachable, self.reconcile.is_alone) = (unreachable, is_alone);
+        let may_copy = self.settings.policy == PartitionPolicy::Available
+            && io.now_ms >= self.reconcile.replicate_without_quorum_at_ms;
+        let copies_without_quorum = !self.members.has_quorum() && may_copy;
+        if unreachable != self.reconcile.unreachable || copies_without_quorum != self.reconcile.copies_without_quorum {
+            (self.reconcile.unreachable, self.reconcile.copies_without_quorum) = (unreachable, copies_without_quorum);
             self.reconsider_all();
         }
     }
@@ -339,7 +340,7 @@ impl Coordinator {
     /// Whether replicas are made without a quorum, so that the data survives the next death. No slot moves and no
     /// replica is dropped meanwhile.
     pub(super) fn replicas_without_quorum(&self) -> bool {
-        self.reconcile.is_alone
+        self.reconcile.copies_without_quorum
     }
 
     fn is_unreachable(&self, member: &Identity) -> bool {
@@ -347,8 +348,8 @@ impl Coordinator {
     }
 
     /// Whether slots may have other replicas than the planned ones.
-    fn departs_from_placement(&self) -> bool {
-        self.reconcile.is_alone || !self.reconcile.unreachable.is_empty()
+    fn may_ignore_placement(&self) -> bool {
+        self.reconcile.copies_without_quorum || !self.reconcile.unreachable.is_empty()
     }
 
     /// The replicas that an own slot should have: the `planned` nodes, with a substitute for each unreachable one.

@@ -22,12 +22,12 @@ pub struct Settings {
     /// How often the placement is checked. A new one is made if no slot has moved towards it.
     pub placement_check_ms: u64,
     /// Survivors without a quorum make replicas this long after the last change of members.
-    pub survivors_ms: u64,
+    pub no_quorum_delay_ms: u64,
     /// How often tables are compared with those of a random member.
-    pub digest_ms: u64,
+    pub digest_interval_ms: u64,
     /// A member gets no new replicas or handoffs for this long after it has lost a replica, or was too slow for a
     /// handoff.
-    pub avoid_ms: u64,
+    pub peer_pause_ms: u64,
     /// How long handoffs to a member pause after it has handed off a slot that the placement assigns to it. This keeps
     /// the slot from bouncing back.
     pub hand_back_pause_ms: u64,
@@ -54,9 +54,9 @@ impl Default for Settings {
             placement_debounce_ms: 400,
             placement_wait_ms: 2_000,
             placement_check_ms: 10_000,
-            survivors_ms: 5_000,
-            digest_ms: 1_000,
-            avoid_ms: 200,
+            no_quorum_delay_ms: 5_000,
+            digest_interval_ms: 1_000,
+            peer_pause_ms: 200,
             hand_back_pause_ms: 1_000,
             copying_per_peer_max: 768,
             shards: SLOTS,

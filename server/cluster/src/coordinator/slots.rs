@@ -27,7 +27,7 @@ pub(super) struct Slots {
     timers: BTreeMap<(u64, u16), u32>,
     /// When the timer of a slot is due.
     due_ms: BTreeMap<u16, u64>,
-    checked: u16,
+    check_cursor: u16,
     /// Slots whose rows have to be broadcast.
     changed: BTreeSet<u16>,
     /// Messages that wait for the next flush, by receiver. Bound: the messages of one input or tick.
@@ -61,7 +61,7 @@ impl Slots {
 
 impl Coordinator {
     /// Becomes the first owner of a slot.
-    pub(super) fn found_slot(&mut self, io: &mut Io<'_>, row: &Row) {
+    pub(super) fn claim_new_slot(&mut self, io: &mut Io<'_>, row: &Row) {
         self.table.merge(row);
         let mut state = self.slots.get(row.slot).clone();
         io.storage.order(row.slot, state.found(row));
@@ -84,7 +84,7 @@ impl Coordinator {
             Input::Message(_, message, _) => Some(message.row()),
             _ => None,
         };
-        if slot >= self.settings.slots || told.is_some_and(|row| !row.is_sound()) {
+        if slot >= self.settings.slots || told.is_some_and(|row| !row.is_well_formed()) {
             return;
         }
         let vacant = |told: &Row| Row { epoch: 0, ..Row::first(slot, told.owner, Default::default()) };
@@ -99,7 +99,7 @@ impl Coordinator {
             policy: self.settings.policy,
             has_departed: self.has_departed,
             witnesses: &self.thaw.witnesses,
-            is_heir: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
+            is_planned_owner: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
             is_whole_database: self.settings.whole_slots.contains(&slot),
             held: io.storage.held(slot),
         };
@@ -148,7 +148,7 @@ impl Coordinator {
                 self.slots.changed.insert(slot);
                 return;
             }
-            Output::Avoid(node) => return self.reconcile.pause(node, io.now_ms + self.settings.avoid_ms),
+            Output::Avoid(node) => return self.reconcile.pause(node, io.now_ms + self.settings.peer_pause_ms),
             Output::Wake(ms) => {
                 let due_ms = io.now_ms + u64::from(ms);
                 if let Some(earlier_ms) = self.slots.due_ms.insert(slot, due_ms) {
@@ -173,7 +173,7 @@ impl Coordinator {
 
     /// Passes a change of membership to the slots that it affects. `is_changed` returns whether a node's standing has
     /// changed.
-    pub(super) fn pass_members(&mut self, io: &mut Io<'_>, is_changed: impl Fn(&Identity) -> bool) {
+    pub(super) fn notify_member_change(&mut self, io: &mut Io<'_>, is_changed: impl Fn(&Identity) -> bool) {
         for slot in 0..self.settings.slots {
             let state = self.slots.get(slot);
             let is_concerned = if state.is_owner() {
@@ -204,9 +204,9 @@ impl Coordinator {
             }
         }
         for _ in 0..CHECKED_PER_TICK.min(self.settings.slots) {
-            self.slots.checked = (self.slots.checked + 1) % self.settings.slots;
-            if !self.owns(self.slots.checked) {
-                self.input(io, self.slots.checked, Input::Timer(0));
+            self.slots.check_cursor = (self.slots.check_cursor + 1) % self.settings.slots;
+            if !self.owns(self.slots.check_cursor) {
+                self.input(io, self.slots.check_cursor, Input::Timer(0));
             }
         }
     }

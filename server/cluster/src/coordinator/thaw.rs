@@ -16,7 +16,7 @@ use super::{Coordinator, Io, message::CoordinatorMessage};
 use crate::{ownership::Input, proof::Witnesses};
 
 /// How long to wait for a live member's reply. The member may be slow because it is taking over this node's slots.
-const PATIENCE_MS: u64 = 7_000;
+const WITNESS_TIMEOUT_MS: u64 = 7_000;
 /// A member is asked for its rows at most once in this time.
 const REPEAT_MS: u64 = 1_000;
 
@@ -73,7 +73,7 @@ impl Coordinator {
         if !thaw.holds_requests && self.slots.unproven == 0 {
             return;
         }
-        let waited_ms = thaw.began_ms.map_or(PATIENCE_MS, |began_ms| io.now_ms - began_ms);
+        let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
         // While the cluster thread is still frozen, each input restarts the wait. Send no fences until it runs again.
         if waited_ms == 0 {
             return;
@@ -83,7 +83,7 @@ impl Coordinator {
             let silent = self.members.others.iter().filter(|node| !thaw.witnesses.answered.contains(node));
             silent.for_each(|node| io.send(*node, CoordinatorMessage::Fence { round: thaw.round }));
         }
-        thaw.witnesses.is_overdue = waited_ms >= PATIENCE_MS;
+        thaw.witnesses.is_overdue = waited_ms >= WITNESS_TIMEOUT_MS;
         if !thaw.witnesses.are_awaited(&self.members.others) && thaw.began_ms.take().is_some() {
             thaw.holds_requests = false;
             for slot in 0..self.settings.slots {

@@ -31,7 +31,7 @@ use super::{
 };
 
 /// How long a report of a refused connection stays valid (ms).
-const FINDING_MS: u64 = 3000;
+const REFUSAL_VALID_MS: u64 = 3000;
 /// How many members on average try an address themselves when they learn that it refuses connections.
 const PROBERS_MEAN: f64 = 4.0;
 /// How many suspects get a message at a time.
@@ -46,7 +46,7 @@ pub(super) struct Refusals {
 impl Refusals {
     /// Records that `by` found the address of `of` refusing. Returns whether that is new.
     pub(super) fn add(&mut self, of: Identity, by: Identity, now_ms: u64) -> bool {
-        self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < FINDING_MS);
+        self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS);
         self.found_ms.insert((of, by), now_ms).is_none()
     }
 
@@ -57,13 +57,13 @@ impl Refusals {
 
     /// Whether any member has recently reported that `of` refuses connections.
     pub(super) fn has_any(&self, of: Identity, now_ms: u64) -> bool {
-        self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < FINDING_MS)
+        self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS)
     }
 
     /// Whether `of` is dead: two members found its address refusing, or one if there is no other member that could
     /// check. Members whose own address refuses this node (`me`) cannot check. `live` are the live members without `of`
     /// and `me`.
-    fn confirm_death(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
+    fn is_death_confirmed(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
         let (mut witnesses, mut findings) = (1, usize::from(self.has(of, me)));
         for by in live.filter(|by| !self.has(*by, me)) {
             witnesses += 1;
@@ -114,7 +114,7 @@ impl Membership {
     fn declare_dead_if_confirmed(&mut self, of: Identity) {
         let me = self.me.identity;
         let others = self.states.live().map(|state| state.gossip_id.identity).filter(|identity| *identity != of);
-        if !self.directory.with(|known| known.refusals.confirm_death(of, me, others)) {
+        if !self.directory.with(|known| known.refusals.is_death_confirmed(of, me, others)) {
             return;
         }
         let Some(gossip_id) = self.states.get(of.id).map(|state| state.gossip_id) else { return };
@@ -182,15 +182,15 @@ impl ReportedDeaths {
     pub(super) fn is_only_suspicion(&mut self, dead: GossipId, now_ms: u64) -> bool {
         let suspicion_ms_min = self.suspicion_ms_min;
         let Some(living) = self.living.get(&dead.identity.id) else { return false };
-        let is_outdated = dead.age() < living.gossip_id.age();
+        let is_outdated = dead.freshness() < living.gossip_id.freshness();
         let is_suspect =
             living.suspect_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= suspicion_ms_min);
-        if is_outdated || (is_suspect && dead.age() == living.gossip_id.age()) {
+        if is_outdated || (is_suspect && dead.freshness() == living.gossip_id.freshness()) {
             return false;
         }
-        let reported = self.reported.entry(dead.identity.id).or_insert((dead.age(), now_ms));
-        if reported.0 != dead.age() {
-            *reported = (dead.age(), now_ms);
+        let reported = self.reported.entry(dead.identity.id).or_insert((dead.freshness(), now_ms));
+        if reported.0 != dead.freshness() {
+            *reported = (dead.freshness(), now_ms);
         }
         true
     }
@@ -199,12 +199,12 @@ impl ReportedDeaths {
     pub(super) fn take_confirmed(&mut self, now_ms: u64) -> Vec<GossipId> {
         let suspicion_ms_min = self.suspicion_ms_min;
         let mut confirmed = Vec::new();
-        self.reported.retain(|id, (age, reported_ms)| {
-            let Some(living) = self.living.get(id).filter(|living| living.gossip_id.age() <= *age) else {
+        self.reported.retain(|id, (freshness, reported_ms)| {
+            let Some(living) = self.living.get(id).filter(|living| living.gossip_id.freshness() <= *freshness) else {
                 return false;
             };
             let is_young = now_ms.saturating_sub(*reported_ms) < suspicion_ms_min;
-            let is_same = living.gossip_id.age() == *age;
+            let is_same = living.gossip_id.freshness() == *freshness;
             match living.suspect_since_ms.filter(|_| is_same) {
                 Some(since_ms) if now_ms.saturating_sub(since_ms) >= suspicion_ms_min => {
                     confirmed.push(living.gossip_id)
@@ -233,8 +233,8 @@ mod tests {
     fn one_finding_is_enough_if_no_other_member_can_check() {
         let mut refusals = Refusals::default();
         refusals.add(node(2), node(1), 0);
-        assert!(refusals.confirm_death(node(2), node(1), [].into_iter()));
-        assert!(!refusals.confirm_death(node(2), node(1), [node(3)].into_iter()));
+        assert!(refusals.is_death_confirmed(node(2), node(1), [].into_iter()));
+        assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3)].into_iter()));
     }
 
     #[test]
@@ -242,7 +242,7 @@ mod tests {
         let mut refusals = Refusals::default();
         refusals.add(node(2), node(1), 0);
         refusals.add(node(2), node(4), 10);
-        assert!(refusals.confirm_death(node(2), node(1), [node(3), node(4)].into_iter()));
+        assert!(refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
     }
 
     #[test]
@@ -250,15 +250,15 @@ mod tests {
         let mut refusals = Refusals::default();
         refusals.add(node(2), node(1), 0);
         refusals.add(node(3), node(1), 0);
-        assert!(refusals.confirm_death(node(2), node(1), [node(3)].into_iter()));
+        assert!(refusals.is_death_confirmed(node(2), node(1), [node(3)].into_iter()));
     }
 
     #[test]
     fn old_findings_do_not_count() {
         let mut refusals = Refusals::default();
         refusals.add(node(2), node(1), 0);
-        refusals.add(node(2), node(4), FINDING_MS);
-        assert!(!refusals.confirm_death(node(2), node(1), [node(3), node(4)].into_iter()));
+        refusals.add(node(2), node(4), REFUSAL_VALID_MS);
+        assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
     }
 
     fn state(renewal: u32, suspect_since_ms: Option<u64>) -> MemberState {

@@ -60,10 +60,10 @@ impl Invalidates for GossipItemKey {
 /// This node's knowledge beside foca's own list of members. Shared with foca, which passes in what it receives. Both run
 /// on the same thread, so the lock is never contended.
 #[derive(Clone, Debug)]
-pub(super) struct Directory(Arc<Mutex<Known>>);
+pub(super) struct Directory(Arc<Mutex<DirectoryState>>);
 
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct DirectoryState {
     me: NodeId,
     pub(super) now_ms: u64,
     pub(super) infos: BTreeMap<NodeId, MemberInfo>,
@@ -77,7 +77,7 @@ pub(super) struct Known {
 
 impl Directory {
     pub(super) fn new(me: NodeId) -> Self {
-        Self(Arc::new(Mutex::new(Known {
+        Self(Arc::new(Mutex::new(DirectoryState {
             me,
             now_ms: 0,
             infos: BTreeMap::new(),
@@ -88,17 +88,17 @@ impl Directory {
         })))
     }
 
-    pub(super) fn with<R>(&self, work: impl FnOnce(&mut Known) -> R) -> R {
+    pub(super) fn with<R>(&self, work: impl FnOnce(&mut DirectoryState) -> R) -> R {
         work(&mut self.0.lock())
     }
 }
 
-impl Known {
+impl DirectoryState {
     /// Stores a member's info if it is newer than the known one. Returns whether it was.
     pub(super) fn put(&mut self, info: &MemberInfo) -> bool {
-        let age = |info: &MemberInfo| (info.identity.generation, info.version);
+        let freshness = |info: &MemberInfo| (info.identity.generation, info.version);
         let id = info.identity.id;
-        if id == self.me || self.infos.get(&id).is_some_and(|known| age(known) >= age(info)) {
+        if id == self.me || self.infos.get(&id).is_some_and(|known| freshness(known) >= freshness(info)) {
             return false;
         }
         self.infos.insert(id, info.clone());
@@ -116,7 +116,7 @@ impl Known {
 }
 
 /// Rejects an info whose texts would not fit into a datagram.
-pub(super) fn check(info: &MemberInfo) -> Result<(), GossipItemError> {
+pub(super) fn check_name_lengths(info: &MemberInfo) -> Result<(), GossipItemError> {
     if info.name.len().max(info.zone.len()) > NAME_LEN_MAX { Err(GossipItemError::LongName) } else { Ok(()) }
 }
 
@@ -132,7 +132,7 @@ impl BroadcastHandler<GossipId> for Directory {
         let item: GossipItem = codec::decode(data)?;
         self.with(|known| match item {
             GossipItem::Info(info) => {
-                check(&info)?;
+                check_name_lengths(&info)?;
                 // An item without a sender comes from this node, and is always new.
                 let is_new = sender.is_none() || known.put(&info);
                 Ok(is_new.then_some(GossipItemKey::Info(info.identity.id)))
@@ -211,7 +211,7 @@ impl MemberStates {
             MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: Some(since_ms), has_refused: false };
         self.has_changed = true;
         let known = self.all.entry(gossip_id.identity.id).or_insert(state);
-        if known.gossip_id.age() <= gossip_id.age() {
+        if known.gossip_id.freshness() <= gossip_id.freshness() {
             let dead_since_ms = Some(known.dead_since_ms.unwrap_or(since_ms).min(since_ms));
             let has_refused = known.has_refused && known.gossip_id.identity == gossip_id.identity;
             *known = MemberState { dead_since_ms, has_refused, ..state };

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Membership, Output,
-    directory::{MemberState, check, forget_after_ms},
+    directory::{MemberState, check_name_lengths, forget_after_ms},
     gossip::{GossipId, without_scope},
 };
 use crate::member::MemberInfo;
@@ -73,8 +73,8 @@ impl Summary {
     #[must_use]
     pub fn is_newer_than(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| {
-            let age = |summary: &Self| (summary.identity.generation, summary.renewal, summary.is_dead);
-            age(self) > age(other) || (self.identity == other.identity && self.version > other.version)
+            let freshness = |summary: &Self| (summary.identity.generation, summary.renewal, summary.is_dead);
+            freshness(self) > freshness(other) || (self.identity == other.identity && self.version > other.version)
         })
     }
 }
@@ -157,7 +157,7 @@ impl Membership {
     pub(super) fn merge(&mut self, entry: MemberRecord, is_new: bool) {
         let MemberRecord { info, renewal, dead_for_ms } = entry;
         let now_ms = self.runtime.now_ms;
-        if check(&info).is_err() {
+        if check_name_lengths(&info).is_err() {
             return;
         }
         let gossip_id = GossipId { identity: info.identity, renewal, bus: without_scope(info.addrs.bus) };

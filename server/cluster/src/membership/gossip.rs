@@ -32,7 +32,7 @@ pub(super) struct GossipId {
 
 impl GossipId {
     /// The generation and the renewal. Of two ids of the same node, the one with the greater value is newer.
-    pub(super) fn age(&self) -> (u64, u32) {
+    pub(super) fn freshness(&self) -> (u64, u32) {
         (self.identity.generation, self.renewal)
     }
 
@@ -53,7 +53,7 @@ impl foca::Identity for GossipId {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.age() > adversary.age()
+        self.freshness() > adversary.freshness()
     }
 }
 
@@ -266,7 +266,7 @@ impl Runtime<GossipId> for FocaRuntime {
 
 /// The node's settings for membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tuning {
+pub struct GossipSettings {
     /// How long dead members are remembered.
     pub forget_after: Duration,
     /// How often every member probes another. Fixed, because foca cannot change it while it runs.
@@ -277,7 +277,7 @@ pub struct Tuning {
     pub suspicion: Duration,
 }
 
-impl Default for Tuning {
+impl Default for GossipSettings {
     fn default() -> Self {
         Self {
             forget_after: Duration::from_secs(600),
@@ -304,7 +304,7 @@ const TRANSMISSIONS_MIN: u8 = 6;
 
 /// How long a suspect has to refute the suspicion, in a cluster of `members`. It grows with the logarithm of the size,
 /// as the time to spread does.
-pub(super) fn suspicion(tuning: &Tuning, members: usize) -> Duration {
+pub(super) fn suspicion(tuning: &GossipSettings, members: usize) -> Duration {
     tuning.suspicion.mul_f64((members.max(10) as f64).log10())
 }
 
@@ -313,7 +313,7 @@ pub(super) fn suspicion(tuning: &Tuning, members: usize) -> Duration {
 /// The time until every member knows of a death is the sum of: the wait for some member's next probe (about 1.6 periods
 /// at any size), the period until the probe has failed, the suspicion, and the time to spread the result (logarithmic
 /// in the size).
-pub(super) fn config(members: usize, tuning: &Tuning) -> Config {
+pub(super) fn config(members: usize, tuning: &GossipSettings) -> Config {
     let one = NonZeroUsize::MIN;
     let transmissions = ((members as f64 + 1.0).log10() * 4.0) as u8;
     Config {
@@ -364,7 +364,7 @@ mod tests {
         let news = [id_bytes(3), vec![0, 5, 0]].concat();
         let ping = [id_bytes(2), vec![0, 0], id_bytes(1), vec![0, 7], vec![0, 1], news.clone()].concat();
         let ack = [id_bytes(1), vec![0, 0], id_bytes(2), vec![1, 7]].concat();
-        let mut membership = Membership::new(info(1, 1), Tuning::default(), 1, 0);
+        let mut membership = Membership::new(info(1, 1), GossipSettings::default(), 1, 0);
         membership.on_payload(0, &ping).unwrap();
         let is_ack = |payload: &[u8]| payload.starts_with(&ack) && payload.windows(news.len()).any(|part| part == news);
         let outputs = membership.take_outputs();
@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn suspicion_lasts_1_2_s_in_a_small_cluster_and_at_most_5_s_in_one_of_a_thousand() {
-        let tuning = Tuning::default();
+        let tuning = GossipSettings::default();
         assert_eq!(suspicion(&tuning, 3), Duration::from_millis(1200));
         assert!(suspicion(&tuning, 1000) <= Duration::from_secs(5));
     }

@@ -35,9 +35,9 @@ use rondache_protocol::bus::{
 };
 
 pub use self::directory::GossipItem;
-pub use self::gossip::Tuning;
+pub use self::gossip::GossipSettings;
 use self::{
-    directory::{Directory, MemberState, MemberStates, check},
+    directory::{Directory, MemberState, MemberStates, check_name_lengths},
     exchange::{Exchange, MemberRecord, digest},
     gossip::{FocaRuntime, GossipCodec, GossipId, without_scope},
 };
@@ -68,8 +68,8 @@ pub struct Membership {
     view: Arc<View>,
     /// Whether something has changed since `view` was made.
     is_stale: bool,
-    tuning: Tuning,
-    tuned_for: usize,
+    tuning: GossipSettings,
+    configured_members: usize,
     rng: fastrand::Rng,
     exchange_due_ms: u64,
     announce_due_ms: u64,
@@ -89,7 +89,7 @@ impl std::fmt::Debug for Membership {
 impl Membership {
     /// A cluster of this node alone. `seed` determines all random choices.
     #[must_use]
-    pub fn new(me: MemberInfo, tuning: Tuning, seed: u64, now_ms: u64) -> Self {
+    pub fn new(me: MemberInfo, tuning: GossipSettings, seed: u64, now_ms: u64) -> Self {
         let gossip_id = GossipId { identity: me.identity, renewal: 0, bus: without_scope(me.addrs.bus) };
         let directory = Directory::new(me.identity.id);
         let config = gossip::config(1, &tuning);
@@ -106,7 +106,7 @@ impl Membership {
             view: Arc::default(),
             is_stale: true,
             tuning,
-            tuned_for: 1,
+            configured_members: 1,
             rng: fastrand::Rng::with_seed(seed),
             exchange_due_ms: now_ms + EXCHANGE_MS,
             announce_due_ms: now_ms,
@@ -145,7 +145,7 @@ impl Membership {
     /// Adds a node that joins the cluster through this node, and gossips its info.
     pub fn on_joiner(&mut self, now_ms: u64, info: MemberInfo) {
         self.begin_call(now_ms);
-        if check(&info).is_ok() {
+        if check_name_lengths(&info).is_ok() {
             self.broadcast(&GossipItem::Info(info.clone()));
             self.merge(MemberRecord { info, renewal: 0, dead_for_ms: None }, true);
             self.gossip_now();
@@ -411,8 +411,8 @@ impl Membership {
             forgotten.iter().for_each(|id| drop(known.infos.remove(id)));
         });
         let live = self.states.live().count() + 1;
-        if live != self.tuned_for {
-            self.tuned_for = live;
+        if live != self.configured_members {
+            self.configured_members = live;
             // Cannot fail: foca rejects only changes of settings that are constant here.
             let _ = self.foca.set_config(gossip::config(live, &self.tuning));
         }

@@ -114,7 +114,7 @@ pub struct Sealer {
     me: NodeId,
     /// The sequence number of the next datagram.
     number: u64,
-    received: HashMap<NodeId, Received>,
+    received: HashMap<NodeId, ReplayWindow>,
 }
 
 impl fmt::Debug for Sealer {
@@ -210,13 +210,13 @@ impl Sealer {
 
 /// The replay window of one sender: which of its sequence numbers have arrived.
 #[derive(Debug, Default)]
-struct Received {
+struct ReplayWindow {
     highest: u64,
     /// Bit *n*: whether `highest - n` has arrived.
     window: u128,
 }
 
-impl Received {
+impl ReplayWindow {
     /// Whether the sequence number has arrived before, or is older than the window.
     fn has(&self, number: u64) -> bool {
         match self.highest.checked_sub(number) {

@@ -15,7 +15,7 @@ use rondache_protocol::bus::{
 };
 
 use super::{
-    Membership, Output, Tuning,
+    GossipSettings, Membership, Output,
     exchange::{Exchange, MemberRecord},
     seal::{DATAGRAM_LEN_MAX, DatagramKey, Sealer},
 };
@@ -291,7 +291,7 @@ impl Network {
 }
 
 fn new_membership(info: MemberInfo, seed: u64, now_ms: u64) -> Membership {
-    Membership::new(info, Tuning { forget_after: FORGET, ..Tuning::default() }, seed, now_ms)
+    Membership::new(info, GossipSettings { forget_after: FORGET, ..GossipSettings::default() }, seed, now_ms)
 }
 
 fn new_sealer(info: &MemberInfo) -> Sealer {

@@ -8,7 +8,7 @@ use std::{net::Ipv4Addr, time::Duration};
 use rondache_protocol::bus::identity::NodeId;
 
 use super::{
-    Membership, Output, Tuning,
+    GossipSettings, Membership, Output,
     exchange::{Exchange, MemberRecord},
     simulation::Network,
 };
@@ -20,7 +20,7 @@ use crate::{
 const FORGET: Duration = Duration::from_secs(60);
 
 fn lone(id: u128) -> Membership {
-    Membership::new(info(id, 1), Tuning { forget_after: FORGET, ..Tuning::default() }, 1, 0)
+    Membership::new(info(id, 1), GossipSettings { forget_after: FORGET, ..GossipSettings::default() }, 1, 0)
 }
 
 fn entry(info: MemberInfo) -> MemberRecord {

@@ -22,7 +22,7 @@ use rondache_protocol::bus::{
     replicate::SlotPosition,
 };
 
-use super::{ANSWER_MS, Message, Output, Report, Role, Step, owner::Wait};
+use super::{ANSWER_TIMEOUT_MS, Message, Output, Report, Role, Step, owner::Wait};
 use crate::{
     member::Standing,
     proof::Verdict,
@@ -55,11 +55,11 @@ impl Step<'_> {
         self.owner().wait = Some(Wait::Dispute(rival));
     }
 
-    /// Ends the dispute if the rival owner is dead. Waits `ANSWER_MS` first, because a live rival may still look dead
+    /// Ends the dispute if the rival owner is dead. Waits `ANSWER_TIMEOUT_MS` first, because a live rival may still look dead
     /// just after a partition.
     pub(super) fn advance_dispute(&mut self, rival: Row) {
         let is_dead = !matches!(self.standing(&rival.owner), Standing::Alive | Standing::Unknown);
-        if !is_dead || self.slot.waited_ms < ANSWER_MS || self.verdict() == Verdict::Wait {
+        if !is_dead || self.slot.waited_ms < ANSWER_TIMEOUT_MS || self.verdict() == Verdict::Wait {
             return;
         }
         // If a quorum has confirmed the rival's claim, this node's data is known to be behind.
@@ -126,7 +126,13 @@ impl Step<'_> {
 
     /// Handles a node that returns with data. Deletes the keys that its changes outdate, then admits it as a learner or
     /// dismisses it. If `row` names it as owner, it is a rival, and this node yields if the rival is stronger.
-    pub(super) fn take_in(&mut self, from: Identity, row: &Row, theirs: Arc<ChangeList>, mine: &ChangeList) {
+    pub(super) fn admit_returning_node(
+        &mut self,
+        from: Identity,
+        row: &Row,
+        theirs: Arc<ChangeList>,
+        mine: &ChangeList,
+    ) {
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
         if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
@@ -151,20 +157,20 @@ impl Step<'_> {
             }
         }
         self.lose(from);
-        self.note_merged(from, theirs.at);
+        self.record_merged(from, theirs.at);
         if mine.differences(&theirs).is_some() && (self.row.names(&from) || self.make_room()) {
-            self.unname(from);
+            self.remove_from_row(from);
             self.change_row(|row| row.learners.push(from));
             self.owner().filling.push(from);
             self.order(Order::Admit { to: from, theirs, row: self.row.clone() });
         } else {
-            self.unname(from);
+            self.remove_from_row(from);
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));
         }
     }
 
     /// Records that the node's changes up to `at` are merged, and that the replicas have the resulting deletions.
-    pub(super) fn note_merged(&mut self, node: Identity, at: SlotPosition) {
+    pub(super) fn record_merged(&mut self, node: Identity, at: SlotPosition) {
         let merged = &mut self.owner().merged;
         merged.retain(|(known, _)| *known != node);
         merged.push((node, at));

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use rondache_protocol::bus::identity::Identity;
 
-use super::{ANSWER_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABASE_MS};
+use super::{ANSWER_TIMEOUT_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABASE_WAIT_MS};
 use crate::{
     member::Standing,
     proof::Verdict,
@@ -114,9 +114,10 @@ impl Step<'_> {
 
     /// The nodes to ask before a failover: the other holders if this node has data, or all members if this node is to
     /// start the slot empty.
-    fn consulted(&self) -> Vec<Identity> {
+    fn nodes_to_ask(&self) -> Vec<Identity> {
         let is_candidate = self.data.is_some_and(|data| self.is_candidate(&self.context.me, data));
-        let is_asked = |node: &&Identity| if is_candidate { self.row.names(node) } else { self.context.is_heir };
+        let is_asked =
+            |node: &&Identity| if is_candidate { self.row.names(node) } else { self.context.is_planned_owner };
         self.context.others.iter().filter(is_asked).copied().collect()
     }
 
@@ -129,13 +130,14 @@ impl Step<'_> {
 
     fn try_failover(&mut self, mine: Held) {
         let me = self.context.me;
-        let have_all_agreed = self.consulted().iter().all(|node| self.agreeing().iter().any(|(from, _)| from == node));
+        let have_all_agreed =
+            self.nodes_to_ask().iter().all(|node| self.agreeing().iter().any(|(from, _)| from == node));
         let is_in_sync = |node: &Identity, held: &Held| held.data == Data::Whole && self.row.replicas.contains(node);
         let live = self.agreeing().iter().copied().filter(|(node, _)| self.context.is_alive(node));
         let candidates = live.chain([(me, mine)]).filter(|(node, held)| self.is_candidate(node, held.data));
         let place = |node: &Identity| self.row.holders().position(|holder| holder == node);
         let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
-        let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_MS;
+        let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
         let may_go_on = has_heard_enough && (is_in_sync(&me, &mine) || !self.awaits_holders(false));
         match best.map(|(best, _)| (best == me && may_go_on, self.verdict())) {
             Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_without_proof()),
@@ -143,7 +145,7 @@ impl Step<'_> {
                 let is_same = |node: &Identity| is_in_sync(&me, &mine) && self.agreeing().contains(&(*node, mine));
                 self.fail_over(self.row.replicas.iter().copied().filter(is_same).collect(), Start::Failover);
             }
-            None if self.context.is_heir && have_all_agreed && !self.awaits_holders(true) => {
+            None if self.context.is_planned_owner && have_all_agreed && !self.awaits_holders(true) => {
                 self.fail_over(Vec::new(), Start::Empty);
             }
             _ => {}
@@ -153,7 +155,7 @@ impl Step<'_> {
     /// Whether the failover waits for a missing holder, which may return with more data than the live nodes have.
     /// `is_empty` means that the slot would start without data.
     fn awaits_holders(&self, is_empty: bool) -> bool {
-        let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_MS;
+        let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_WAIT_MS;
         let in_sync = std::iter::once(&self.row.owner).chain(&self.row.replicas);
         in_sync.map(|holder| self.standing(holder)).any(|standing| match standing {
             Standing::Unknown => true,
@@ -188,7 +190,7 @@ impl Step<'_> {
     pub(super) fn awaited_by_follower(&self) -> Option<Vec<Identity>> {
         let (me, row) = (self.context.me, &*self.row);
         if self.slot.is_orphan() {
-            return Some(if self.may_fail_over() { self.consulted() } else { Vec::new() });
+            return Some(if self.may_fail_over() { self.nodes_to_ask() } else { Vec::new() });
         }
         if row.owner == me {
             return Some(Vec::new());

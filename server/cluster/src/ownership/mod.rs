@@ -48,12 +48,12 @@ const REPEAT_MS_MAX: u32 = 1_000;
 /// How long a slot's commands wait for replicas to catch up. No handoff succeeds over a longer round trip.
 const CATCH_UP_MS: u32 = 400;
 /// How long a node waits for another node's answer before it proceeds without the answer.
-const ANSWER_MS: u32 = 800;
+const ANSWER_TIMEOUT_MS: u32 = 800;
 /// How long to wait for a node that is in a row but not in the view, because it may have just joined. After this time
 /// it counts as forgotten.
-const UNKNOWN_MS: u32 = 5_000;
+const UNKNOWN_NODE_WAIT_MS: u32 = 5_000;
 /// How long a whole database waits for holders that may only be cut off, under [`PartitionPolicy::Available`].
-const WHOLE_DATABASE_MS: u32 = 30_000;
+const WHOLE_DATABASE_WAIT_MS: u32 = 30_000;
 
 /// The behaviour of a node without a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub struct Context<'a> {
     /// The members' answers since this node's last freeze.
     pub witnesses: &'a Witnesses,
     /// Whether this node is the planned owner, which starts the slot empty if no holder is left.
-    pub is_heir: bool,
+    pub is_planned_owner: bool,
     /// Whether the slot holds a whole database.
     pub is_whole_database: bool,
     /// The state of this node's data of the slot. `None`: the slot's shard is busy.
@@ -282,8 +282,8 @@ impl Slot {
 
     /// Whether a node that is not in the view may still turn out to be a new member.
     #[must_use]
-    pub fn may_meet_unknown(&self) -> bool {
-        self.waited_ms < UNKNOWN_MS
+    pub fn waits_for_unknown(&self) -> bool {
+        self.waited_ms < UNKNOWN_NODE_WAIT_MS
     }
 
     /// Whether the members have confirmed this owner's claim, and the removal of any replicas that it has lost.
@@ -363,7 +363,7 @@ impl Step<'_> {
             Input::Thaw => (self.slot.lacks_proof, self.slot.was_open_at_freeze) = (true, self.slot.is_open()),
             Input::Members => self.on_members(),
             Input::Timer(elapsed_ms) => {
-                self.slot.waited_ms = self.slot.waited_ms.saturating_add(elapsed_ms).min(WHOLE_DATABASE_MS);
+                self.slot.waited_ms = self.slot.waited_ms.saturating_add(elapsed_ms).min(WHOLE_DATABASE_WAIT_MS);
                 self.slot.has_timer = false;
             }
             Input::Replicate(to) => self.replicate(to),
@@ -393,7 +393,7 @@ impl Step<'_> {
             Some(nodes) => {
                 self.out.extend(nodes.into_iter().map(Output::Ask));
                 // After a freeze all slots ask at once, and early repeats would only delay the answers.
-                let repeat_ms_min = if self.slot.lacks_proof { ANSWER_MS / 2 } else { REPEAT_MS_MIN };
+                let repeat_ms_min = if self.slot.lacks_proof { ANSWER_TIMEOUT_MS / 2 } else { REPEAT_MS_MIN };
                 self.out.push(Output::Wake(self.slot.waited_ms.clamp(repeat_ms_min, REPEAT_MS_MAX)));
                 self.slot.has_timer = true;
             }
@@ -451,7 +451,7 @@ impl Step<'_> {
                 }
                 self.on_rival_report(from, &report);
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
-                    self.take_in(from, &report.row, theirs, &mine);
+                    self.admit_returning_node(from, &report.row, theirs, &mine);
                 }
             }
         }
@@ -473,7 +473,7 @@ impl Step<'_> {
     /// The node's standing. A node that has been unknown for long is gone.
     fn standing(&self, node: &Identity) -> Standing {
         match (self.context.standing)(node) {
-            Standing::Unknown if !self.slot.may_meet_unknown() => Standing::Gone,
+            Standing::Unknown if !self.slot.waits_for_unknown() => Standing::Gone,
             standing => standing,
         }
     }
@@ -512,7 +512,7 @@ mod tests {
             policy: PartitionPolicy::Available,
             has_departed: false,
             witnesses: &Witnesses::default(),
-            is_heir: false,
+            is_planned_owner: false,
             is_whole_database: false,
             held: Some(Held::default()),
         };

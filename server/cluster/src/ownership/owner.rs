@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate::SlotPosition};
 
-use super::{ANSWER_MS, CATCH_UP_MS, Message, Output, PartitionPolicy, Report, Role, Step};
+use super::{ANSWER_TIMEOUT_MS, CATCH_UP_MS, Message, Output, PartitionPolicy, Report, Role, Step};
 use crate::{
     member::Standing,
     proof::Verdict,
@@ -90,7 +90,7 @@ impl Step<'_> {
     }
 
     /// Removes a node from the row.
-    pub(super) fn unname(&mut self, node: Identity) {
+    pub(super) fn remove_from_row(&mut self, node: Identity) {
         if self.row.names(&node) {
             self.change_row(|row| {
                 row.replicas.retain(|replica| *replica != node);
@@ -119,7 +119,7 @@ impl Step<'_> {
         self.stop(node);
         self.out.push(Output::Avoid(node));
         if is_replica {
-            self.unname(node);
+            self.remove_from_row(node);
             self.row.learners.push(node);
         }
         if self.row.names(&node) {
@@ -135,7 +135,7 @@ impl Step<'_> {
         if self.row.holders().count() + unnamed < HOLDERS_MAX {
             return true;
         }
-        self.idle_learners().first().map(|learner| self.unname(*learner)).is_some()
+        self.idle_learners().first().map(|learner| self.remove_from_row(*learner)).is_some()
     }
 
     fn idle_learners(&self) -> Vec<Identity> {
@@ -152,7 +152,7 @@ impl Step<'_> {
 
     pub(super) fn on_synced(&mut self, to: Identity) {
         if self.slot.filling().contains(&to) {
-            self.unname(to);
+            self.remove_from_row(to);
             self.change_row(|row| row.replicas.push(to));
             self.order(Order::List(to));
             let owner = self.owner();
@@ -172,7 +172,7 @@ impl Step<'_> {
         let dropped: Vec<Identity> = fed.copied().filter(|node| !replicas.contains(node)).collect();
         for node in &dropped {
             self.stop(*node);
-            self.unname(*node);
+            self.remove_from_row(*node);
         }
         if self.row.replicas != replicas {
             self.change_row(|row| row.replicas = replicas);
@@ -250,8 +250,8 @@ impl Step<'_> {
         self.order(Order::Unpark);
         match theirs {
             Some(theirs) => {
-                self.note_merged(to, theirs.at);
-                // The node's answer repeats its change list, and `take_in` then admits it.
+                self.record_merged(to, theirs.at);
+                // The node's answer repeats its change list, and `admit_returning_node` then admits it.
                 self.out.push(Output::Ask(to));
             }
             None => self.out.push(Output::Avoid(to)),
@@ -281,7 +281,7 @@ impl Step<'_> {
             self.lose(from);
         }
         if is_current && report.held.data == Data::Nothing && self.idle_learners().contains(&from) {
-            self.unname(from);
+            self.remove_from_row(from);
         }
         if self.needs_confirmation() {
             let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
@@ -304,13 +304,13 @@ impl Step<'_> {
 
     /// Whether the claim stays provisional, so that it loses to data that comes back. That is so for a whole database
     /// that began empty, and for a cluster that was started again, while a member is missing.
-    fn yields_to_data(&self) -> bool {
+    fn stays_provisional(&self) -> bool {
         let claim = self.row.claim;
         claim.is_empty && self.context.misses_members && (self.context.is_whole_database || claim.firm == 0)
     }
 
     fn needs_confirmation(&self) -> bool {
-        let is_final = self.row.claim.provisional == 0 || self.yields_to_data();
+        let is_final = self.row.claim.provisional == 0 || self.stays_provisional();
         self.context.has_quorum() && !(is_final && self.slot.is_settled(self.row))
     }
 
@@ -319,18 +319,18 @@ impl Step<'_> {
     }
 
     /// Whether the members agree to the claim: a quorum agrees, and no member objects. Silent members are awaited for
-    /// `ANSWER_MS`.
+    /// `ANSWER_TIMEOUT_MS`.
     fn is_agreed(&self) -> bool {
         let count = |answer| self.context.others.iter().filter(|node| self.answer_of(node) == answer).count();
-        let is_complete = count(None) == 0 || self.slot.waited_ms >= ANSWER_MS;
+        let is_complete = count(None) == 0 || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
         is_complete && count(Some(false)) == 0 && count(Some(true)) + 1 >= self.context.quorum
     }
 
     /// Handles a quorum's agreement: removes the learners that get no effects, and makes the claim firm unless
-    /// `yields_to_data` holds. A firm claim wins over any claim that those learners could make from an earlier row.
+    /// `stays_provisional` holds. A firm claim wins over any claim that those learners could make from an earlier row.
     fn confirm(&mut self) {
-        self.idle_learners().into_iter().for_each(|learner| self.unname(learner));
-        let yields = self.yields_to_data();
+        self.idle_learners().into_iter().for_each(|learner| self.remove_from_row(learner));
+        let yields = self.stays_provisional();
         if !yields {
             self.change_row(|row| row.claim = Claim::firm(row.claim.firm.saturating_add(1)));
         }

@@ -9,7 +9,7 @@ use rondache_protocol::slot::SLOTS;
 
 use super::{
     Draft,
-    holders::NOBODY,
+    holders::NO_NODE,
     partners::{self, Partners},
     shares::{Level, Loads, shares},
 };
@@ -20,7 +20,7 @@ trait Items {
     /// The item's slot.
     fn slot(&self, item: u32) -> u16;
     /// Whether the item still has to move.
-    fn must_go(&self, item: u32) -> bool;
+    fn needs_move(&self, item: u32) -> bool;
     /// Replaces `keys` with the keys of the receivers that must not get the item.
     fn excluded_keys(&self, item: u32, keys: &mut Vec<u16>);
     /// Gives the item to a node.
@@ -67,7 +67,7 @@ impl<'a> NodesWithRoom<'a> {
 
     /// Assigns items, always the one that is nearest to its receiver on the ring. Returns the items that no node can
     /// take.
-    fn deal(&mut self, items: &mut impl Items, queue: Vec<u32>) -> Vec<u32> {
+    fn assign_items(&mut self, items: &mut impl Items, queue: Vec<u32>) -> Vec<u32> {
         if self.is_empty() {
             return queue;
         }
@@ -78,12 +78,12 @@ impl<'a> NodesWithRoom<'a> {
             items.excluded_keys(item, &mut excluded);
             let slot_at = position_of(items.slot(item));
             match self.seek(first_at(&self.points, slot_at) % self.points.len(), &excluded) {
-                Some(point) => heap.push(self.bid(slot_at, item, point)),
+                Some(point) => heap.push(self.heap_entry(slot_at, item, point)),
                 None => left.push(item),
             }
         }
         while let Some(Reverse((_, item, point))) = heap.pop() {
-            if !items.must_go(item) {
+            if !items.needs_move(item) {
                 continue;
             }
             // Since the item was queued, its receiver may have become full, or a holder of the same slot.
@@ -95,7 +95,7 @@ impl<'a> NodesWithRoom<'a> {
                 continue;
             }
             match self.seek(point, &excluded) {
-                Some(point) => heap.push(self.bid(position_of(items.slot(item)), item, point)),
+                Some(point) => heap.push(self.heap_entry(position_of(items.slot(item)), item, point)),
                 None => left.push(item),
             }
         }
@@ -104,7 +104,7 @@ impl<'a> NodesWithRoom<'a> {
     }
 
     /// A heap entry: an item and the point that would get it. The entry with the shortest distance comes first.
-    fn bid(&self, slot_at: u64, item: u32, point: usize) -> Reverse<(u64, u32, usize)> {
+    fn heap_entry(&self, slot_at: u64, item: u32, point: usize) -> Reverse<(u64, u32, usize)> {
         Reverse((self.points[point].position.wrapping_sub(slot_at), item, point))
     }
 
@@ -177,9 +177,9 @@ impl Items for Owners<'_> {
         item as u16
     }
 
-    fn must_go(&self, item: u32) -> bool {
+    fn needs_move(&self, item: u32) -> bool {
         let owner = self.draft.owners[item as usize];
-        owner == NOBODY || self.loads.is_above(owner, self.donors_above)
+        owner == NO_NODE || self.loads.is_above(owner, self.donors_above)
     }
 
     fn excluded_keys(&self, _item: u32, keys: &mut Vec<u16>) {
@@ -188,7 +188,7 @@ impl Items for Owners<'_> {
 
     fn give(&mut self, item: u32, node: u16) {
         let owner = std::mem::replace(&mut self.draft.owners[item as usize], node);
-        if owner != NOBODY {
+        if owner != NO_NODE {
             self.loads.remove(owner);
         }
         self.loads.add(node);
@@ -210,7 +210,7 @@ impl Owners<'_> {
     /// Enough of these slots are reserved for nodes below their least share. So these nodes need not take slots from
     /// living owners.
     fn assign_ownerless(&mut self) {
-        let mut ownerless: Vec<u32> = self.all().filter(|slot| self.draft.owners[*slot as usize] == NOBODY).collect();
+        let mut ownerless: Vec<u32> = self.all().filter(|slot| self.draft.owners[*slot as usize] == NO_NODE).collect();
         if ownerless.is_empty() {
             return;
         }
@@ -230,7 +230,7 @@ impl Owners<'_> {
             });
         }
         for level in [Level::Least, Level::Fair, Level::FairUp] {
-            ownerless = self.deal(ownerless, level, |_| true);
+            ownerless = self.assign_items(ownerless, level, |_| true);
         }
     }
 
@@ -251,12 +251,12 @@ impl Owners<'_> {
     /// because then no data has to move. After that, the ring decides.
     fn shift(&mut self, donors_above: Level, fill_to: Level, receivers: impl Fn(usize) -> bool) {
         self.donors_above = donors_above;
-        let mut surplus: Vec<u32> = self.all().filter(|slot| self.must_go(*slot)).collect();
+        let mut surplus: Vec<u32> = self.all().filter(|slot| self.needs_move(*slot)).collect();
         if surplus.is_empty() || self.loads.room(fill_to, &receivers).iter().all(|room| *room == 0) {
             return;
         }
         surplus.retain(|slot| {
-            if self.must_go(*slot)
+            if self.needs_move(*slot)
                 && let Some(replica) = self.emptiest_replica(*slot, fill_to)
                 && receivers(usize::from(replica))
             {
@@ -265,16 +265,16 @@ impl Owners<'_> {
             }
             true
         });
-        self.deal(surplus, fill_to, receivers);
+        self.assign_items(surplus, fill_to, receivers);
     }
 
-    fn deal(&mut self, queue: Vec<u32>, fill_to: Level, receivers: impl Fn(usize) -> bool) -> Vec<u32> {
+    fn assign_items(&mut self, queue: Vec<u32>, fill_to: Level, receivers: impl Fn(usize) -> bool) -> Vec<u32> {
         if queue.is_empty() {
             return queue;
         }
         // Nothing is excluded, so the keys do not matter.
         let keys: Vec<u16> = (0..self.draft.nodes.len() as u16).collect();
-        NodesWithRoom::new(&self.draft.ring, self.loads.room(fill_to, receivers), &keys).deal(self, queue)
+        NodesWithRoom::new(&self.draft.ring, self.loads.room(fill_to, receivers), &keys).assign_items(self, queue)
     }
 
     /// The emptiest of the nodes that hold a replica of the slot and are below a level.
@@ -291,7 +291,7 @@ impl Owners<'_> {
 
 /// How far a slot's holders must be apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Apart {
+enum Separation {
     /// The holders must be in different zones.
     Zones,
     /// The holders must be different nodes, and may share a zone.
@@ -312,12 +312,12 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
         return;
     }
     let mut loads = Loads::new(shares(&draft.weights, draft.replica_count + 1));
-    for owner in draft.owners.iter().filter(|owner| **owner != NOBODY) {
+    for owner in draft.owners.iter().filter(|owner| **owner != NO_NODE) {
         loads.add(*owner);
     }
     let owned = loads.clone();
     let node_keys = (0..draft.nodes.len() as u16).collect();
-    let mut replicas = Replicas { draft, loads, node_keys, donors_above: Level::Most, apart: Apart::Nodes };
+    let mut replicas = Replicas { draft, loads, node_keys, donors_above: Level::Most, apart: Separation::Nodes };
     replicas.keep();
     // Choose partners only if replicas must move anyway. Slightly better partners are not worth copying data.
     if replicas.must_change()
@@ -329,7 +329,7 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     }
     replicas.fill_up();
     replicas.even_out();
-    replicas.part_zones();
+    replicas.separate_zones();
 }
 
 /// The replicas as items to be assigned. An item is `slot * replica_count + index`.
@@ -340,7 +340,7 @@ struct Replicas<'a> {
     node_keys: Vec<u16>,
     /// Nodes above this level give replicas away.
     donors_above: Level,
-    apart: Apart,
+    apart: Separation,
 }
 
 impl Items for Replicas<'_> {
@@ -348,9 +348,9 @@ impl Items for Replicas<'_> {
         (item as usize / self.draft.replica_count) as u16
     }
 
-    fn must_go(&self, item: u32) -> bool {
+    fn needs_move(&self, item: u32) -> bool {
         let node = self.draft.replicas[item as usize];
-        node == NOBODY || self.loads.is_above(node, self.donors_above)
+        node == NO_NODE || self.loads.is_above(node, self.donors_above)
     }
 
     fn excluded_keys(&self, item: u32, keys: &mut Vec<u16>) {
@@ -360,17 +360,17 @@ impl Items for Replicas<'_> {
         keys.push(self.draft.owners[usize::from(slot)]);
         // The replica must not go to its present node, but it may go to another node in the same zone.
         let others = self.draft.replicas_of(slot).iter().enumerate();
-        let is_other = |at: usize| self.apart == Apart::Nodes || start + at != item as usize;
+        let is_other = |at: usize| self.apart == Separation::Nodes || start + at != item as usize;
         keys.extend(others.filter(|(at, _)| is_other(*at)).map(|(_, node)| *node));
-        keys.retain(|node| *node != NOBODY);
-        if self.apart == Apart::Zones {
+        keys.retain(|node| *node != NO_NODE);
+        if self.apart == Separation::Zones {
             keys.iter_mut().for_each(|node| *node = self.draft.zones[usize::from(*node)]);
         }
     }
 
     fn give(&mut self, item: u32, node: u16) {
         let before = std::mem::replace(&mut self.draft.replicas[item as usize], node);
-        if before != NOBODY {
+        if before != NO_NODE {
             self.loads.remove(before);
         }
         self.loads.add(node);
@@ -401,7 +401,7 @@ impl Replicas<'_> {
     /// Chooses a slot's replicas from `kept`, which has more nodes than needed.
     fn keep_best(&mut self, slot: u16, mut kept: Vec<u16>) {
         let mut excluded = Vec::new();
-        self.apart = Apart::Zones;
+        self.apart = Separation::Zones;
         for item in self.items_of(slot) {
             self.excluded_keys(item, &mut excluded);
             let is_apart = |node: &u16| !excluded.contains(&self.draft.zones[usize::from(*node)]);
@@ -413,7 +413,7 @@ impl Replicas<'_> {
     }
 
     fn must_change(&self) -> bool {
-        self.draft.replicas.contains(&NOBODY)
+        self.draft.replicas.contains(&NO_NODE)
             || self.is_uneven()
             || (0..SLOTS).any(|slot| self.draft.held_owner(slot) != Some(self.draft.owners[usize::from(slot)]))
     }
@@ -429,15 +429,15 @@ impl Replicas<'_> {
             let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
             match index_of(owner, node).filter(|&at| counts[owner][at] < count_max(owner)) {
                 Some(at) => counts[owner][at] += 1,
-                None if node != NOBODY => {
-                    self.draft.replicas[item as usize] = NOBODY;
+                None if node != NO_NODE => {
+                    self.draft.replicas[item as usize] = NO_NODE;
                     self.loads.remove(node);
                 }
                 None => {}
             }
         }
         let mut excluded = Vec::new();
-        self.apart = Apart::Zones;
+        self.apart = Separation::Zones;
         // Visit the slots in a scattered order; an odd stride reaches each slot once. So the owners take turns, and no
         // owner fills up the partners that it shares with another.
         let mixed =
@@ -451,7 +451,7 @@ impl Replicas<'_> {
             let free =
                 free.map(|(node, _)| *node).filter(|node| !self.draft.replicas_of(self.slot(item)).contains(node));
             let best = match self.loads.emptiest(free.clone().filter(is_apart)) {
-                None if node == NOBODY || !is_apart(&node) => self.loads.emptiest(free),
+                None if node == NO_NODE || !is_apart(&node) => self.loads.emptiest(free),
                 apart => apart,
             };
             // A replica that has to be copied anyway may go anywhere. An existing replica moves only to keep the loads
@@ -462,7 +462,7 @@ impl Replicas<'_> {
                     || self.loads.is_above(node, Level::Least) && self.loads.is_below(*best, Level::Least)
                     || is_new && self.loads.emptiest([node, *best].into_iter()) != Some(node)
             };
-            let Some(best) = best.filter(|best| node == NOBODY || is_better(best)) else { continue };
+            let Some(best) = best.filter(|best| node == NO_NODE || is_better(best)) else { continue };
             index_of(owner, node).into_iter().for_each(|at| counts[owner][at] -= 1);
             index_of(owner, best).into_iter().for_each(|at| counts[owner][at] += 1);
             self.give(item, best);
@@ -477,15 +477,15 @@ impl Replicas<'_> {
     fn fill_up(&mut self) {
         self.donors_above = Level::Most;
         let mut queue = self.movable();
-        for apart in self.by_strictness() {
+        for apart in self.separation_levels() {
             for level in [Level::Least, Level::Fair, Level::Most] {
-                queue = self.deal(queue, self.loads.room(level, |_| true), *apart);
+                queue = self.assign_items(queue, self.loads.room(level, |_| true), *apart);
             }
         }
         // A replica in the wrong place is better than none.
-        queue.retain(|item| self.draft.replicas[*item as usize] == NOBODY);
+        queue.retain(|item| self.draft.replicas[*item as usize] == NO_NODE);
         let no_limit = vec![u32::from(SLOTS); self.draft.nodes.len()];
-        self.deal(queue, no_limit, Apart::Nodes);
+        self.assign_items(queue, no_limit, Separation::Nodes);
     }
 
     /// Evens out what the nodes hold. A node may stay too full because every node with room already holds its slots.
@@ -498,7 +498,7 @@ impl Replicas<'_> {
                 break;
             }
             for donors_above in [Level::Ample, Level::FairUp] {
-                self.shift(donors_above, Level::Fair, Apart::Nodes, |_| true);
+                self.shift(donors_above, Level::Fair, Separation::Nodes, |_| true);
             }
             self.settle();
         }
@@ -512,13 +512,13 @@ impl Replicas<'_> {
 
     /// Moves replicas away from nodes that hold too many, and to nodes that hold too few. The fullest nodes give first.
     fn settle(&mut self) {
-        for apart in self.by_strictness() {
+        for apart in self.separation_levels() {
             for fill_to in [Level::Fair, Level::Most] {
                 self.shift(Level::Most, fill_to, *apart, |_| true);
             }
         }
         let underfull = self.loads.underfull();
-        for apart in self.by_strictness() {
+        for apart in self.separation_levels() {
             for donors_above in [Level::Ample, Level::FairUp, Level::Fair] {
                 self.shift(donors_above, Level::Fair, *apart, |node| underfull[node]);
             }
@@ -526,7 +526,7 @@ impl Replicas<'_> {
     }
 
     /// Moves replicas that share a zone with another holder of their slot, as far as other zones have room.
-    fn part_zones(&mut self) {
+    fn separate_zones(&mut self) {
         if !self.draft.has_zones {
             return;
         }
@@ -538,7 +538,7 @@ impl Replicas<'_> {
             loop {
                 let sharing: Vec<u32> = self.movable().into_iter().filter(|item| self.shares_zone(*item)).collect();
                 let count = sharing.len();
-                if self.deal(sharing, self.loads.room(level, |_| true), Apart::Zones).len() == count {
+                if self.assign_items(sharing, self.loads.room(level, |_| true), Separation::Zones).len() == count {
                     break;
                 }
             }
@@ -549,38 +549,38 @@ impl Replicas<'_> {
         let zone = |node: u16| self.draft.zones[usize::from(node)];
         let slot = self.slot(item);
         let own = self.draft.replicas[item as usize];
-        if own == NOBODY {
+        if own == NO_NODE {
             return false;
         }
         let others = self.draft.replicas_of(slot).iter().chain([&self.draft.owners[usize::from(slot)]]);
-        others.filter(|node| **node != own && **node != NOBODY).any(|node| zone(*node) == zone(own))
+        others.filter(|node| **node != own && **node != NO_NODE).any(|node| zone(*node) == zone(own))
     }
 
-    fn shift(&mut self, donors_above: Level, fill_to: Level, apart: Apart, receivers: impl Fn(usize) -> bool) {
+    fn shift(&mut self, donors_above: Level, fill_to: Level, apart: Separation, receivers: impl Fn(usize) -> bool) {
         let room = self.loads.room(fill_to, receivers);
         if room.iter().all(|room| *room == 0) {
             return;
         }
         self.donors_above = donors_above;
         let queue = self.movable();
-        self.deal(queue, room, apart);
+        self.assign_items(queue, room, apart);
     }
 
-    fn deal(&mut self, queue: Vec<u32>, room: Vec<u32>, apart: Apart) -> Vec<u32> {
+    fn assign_items(&mut self, queue: Vec<u32>, room: Vec<u32>, apart: Separation) -> Vec<u32> {
         if queue.is_empty() {
             return queue;
         }
         self.apart = apart;
         let keys = match apart {
-            Apart::Zones => self.draft.zones.clone(),
-            Apart::Nodes => self.node_keys.clone(),
+            Separation::Zones => self.draft.zones.clone(),
+            Separation::Nodes => self.node_keys.clone(),
         };
-        NodesWithRoom::new(&self.draft.ring, room, &keys).deal(self, queue)
+        NodesWithRoom::new(&self.draft.ring, room, &keys).assign_items(self, queue)
     }
 
     /// The replicas that are missing, or on a node whose load is above `donors_above`.
     fn movable(&self) -> Vec<u32> {
-        (0..self.draft.replicas.len() as u32).filter(|item| self.must_go(*item)).collect()
+        (0..self.draft.replicas.len() as u32).filter(|item| self.needs_move(*item)).collect()
     }
 
     fn items_of(&self, slot: u16) -> std::ops::Range<u32> {
@@ -589,7 +589,7 @@ impl Replicas<'_> {
     }
 
     /// The constraints to try, strictest first: different zones if there are zones, then different nodes.
-    fn by_strictness(&self) -> &'static [Apart] {
-        if self.draft.has_zones { &[Apart::Zones, Apart::Nodes] } else { &[Apart::Nodes] }
+    fn separation_levels(&self) -> &'static [Separation] {
+        if self.draft.has_zones { &[Separation::Zones, Separation::Nodes] } else { &[Separation::Nodes] }
     }
 }

@@ -11,7 +11,7 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 
-use super::{Candidate, Holders, Moved, place};
+use super::{Candidate, Holders, MoveCounts, place};
 
 /// A cluster whose members change. Each placement is completed before the next change.
 struct Churn {
@@ -148,7 +148,7 @@ impl Churn {
             (owned as f64, held as f64)
         };
         let next = place(&self.nodes, &self.placement, self.replicas);
-        let moved = Moved::between(&self.placement, &next);
+        let moved = MoveCounts::between(&self.placement, &next);
         self.placement = next;
         self.nodes.retain(|node| !node.is_leaving);
         self.observe(moved, least_moved, least_transfers);
@@ -160,7 +160,7 @@ impl Churn {
         (owned, held)
     }
 
-    fn observe(&mut self, moved: Moved, least_moved: f64, least_transfers: f64) {
+    fn observe(&mut self, moved: MoveCounts, least_moved: f64, least_transfers: f64) {
         let mut worst = self.worst;
         worst.moved.add(moved.owners, least_moved);
         worst.transfers.add(moved.transfers, least_transfers);

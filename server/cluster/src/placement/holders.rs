@@ -10,14 +10,14 @@ use crate::{ring::NODES_MAX, table::Row};
 pub(super) const REPLICAS_MAX: usize = 15;
 
 /// Stands for a missing node.
-pub(super) const NOBODY: u16 = u16::MAX;
+pub(super) const NO_NODE: u16 = u16::MAX;
 
 /// For each slot its owner and its replicas, as indexes into a list of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holders {
     nodes: Vec<Identity>,
     replica_count: usize,
-    /// For each slot its owner, then `replica_count` replicas. [`NOBODY`] marks a missing node. Among the replicas it
+    /// For each slot its owner, then `replica_count` replicas. [`NO_NODE`] marks a missing node. Among the replicas it
     /// occurs only at the end.
     cells: Vec<u16>,
 }
@@ -31,7 +31,7 @@ impl Default for Holders {
 
 impl Holders {
     pub(super) fn new(nodes: Vec<Identity>, replica_count: usize) -> Self {
-        Self { nodes, replica_count, cells: vec![NOBODY; usize::from(SLOTS) * (replica_count + 1)] }
+        Self { nodes, replica_count, cells: vec![NO_NODE; usize::from(SLOTS) * (replica_count + 1)] }
     }
 
     /// The present state from rows of the slot table. A slot without a row has no owner. If there are several rows for
@@ -47,11 +47,11 @@ impl Holders {
         let mut placement = Self::new(nodes.into_iter().take(NODES_MAX).collect(), replica_count);
         for row in rows {
             let row = row.borrow();
-            let index = |node| placement.nodes.binary_search(node).map_or(NOBODY, |at| at as u16);
+            let index = |node| placement.nodes.binary_search(node).map_or(NO_NODE, |at| at as u16);
             let owner = index(&row.owner);
             let mut replicas: Vec<u16> = Vec::with_capacity(replica_count);
             for replica in row.replicas.iter().map(index) {
-                if replica != NOBODY && replica != owner && !replicas.contains(&replica) {
+                if replica != NO_NODE && replica != owner && !replicas.contains(&replica) {
                     replicas.push(replica);
                 }
             }
@@ -62,7 +62,7 @@ impl Holders {
 
     /// Sets a slot's owner and replicas. Replicas beyond `replica_count` are ignored.
     pub(super) fn set(&mut self, slot: u16, owner: u16, replicas: &[u16]) {
-        let replicas = replicas.iter().copied().chain(std::iter::repeat(NOBODY));
+        let replicas = replicas.iter().copied().chain(std::iter::repeat(NO_NODE));
         let start = usize::from(slot) * (self.replica_count + 1);
         for (cell, node) in
             self.cells[start..].iter_mut().zip(std::iter::once(owner).chain(replicas.take(self.replica_count)))
@@ -105,7 +105,7 @@ impl Holders {
         all.chunk_by(|a, b| a == b).count()
     }
 
-    /// The indexes of the slot's owner and replicas, including [`NOBODY`].
+    /// The indexes of the slot's owner and replicas, including [`NO_NODE`].
     pub(super) fn cells_of(&self, slot: u16) -> &[u16] {
         let width = self.replica_count + 1;
         let start = usize::from(slot) * width;
@@ -119,14 +119,14 @@ impl Holders {
 
 /// How much has to change between two placements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moved {
+pub struct MoveCounts {
     /// The number of slots that get another owner.
     pub owners: usize,
     /// The number of slots that have to be copied to a node. A slot counts once for each node that has to receive it.
     pub transfers: usize,
 }
 
-impl Moved {
+impl MoveCounts {
     /// Counts the differences.
     #[must_use]
     pub fn between(from: &Holders, to: &Holders) -> Self {
@@ -175,7 +175,7 @@ mod tests {
     fn a_promotion_moves_an_owner_but_no_data() {
         let from = Holders::of_rows(&[row(0, 1, &[2]), row(1, 1, &[2])]);
         let to = Holders::of_rows(&[row(0, 2, &[1]), row(1, 3, &[1])]);
-        assert_eq!(Moved::between(&from, &to), Moved { owners: 2, transfers: 1 });
-        assert_eq!(Moved::between(&to, &to), Moved::default());
+        assert_eq!(MoveCounts::between(&from, &to), MoveCounts { owners: 2, transfers: 1 });
+        assert_eq!(MoveCounts::between(&to, &to), MoveCounts::default());
     }
 }

@@ -45,7 +45,7 @@ pub fn weights(members: &[&MemberInfo]) -> Vec<u32> {
 
 /// The holders of the large whole databases, and the weights that result for all other slots.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Division {
+pub struct MemoryPlan {
     /// Each member's weight for all other slots.
     pub weights: Vec<u32>,
     /// The slot of each large whole database, with its owner and then its replicas.
@@ -55,7 +55,7 @@ pub struct Division {
 /// Places the large whole databases, and reduces their holders' weights by the memory that they take. `holders` returns
 /// a slot's present owner and replicas.
 #[must_use]
-pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, replicas: usize) -> Division {
+pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, replicas: usize) -> MemoryPlan {
     let able: Vec<usize> = (0..members.len()).filter(|at| holds(members[*at])).collect();
     let count = able.len().min(replicas + 1);
     let databases = if are_limited(members) && count > 0 { largest_first(members) } else { Vec::new() };
@@ -91,7 +91,7 @@ pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, r
         bytes => scaled(weight, free[at], bytes),
     };
     let identities = |chosen: Vec<usize>| chosen.into_iter().map(|at| members[at].identity).collect();
-    Division {
+    MemoryPlan {
         weights: weights(members).into_iter().enumerate().map(reduced).collect(),
         whole_databases: databases.iter().map(|(slot, _)| *slot).zip(chosen.into_iter().map(identities)).collect(),
     }
@@ -134,7 +134,7 @@ mod tests {
     fn holder_of_a_large_database_keeps_it_and_gets_fewer_other_slots() {
         let (full, empty) = (member(1, 100, &[(8, 90)]), member(2, 100, &[]));
         let division = divide(&[&full, &empty], |_| vec![full.identity], 0);
-        assert_eq!(division, Division { weights: vec![10, 100], whole_databases: vec![(8, vec![full.identity])] });
+        assert_eq!(division, MemoryPlan { weights: vec![10, 100], whole_databases: vec![(8, vec![full.identity])] });
     }
 
     #[test]

@@ -41,10 +41,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 
-pub use self::holders::{Holders, Moved};
+pub use self::holders::{Holders, MoveCounts};
 use self::{
     assign::{choose_owners, choose_replicas},
-    holders::{NOBODY, REPLICAS_MAX},
+    holders::{NO_NODE, REPLICAS_MAX},
 };
 use crate::ring::{NODES_MAX, Ring};
 
@@ -120,7 +120,7 @@ impl Draft {
         let on_ring: Vec<_> = candidates.iter().map(|candidate| (candidate.identity.id, candidate.weight)).collect();
         let (zones, has_zones) = number_zones(&candidates);
         let replica_count = replicas_wanted.min(nodes.len().saturating_sub(1));
-        let (held, has_owner) = hold(&nodes, current);
+        let (held, has_owner) = present_holders(&nodes, current);
         Self {
             weights: candidates.iter().map(|candidate| candidate.weight).collect(),
             ring: Ring::new(&on_ring),
@@ -129,8 +129,8 @@ impl Draft {
             replica_count,
             held,
             has_owner,
-            owners: vec![NOBODY; usize::from(SLOTS)],
-            replicas: vec![NOBODY; usize::from(SLOTS) * replica_count],
+            owners: vec![NO_NODE; usize::from(SLOTS)],
+            replicas: vec![NO_NODE; usize::from(SLOTS) * replica_count],
             nodes,
         }
     }
@@ -146,7 +146,7 @@ impl Draft {
         &self.held[usize::from(slot)]
     }
 
-    /// The slot's planned replicas. [`NOBODY`] for a missing one.
+    /// The slot's planned replicas. [`NO_NODE`] for a missing one.
     fn replicas_of(&self, slot: u16) -> &[u16] {
         let start = usize::from(slot) * self.replica_count;
         &self.replicas[start..start + self.replica_count]
@@ -180,7 +180,7 @@ impl Draft {
         let mut placement = Holders::new(self.nodes.clone(), self.replica_count);
         for slot in 0..SLOTS {
             let replicas: Vec<u16> =
-                self.replicas_of(slot).iter().copied().filter(|replica| *replica != NOBODY).collect();
+                self.replicas_of(slot).iter().copied().filter(|replica| *replica != NO_NODE).collect();
             placement.set(slot, self.owners[usize::from(slot)], &replicas);
         }
         placement
@@ -201,10 +201,10 @@ fn number_zones(candidates: &[&Candidate]) -> (Vec<u16>, bool) {
 }
 
 /// The present holders of each slot among `nodes`, and whether the owner is among them.
-fn hold(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec<bool>) {
-    let index = |node: &Identity| nodes.binary_search(node).map_or(NOBODY, |at| at as u16);
+fn present_holders(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec<bool>) {
+    let index = |node: &Identity| nodes.binary_search(node).map_or(NO_NODE, |at| at as u16);
     let translated: Vec<u16> = current.nodes().iter().map(index).collect();
-    let translate = |cell: &u16| translated.get(usize::from(*cell)).copied().filter(|node| *node != NOBODY);
+    let translate = |cell: &u16| translated.get(usize::from(*cell)).copied().filter(|node| *node != NO_NODE);
     let mut held = Vec::with_capacity(usize::from(SLOTS));
     let mut has_owner = Vec::with_capacity(usize::from(SLOTS));
     for slot in 0..SLOTS {

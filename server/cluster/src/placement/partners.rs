@@ -15,7 +15,7 @@ use rondache_protocol::slot::SLOTS;
 
 use super::{
     Draft,
-    holders::NOBODY,
+    holders::NO_NODE,
     shares::{Level, Loads},
 };
 
@@ -47,7 +47,7 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
     let wanted: Vec<usize> = loads.load.iter().map(|&owned| wanted(owned)).collect();
     let part = |(owned, wanted): (&u32, &usize)| (owned * draft.replica_count as u32).div_ceil(*wanted as u32);
     let all = loads.load.iter().zip(&wanted).map(|pair| Partners { nodes: Vec::new(), part: part(pair) }).collect();
-    let mut choice = Choice { draft, all, loads: loads.clone() };
+    let mut choice = PartnerChooser { draft, all, loads: loads.clone() };
     choice.keep(&wanted);
     for (owner, &wanted) in (0..).zip(&wanted) {
         choice.fill_up(owner, wanted);
@@ -58,18 +58,18 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
     Some(choice.all)
 }
 
-struct Choice<'a> {
+struct PartnerChooser<'a> {
     draft: &'a Draft,
     all: Vec<Partners>,
     /// Each node's load: the slots that it owns, plus the replicas that it gets as a partner.
     loads: Loads,
 }
 
-impl Choice<'_> {
+impl PartnerChooser<'_> {
     fn keep(&mut self, wanted: &[usize]) {
         let replicas = (0..SLOTS).flat_map(|slot| {
             let owner = self.draft.owners[usize::from(slot)];
-            self.draft.replicas_of(slot).iter().filter(|node| **node != NOBODY).map(move |node| (owner, *node))
+            self.draft.replicas_of(slot).iter().filter(|node| **node != NO_NODE).map(move |node| (owner, *node))
         });
         let mut pairs: Vec<(u16, u16)> = replicas.collect();
         pairs.sort_unstable();
@@ -90,7 +90,7 @@ impl Choice<'_> {
         while self.all[usize::from(owner)].nodes.len() < wanted {
             let part = self.all[usize::from(owner)].part;
             let others = (0..self.all.len() as u16).filter(|&node| self.may_add(owner, node));
-            let best = others.min_by_key(|&node| (self.crowding(owner, node), self.percent(node, part)));
+            let best = others.min_by_key(|&node| (self.zone_penalty(owner, node), self.percent(node, part)));
             self.add(owner, best.expect("there are more nodes than partners"));
         }
     }
@@ -110,7 +110,7 @@ impl Choice<'_> {
             };
             let is_apart = |owner, from| {
                 self.draft.zones[usize::from(from)] == self.draft.zones[usize::from(to)]
-                    || self.crowding(owner, to) == 0
+                    || self.zone_penalty(owner, to) == 0
             };
             // Give up separate zones only if the donor is above its upper bound and the receiver below its lower bound.
             let is_forced = |from| self.loads.is_above(from, Level::Most) && self.loads.is_below(to, Level::Least);
@@ -144,7 +144,7 @@ impl Choice<'_> {
 
     /// The penalty for making `node` a partner: 2 in the owner's zone, 1 in a zone whose partners already cover one
     /// replica of each slot, otherwise 0.
-    fn crowding(&self, owner: u16, node: u16) -> u8 {
+    fn zone_penalty(&self, owner: u16, node: u16) -> u8 {
         let nodes = &self.all[usize::from(owner)].nodes;
         let in_zone = nodes.iter().filter(|other| self.shares_zone(**other, node)).count();
         let replicas = self.draft.replica_count;

@@ -12,8 +12,8 @@ use rondache_protocol::{
 };
 
 use super::{
-    Candidate, Holders, Moved,
-    holders::NOBODY,
+    Candidate, Holders, MoveCounts,
+    holders::NO_NODE,
     place,
     shares::{Level, Share, shares},
 };
@@ -73,7 +73,7 @@ fn any_table() -> impl Strategy<Value = Holders> {
                 let count = rng.usize(0..=replica_count + 1);
                 holders = rng.choose_multiple(0..node_count as u16, count);
                 if holders.is_empty() || rng.u8(..) == 0 {
-                    holders.insert(0, NOBODY);
+                    holders.insert(0, NO_NODE);
                 }
             }
             table.set(slot, holders[0], &holders[1..]);
@@ -180,7 +180,7 @@ fn a_joiner_takes_its_share_and_nobody_else_gets_anything() {
     let after = place(&equals(4), &before, 1);
     let taken = slots_of(&after, 4);
     assert_eq!(taken.len(), 4096);
-    assert_eq!(Moved::between(&before, &after), Moved { owners: 4096, transfers: 8192 });
+    assert_eq!(MoveCounts::between(&before, &after), MoveCounts { owners: 4096, transfers: 8192 });
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_dead_nodes_slots_go_to_their_replicas() {
     let before = place(&equals(5), &Holders::default(), 1);
     let after = place(&equals(4), &before, 1);
     let lost = slots_of(&before, 5);
-    assert_eq!(Moved::between(&before, &after).owners, lost.len());
+    assert_eq!(MoveCounts::between(&before, &after).owners, lost.len());
     let inherited = lost.iter().filter(|slot| before.replicas(**slot).eq(after.owner(**slot))).count();
     assert!(inherited * 10 > lost.len() * 9, "{inherited} of {}", lost.len());
 }

@@ -1,4 +1,4 @@
-//! Checks [`prove`] and [`Sources`] for every sequence of starts, leaves, stops and crashes up to a bound.
+//! Checks [`prove`] and [`RestoreSources`] for every sequence of starts, leaves, stops and crashes up to a bound.
 //!
 //! Three nodes hold one key. Clients replace it whenever the cluster serves, so only the latest run of the cluster
 //! knows its true value. There are no partitions, and the nodes act in lockstep. The simulation covers the moments in
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use rondache_protocol::bus::identity::{ClusterId, Identity, NodeId};
 
 use super::{Facts, File, Verdict, prove};
-use crate::restart::{Header, Offer, Run, SlotBits, Sources};
+use crate::restart::{Header, Offer, RestoreSources, Run, SlotBits};
 
 const NODES: usize = 3;
 const CLUSTER: ClusterId = ClusterId(1);
@@ -125,7 +125,7 @@ impl World {
         let identity = |run: Run| Identity { generation: run.generation, id: NodeId(run.dir_id.into()) };
         let offers: BTreeMap<_, _> =
             self.nodes.iter().filter_map(|node| Some((identity(node.run?), node.disk.clone()))).collect();
-        let sources = Sources::of(&offers);
+        let sources = RestoreSources::of(&offers);
         self.may_lose |= sources.awaited().iter().any(|run| self.nodes[run.dir_id as usize].run.is_none());
         let claimant = &self.nodes[sources.claimant(0).expect("a node runs").0.id.0 as usize];
         let file = File { header: claimant.disk.snapshot.clone(), ..File::default() };

@@ -109,7 +109,7 @@ impl Row {
 
     /// Whether the row is valid: its epoch is not 0, and its holders are not too many, and all different.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_well_formed(&self) -> bool {
         let is_new = |(at, node): (usize, &Identity)| self.holders().take(at).all(|earlier| earlier != node);
         self.epoch > 0 && self.holders().count() <= HOLDERS_MAX && self.holders().enumerate().all(is_new)
     }
@@ -123,7 +123,7 @@ pub const fn epoch_count(epoch: u64) -> u64 {
 
 /// The result of merging a row into a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeResult {
     /// The row won, and was stored.
     Newer,
     /// The table already contained exactly this row.
@@ -137,7 +137,7 @@ pub enum Merged {
 #[derive(Debug)]
 pub struct SlotTable {
     nodes: Nodes,
-    rows: Interned<Option<Packed>>,
+    rows: Interned<Option<PackedRow>>,
     digests: Digests,
     known: usize,
 }
@@ -192,8 +192,8 @@ impl SlotTable {
 
     /// The nodes that the slot's row names.
     pub fn holders(&self, slot: u16) -> impl Iterator<Item = Identity> {
-        let learners = self.packed(slot).into_iter().flat_map(Packed::learners);
-        self.places(slot).chain(learners).map(|node| self.nodes.get(node))
+        let learners = self.packed(slot).into_iter().flat_map(PackedRow::learners);
+        self.node_indexes(slot).chain(learners).map(|node| self.nodes.get(node))
     }
 
     /// The nodes in the rows. Some may be from earlier rows only.
@@ -203,23 +203,23 @@ impl SlotTable {
     }
 
     /// The slot's owner and then its replicas, as indexes into [`SlotTable::nodes`].
-    pub fn places(&self, slot: u16) -> impl Iterator<Item = u16> {
+    pub fn node_indexes(&self, slot: u16) -> impl Iterator<Item = u16> {
         self.packed(slot).into_iter().flat_map(|packed| std::iter::once(packed.owner).chain(packed.replicas()))
     }
 
     /// Stores the row if it wins over the present one.
-    pub fn merge(&mut self, row: &Row) -> Merged {
-        if row.slot >= self.slots() || !row.is_sound() {
-            return Merged::Stale;
+    pub fn merge(&mut self, row: &Row) -> MergeResult {
+        if row.slot >= self.slots() || !row.is_well_formed() {
+            return MergeResult::Stale;
         }
         let before = self.row(row.slot);
         match before.as_ref() {
-            Some(before) if before == row => return Merged::Same,
-            Some(before) if !supersedes(row, before) => return Merged::Stale,
+            Some(before) if before == row => return MergeResult::Same,
+            Some(before) if !supersedes(row, before) => return MergeResult::Stale,
             _ => {}
         }
         let Some(packed) = self.pack(row) else {
-            return Merged::Stale;
+            return MergeResult::Stale;
         };
         match &before {
             Some(before) => self.digests.toggle(self.slots(), before),
@@ -227,7 +227,7 @@ impl SlotTable {
         }
         self.digests.toggle(self.slots(), row);
         self.rows.set(row.slot, Some(packed));
-        Merged::Newer
+        MergeResult::Newer
     }
 
     /// The digests of the table's [`RANGES`] ranges.
@@ -254,12 +254,12 @@ impl SlotTable {
         RowBatch::of(slots.into_iter().filter_map(|slot| self.row(slot)))
     }
 
-    fn packed(&self, slot: u16) -> Option<&Packed> {
+    fn packed(&self, slot: u16) -> Option<&PackedRow> {
         (slot < self.slots()).then(|| self.rows.get(slot))?.as_ref()
     }
 
     /// Packs the row. If all node numbers are used up, first frees those of nodes that no row names any more.
-    fn pack(&mut self, row: &Row) -> Option<Packed> {
+    fn pack(&mut self, row: &Row) -> Option<PackedRow> {
         if let Some(packed) = self.nodes.pack(row) {
             return Some(packed);
         }
@@ -289,11 +289,11 @@ pub fn supersedes(row: &Row, other: &Row) -> bool {
 }
 
 /// Marks an unused place for a replica.
-const NOBODY: u16 = u16::MAX;
+const NO_NODE: u16 = u16::MAX;
 
 /// A row without its slot. Nodes are replaced by their numbers in [`Nodes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Packed {
+struct PackedRow {
     epoch: u64,
     claim: Claim,
     version: u32,
@@ -303,7 +303,7 @@ struct Packed {
     replicas_len: u8,
 }
 
-impl Packed {
+impl PackedRow {
     /// The numbers of the replicas.
     fn replicas(&self) -> impl Iterator<Item = u16> {
         self.others.into_iter().take(self.replicas_len.into())
@@ -311,11 +311,11 @@ impl Packed {
 
     /// The numbers of the learners.
     fn learners(&self) -> impl Iterator<Item = u16> {
-        self.others.into_iter().skip(self.replicas_len.into()).take_while(|node| *node != NOBODY)
+        self.others.into_iter().skip(self.replicas_len.into()).take_while(|node| *node != NO_NODE)
     }
 }
 
-/// The nodes (each in one generation) that a table's rows name, by number. Bound: [`NOBODY`] nodes.
+/// The nodes (each in one generation) that a table's rows name, by number. Bound: [`NO_NODE`] nodes.
 #[derive(Debug, Default)]
 struct Nodes {
     names: Vec<Identity>,
@@ -334,17 +334,17 @@ impl Nodes {
     }
 
     /// Packs a sound row. `None`: all numbers are used up.
-    fn pack(&mut self, row: &Row) -> Option<Packed> {
-        let mut others = [NOBODY; HOLDERS_MAX - 1];
+    fn pack(&mut self, row: &Row) -> Option<PackedRow> {
+        let mut others = [NO_NODE; HOLDERS_MAX - 1];
         for (place, node) in others.iter_mut().zip(row.holders().skip(1)) {
             *place = self.number(*node)?;
         }
         let (owner, replicas_len) = (self.number(row.owner)?, row.replicas.len() as u8);
-        Some(Packed { epoch: row.epoch, claim: row.claim, version: row.version, owner, others, replicas_len })
+        Some(PackedRow { epoch: row.epoch, claim: row.claim, version: row.version, owner, others, replicas_len })
     }
 
     /// Restores the row.
-    fn unpack(&self, slot: u16, packed: &Packed) -> Row {
+    fn unpack(&self, slot: u16, packed: &PackedRow) -> Row {
         Row {
             slot,
             epoch: packed.epoch,
@@ -360,7 +360,7 @@ impl Nodes {
         if let Some(number) = self.numbers.get(&node) {
             return Some(*number);
         }
-        let number = u16::try_from(self.names.len()).ok().filter(|number| *number != NOBODY)?;
+        let number = u16::try_from(self.names.len()).ok().filter(|number| *number != NO_NODE)?;
         self.names.push(node);
         self.numbers.insert(node, number);
         Some(number)

@@ -126,8 +126,8 @@ fn a_row_of_no_slot_or_of_nonsense_is_refused() {
         Row { replicas: (2..=1 + HOLDERS_MAX as u128).map(node).collect(), ..good.clone() },
     ];
     let mut table = SlotTable::new(SLOTS);
-    assert!(bad.iter().all(|row| table.merge(row) == Merged::Stale));
-    assert_eq!((table.merge(&good), table.merge(&good)), (Merged::Newer, Merged::Same));
+    assert!(bad.iter().all(|row| table.merge(row) == MergeResult::Stale));
+    assert_eq!((table.merge(&good), table.merge(&good)), (MergeResult::Newer, MergeResult::Same));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn numbers_of_nodes_that_are_gone_are_used_again() {
     for epoch in 1..70_000u64 {
         let owner = Identity { generation: epoch, id: NodeId(1) };
         let claim = Claim::firm(epoch);
-        assert_eq!(table.merge(&Row::first(0, owner, claim)), Merged::Newer);
+        assert_eq!(table.merge(&Row::first(0, owner, claim)), MergeResult::Newer);
     }
     assert_eq!(table.owner(0).map(|owner| owner.generation), Some(69_999));
 }

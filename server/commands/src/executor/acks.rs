@@ -120,7 +120,7 @@ impl Executor<'_, '_> {
         }
         let mut slots = Vec::new();
         self.ks.for_each_slot(|shard, slot| {
-            slots.push((Written { slot, at: shard.position(slot) }, shard.replica_places(slot)));
+            slots.push((Written { slot, at: shard.position(slot) }, shard.replica_positions(slot)));
         });
         let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
         self.scratch.unacked.append(&mut UnackedWrite::grouped(slots, wanted.max(1), &reply, nth));
@@ -145,7 +145,7 @@ impl Executor<'_, '_> {
     /// something to wait for. A DEL may find nothing because of a write that no replica has yet, or because this node
     /// has lost the slot without knowing it.
     #[cold]
-    pub(super) fn confirm_unchanged<'a>(
+    pub(super) fn append_noop_effects<'a>(
         &mut self,
         writes: impl IntoIterator<Item = (Database, &'static CommandSpec, &'a Args<'a>)>,
         invalidates: bool,
@@ -191,11 +191,11 @@ impl Executor<'_, '_> {
     /// Appends the first attempt's stored reply for a retried write. The reply waits for the replicas that `write-acks`
     /// requires.
     #[cold]
-    pub(super) fn recalled(&mut self, session: &mut Session, slot: u16, reply: &[u8], out: &mut Vec<u8>) {
+    pub(super) fn replay_reply(&mut self, session: &mut Session, slot: u16, reply: &[u8], out: &mut Vec<u8>) {
         let from = out.len();
         out.extend_from_slice(reply);
         self.ks.forget_written();
-        self.ks.note_rewritten(slot);
+        self.ks.note_retried_write(slot);
         self.note_written(session);
         // The first attempt may have deleted or replaced a protected key.
         let may_invalidate = self.ks.is_shielding();

@@ -32,7 +32,7 @@ use rondache_request::{
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{Circumstances, ExpiryRole, Keyspace, Options},
+    keyspace::{CommandContext, ExpiryRole, Keyspace, Options},
     replicate::recent::Retention,
 };
 use rondache_system::{clock, secret::secret_u64};
@@ -106,7 +106,7 @@ pub struct Input<'i> {
 
 /// A parsed request.
 #[derive(Clone, Copy)]
-struct Parsed {
+struct ParsedRequest {
     args_from: u32,
     args_to: u32,
     /// Offset after the request.
@@ -128,7 +128,7 @@ const UNKNOWN: u16 = u16::MAX;
 #[derive(Default)]
 pub struct Batch {
     args: Vec<ArgRange>,
-    requests: Vec<Parsed>,
+    requests: Vec<ParsedRequest>,
     /// The keys of requests with several keys.
     keys: Vec<HashedKey>,
     /// A long argument of the first request in the buffer. The buffer contains an empty string in its place.
@@ -238,7 +238,7 @@ impl Batch {
 
     /// Decides how the request at offset `begin` may wait for another client's load: by blocking, by retries, or not at
     /// all.
-    fn patience(&self, request: &Parsed, begin: usize, buf_len: usize) -> Patience {
+    fn patience(&self, request: &ParsedRequest, begin: usize, buf_len: usize) -> Patience {
         let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else { return Patience::None };
         let blocks = |command: &Command| command.spec.single_key && command.spec.flags.contains(Flags::READONLY);
         let is_alone = begin == reads_from && request.end as usize == buf_len;
@@ -250,7 +250,7 @@ impl Batch {
     }
 
     /// Whether the last parsed batch was a single request with an argument of at least `len` bytes.
-    pub fn is_one_long(&self, len: usize) -> bool {
+    pub fn is_single_long_request(&self, len: usize) -> bool {
         self.requests.len() == 1 && self.args.iter().any(|arg| arg.end.saturating_sub(arg.start) as usize >= len)
     }
 
@@ -277,7 +277,7 @@ impl Batch {
                     }
                     at = end;
                     let args = Args::new(buf, &self.args[args_from..]).with_long(long);
-                    let mut parsed = Parsed {
+                    let mut parsed = ParsedRequest {
                         args_from: args_from as u32,
                         args_to: self.args.len() as u32,
                         end: end as u32,
@@ -323,7 +323,7 @@ impl Batch {
     ) -> Option<BatchEnd> {
         let full_at = mode.full_at();
         let hashed_in = session.db;
-        let mut ran = Ran::default();
+        let mut ran = ExecutedRequests::default();
         for request in &self.requests {
             let begin = std::mem::replace(from, request.end as usize);
             if request.args_from == request.args_to {
@@ -385,7 +385,7 @@ fn run_one(
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
-    let mut circumstances = executor.circumstances_of(session);
+    let mut circumstances = executor.context_of(session);
     if let BatchMode::Serve(served) = mode {
         (circumstances.write_id, circumstances.reader) = (Some(served.write_id()), served.reader);
         executor.served =
@@ -437,12 +437,12 @@ fn run_one(
 
 /// The executed requests of a batch, for CLIENT LIST.
 #[derive(Default)]
-struct Ran<'a> {
+struct ExecutedRequests<'a> {
     count: u64,
     last: Option<(u16, Args<'a>)>,
 }
 
-impl<'a> Ran<'a> {
+impl<'a> ExecutedRequests<'a> {
     #[inline]
     fn add(&mut self, planned: &Planned<'a>, end: &Option<BatchEnd>) {
         // A blocked command is counted when its reply is sent.
@@ -459,7 +459,7 @@ impl<'a> Ran<'a> {
 
 /// Looks up a request's command, hashes its keys, and prefetches their buckets.
 #[inline]
-fn plan(executor: &Executor<'_, '_>, parsed: &mut Parsed, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
+fn plan(executor: &Executor<'_, '_>, parsed: &mut ParsedRequest, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
     let Some(index) = executor.settings.command(args.get(0)) else { return };
     parsed.command = index;
     let Some(command) = registry::by_index(index) else { return };
@@ -504,7 +504,7 @@ fn run_inline(
         return None;
     }
     if foreign::is_foreign_line(&args) {
-        executor.end_foreign(session);
+        executor.close_foreign_client(session);
         if foreign::is_binary(&args) {
             out.extend_from_slice(foreign::NO_TLS);
         }
@@ -515,7 +515,7 @@ fn run_inline(
     let patience = if is_last && index.is_some_and(is_read) { Patience::Retries } else { Patience::None };
     let end = run_one(executor, session, &planned, (None, patience), out, mode);
     if !matches!(end, Some(BatchEnd::Before(_))) {
-        let mut ran = Ran::default();
+        let mut ran = ExecutedRequests::default();
         ran.add(&planned, &end);
         ran.note(session);
         executor.audit(session, &planned);
@@ -563,13 +563,13 @@ impl Runner {
             random: self.tools.scratch.rng.u64(..),
             ..Options::default()
         };
-        let mut ks = Keyspace::with_options(&node.store, &node.hub, Circumstances::at(now_ms), options);
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::at(now_ms), options);
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
         let terms = &mut executor.terms;
         (terms.caller, terms.is_clustered) = (caller, mode.is_clustered());
         terms.guards_writes = super::acks::must_guard_writes(node, settings);
         terms.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
-        if node.pause.holds_writes(now_ms) {
+        if node.pause.delays_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
             terms.role = ExpiryRole::Replica;
         }
@@ -579,7 +579,7 @@ impl Runner {
         let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
         executor.timer.finish(executor.stats);
         ks.release();
-        node.store.age_newcomers();
+        node.store.trim_small_queue();
         node.memory.count_reply_buffer(out.capacity());
         node.memory.publish_unless_large();
         self.tools.stats.add_keyspace(&ks.take_counts());

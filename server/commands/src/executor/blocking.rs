@@ -25,7 +25,7 @@ use rondache_node::{
 use rondache_protocol::{command::Group, resp::writer::ReplyWriter};
 use rondache_request::{args::Args, keys::HashedKeys};
 use rondache_store::{
-    keyspace::{Circumstances, Keyspace},
+    keyspace::{CommandContext, Keyspace},
     object::Kind,
 };
 use rondache_system::clock;
@@ -38,7 +38,7 @@ use crate::handlers::{
 };
 
 /// Adds a command that found nothing to the queues of its keys. Their shards are still locked.
-pub(super) fn enroll(
+pub(super) fn block_on_keys(
     executor: &mut Executor<'_, '_>,
     session: &Session,
     args: &Args<'_>,
@@ -48,21 +48,21 @@ pub(super) fn enroll(
     let client = match executor.terms.caller == Caller::Link {
         // Many remote clients share one link. Give this one its own client entry, so that its wait can be ended
         // individually.
-        true => executor.node.clients.standing_in(executor.ks.circumstances().reader.id, &session.client),
+        true => executor.node.clients.for_remote_reader(executor.ks.circumstances().reader.id, &session.client),
         false => session.client.clone(),
     };
-    let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.remembers());
+    let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.records_reads());
     let waiting = BlockedCommand {
-        circumstances: Circumstances { client_id: client.id, ..*executor.ks.circumstances() },
+        circumstances: CommandContext { client_id: client.id, ..*executor.ks.circumstances() },
         client,
         turn: executor.node.blocked.take_turn(session.earlier_turn()),
         resp: session.resp,
         tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
         command,
-        is_resolved: spec.resolved.is_some(),
+        has_rewritten_args: spec.resolved.is_some(),
         args: spec.resolved.unwrap_or_else(|| args.to_owned_args()),
         keys: spec.keys,
-        needs_keys: spec.needs_keys,
+        wakes_on_delete: spec.wakes_on_delete,
         on_timeout: spec.on_timeout,
         load: spec.load,
         until: spec.until,
@@ -95,7 +95,7 @@ pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
 pub(super) fn serve_ready(executor: &mut Executor<'_, '_>) {
     executor.ks.release();
     // The previous commands may have taken long. Keys that they have written may have expired since.
-    executor.ks.begin(Circumstances::at(executor.ks.now_ms() + executor.timer.lap_ms()));
+    executor.ks.begin(CommandContext::at(executor.ks.now_ms() + executor.timer.lap_ms()));
     while executor.ks.has_ready() {
         for (db, bytes) in executor.ks.take_ready() {
             serve_key(executor, db, &bytes);
@@ -113,7 +113,9 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
     let blocked = &executor.node.blocked;
     let mut is_gone = false;
     for ticket in line {
-        let Some(waiting) = blocked.waiting(ticket).filter(|waiting| !is_gone || waiting.needs_keys) else { continue };
+        let Some(waiting) = blocked.waiting(ticket).filter(|waiting| !is_gone || waiting.wakes_on_delete) else {
+            continue;
+        };
         let mut answer = waiting.answer.lock();
         // A killed client must not consume an element, even if its task has not left the queue yet.
         if answer.is_none() || waiting.client.mailbox.is_closing() {
@@ -126,7 +128,7 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
                     blocked.answer(ticket, &waiting, sender, answered, |_| {});
                 }
             }
-            Served::WaitsOn => {}
+            Served::StillBlocked => {}
             Served::NothingLeft => is_gone = true,
         }
     }
@@ -137,20 +139,20 @@ enum Served {
     /// The command has completed with this reply.
     Answered(Answer),
     /// The command still finds nothing, and stays blocked.
-    WaitsOn,
+    StillBlocked,
     /// The key does not exist any more, so most of the following clients in the queue would find nothing either.
     NothingLeft,
 }
 
 /// Runs a waiting command again, because the key `bytes` has changed.
 fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &[u8]) -> Served {
-    let Some(command) = registry::by_index(waiting.command) else { return Served::WaitsOn };
+    let Some(command) = registry::by_index(waiting.command) else { return Served::StillBlocked };
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
     let db = executor.node.store.database(waiting.circumstances.db);
     rondache_request::keys::add_shards(db, command.spec, &args, &mut shards);
     executor.ks.hold_many(&mut shards);
-    executor.ks.begin(Circumstances {
+    executor.ks.begin(CommandContext {
         now_ms: executor.ks.now_ms(),
         role: executor.terms.role,
         ..waiting.circumstances
@@ -158,11 +160,11 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &
     // The slot may have moved to another owner since the change.
     let is_here = !executor.terms.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
-        _ if !is_here || waiting.is_replaced.load(Relaxed) => Served::WaitsOn,
-        _ if waiting.needs_keys => call_again(executor, waiting, command, &args),
+        _ if !is_here || waiting.is_replaced.load(Relaxed) => Served::StillBlocked,
+        _ if waiting.wakes_on_delete => call_again(executor, waiting, command, &args),
         None => Served::NothingLeft,
         // A value of another type does not end the wait.
-        Some(kind) if awaited_kind(command.spec.group).is_some_and(|awaited| awaited != kind) => Served::WaitsOn,
+        Some(kind) if awaited_kind(command.spec.group).is_some_and(|awaited| awaited != kind) => Served::StillBlocked,
         Some(_) => call_again(executor, waiting, command, &args),
     };
     executor.ks.release();
@@ -188,7 +190,7 @@ fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command
     executor.ks.forget_written();
     let called = executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply);
     match called {
-        (Ok(()), Some(_)) => Served::WaitsOn,
+        (Ok(()), Some(_)) => Served::StillBlocked,
         (Ok(()), None) => {
             // The unblocked client waits for the replicas' acknowledgement. The client whose command unblocked it does
             // not.
@@ -220,14 +222,14 @@ pub fn with_keyspace<R>(
     evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,
 ) -> Option<R> {
     let now_ms = clock::unix_ms();
-    if node.pause.holds_writes(now_ms) {
+    if node.pause.delays_writes(now_ms) {
         return None;
     }
     node.stay_awake();
-    let mut ks = Keyspace::new(&node.store, &node.hub, Circumstances::at(now_ms));
+    let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::at(now_ms));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
     serve_removed(node, &mut ks);
-    node.stats.in_background(|stats| stats.add_keyspace(&ks.take_counts()));
+    node.stats.count_outside_batch(|stats| stats.add_keyspace(&ks.take_counts()));
     node.hub.tracking.flush();
     Some(result)
 }

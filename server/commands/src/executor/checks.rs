@@ -63,7 +63,7 @@ impl Executor<'_, '_> {
         if is_loading && !named_subcommand(spec, args).flags.contains(Flags::LOADING) {
             return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
         }
-        if session.is_listening_only() && !spec.connection.suits_subscribers() {
+        if session.is_resp2_subscriber() && !spec.connection.is_allowed_while_subscribed() {
             let prefix = match spec.connection {
                 ConnectionEffect::Executes => "EXECABORT Transaction discarded because of:",
                 _ => "ERR",
@@ -73,11 +73,11 @@ impl Executor<'_, '_> {
             let text = format!("{prefix} Can't execute '{name}': only {allowed} are allowed in this context");
             return Err(CommandError::Other(text.into()));
         }
-        if self.is_held_back(session, spec, args) {
+        if self.is_paused_for(session, spec, args) {
             return Ok(Some(Outcome::Paused));
         }
         if session.transaction.is_none() {
-            self.node.observe_command(session, spec, args);
+            self.node.monitor_command(session, spec, args);
             return Ok(None);
         }
         if named_subcommand(spec, args).flags.contains(Flags::NO_MULTI) {
@@ -87,7 +87,7 @@ impl Executor<'_, '_> {
         match spec.connection {
             ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
             effect if !effect.is_queued() => {
-                self.node.observe_command(session, spec, args);
+                self.node.monitor_command(session, spec, args);
                 Ok(None)
             }
             _ => self.queue(session, spec, index, args, out),
@@ -106,7 +106,7 @@ impl Executor<'_, '_> {
         let reply_from = out.len();
         let result = self.exec(session, out);
         // MONITOR shows EXEC after the commands of the transaction.
-        self.node.observe_command(session, spec, args);
+        self.node.monitor_command(session, spec, args);
         let outcome = result?;
         if !matches!(outcome, Outcome::Done) {
             return Ok(Some(outcome));
@@ -137,7 +137,7 @@ impl Executor<'_, '_> {
         let db = self.node.store.database(session.queueing_db());
         if !session.is_redirected(&self.node.store) || spec.is_flush() {
             let queued = self.check_queued(db, spec, args).inspect_err(|_| self.note_refusal(session, spec, args));
-            let checked = queued.and_then(|()| self.check_mixed(session, db, spec, args));
+            let checked = queued.and_then(|()| self.check_session_change(session, db, spec, args));
             if self.terms.is_clustered {
                 checked?;
             }
@@ -160,7 +160,7 @@ impl Executor<'_, '_> {
     }
 
     /// Refuses a transaction that has keys and also changes the session: the keys' owner does not have the session.
-    fn check_mixed(
+    fn check_session_change(
         &self,
         session: &mut Session,
         db: Database,
@@ -185,7 +185,7 @@ impl Executor<'_, '_> {
     }
 
     /// Whether CLIENT PAUSE delays the command.
-    fn is_held_back(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
+    fn is_paused_for(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
         let pause = &self.node.pause;
         let may_write = |spec, args: &Args<'_>| {
             named_subcommand(spec, args).flags.intersects(REPLICATED)
@@ -238,7 +238,7 @@ impl Executor<'_, '_> {
     /// Adds an administrative command to the audit log, after it has run or was sent to other nodes.
     #[inline]
     pub(crate) fn audit(&self, session: &mut Session, planned: &Planned<'_>) {
-        if std::mem::take(&mut session.login.is_audited) {
+        if std::mem::take(&mut session.login.needs_audit_line) {
             self.add_to_audit(session, planned);
         }
     }
@@ -257,5 +257,5 @@ impl Executor<'_, '_> {
 #[inline(never)]
 pub(super) fn is_plainly_allowed(session: &Session, command: &Command, args: &Args<'_>) -> bool {
     session.login.is_authenticated
-        && session.login.user.as_ref().is_some_and(|user| user.allows_plainly(command.index, command.spec, args))
+        && session.login.user.as_ref().is_some_and(|user| user.allows_fast_path(command.index, command.spec, args))
 }

@@ -9,7 +9,7 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     report::stats::WorkerStats,
-    session::{ReplyMode, Session, caller::Caller, take_silence},
+    session::{ReplyMode, Session, caller::Caller, take_reply_suppression},
     state::{blocked::Blocked, unacked::UnackedWrite},
 };
 use rondache_protocol::{
@@ -29,8 +29,8 @@ use rondache_request::{
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{Busy, Circumstances, ExpiryRole, Keyspace, Shards, Written, shielded::ReadingClient},
-    replicate::recent::Retried,
+    keyspace::{Busy, CommandContext, ExpiryRole, Keyspace, Shards, Written, shielded::ReadingClient},
+    replicate::recent::RetryStatus,
 };
 
 use super::{blocking, checks, foreign, place::Place};
@@ -97,14 +97,14 @@ pub struct Executor<'e, 's> {
     pub scratch: &'e mut Scratch,
     /// Long strings in the replies. `None`: they are copied into the buffer, because its bytes are processed further.
     pub(crate) long: Option<&'e mut LongReplies>,
-    pub(crate) terms: Terms,
+    pub(crate) terms: BatchConditions,
     /// Set if the running command is another node's request.
     pub(crate) served: Option<ServedRequest>,
 }
 
 /// The conditions that apply to all commands of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct BatchConditions {
     /// Where the requests come from.
     pub(crate) caller: Caller,
     /// Whether the node has ever had other members, so that each slot has an owner.
@@ -162,11 +162,11 @@ pub struct Planned<'a> {
 }
 
 impl<'e, 's> Executor<'e, 's> {
-    /// An executor that runs every command here, and does not wait for replicas. Its `Terms` may be changed before the
+    /// An executor that runs every command here, and does not wait for replicas. Its `BatchConditions` may be changed before the
     /// first command.
     pub fn new(node: &'s Node, settings: &'e Settings, ks: &'e mut Keyspace<'s>, tools: &'e mut Tools) -> Self {
         let logged_bytes_min = settings.request_log.amount_min().min(settings.reply_log.amount_min());
-        let terms = Terms {
+        let terms = BatchConditions {
             caller: Caller::Replication,
             is_clustered: false,
             guards_writes: false,
@@ -181,9 +181,9 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// The keyspace context (database, client, time) for a session's next command.
     #[inline(always)]
-    pub(super) fn circumstances_of(&self, session: &Session) -> Circumstances {
+    pub(super) fn context_of(&self, session: &Session) -> CommandContext {
         let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
-        Circumstances { db, client_id, touch, role: self.terms.role, ..Circumstances::at(self.ks.now_ms()) }
+        CommandContext { db, client_id, touch, role: self.terms.role, ..CommandContext::at(self.ks.now_ms()) }
     }
 
     /// The age in ms of the running request, if an owner may have executed it before.
@@ -202,7 +202,7 @@ impl<'e, 's> Executor<'e, 's> {
             if is_remote {
                 self.remember_remote_reads(session, planned);
             }
-            settle(session, planned, is_remote, out);
+            finish_pushes(session, planned, is_remote, out);
         }
         outcome
     }
@@ -218,7 +218,7 @@ impl<'e, 's> Executor<'e, 's> {
         }
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
-                return self.end_foreign(session);
+                return self.close_foreign_client(session);
             }
             return self.fail(session, None, unknown_command(args), out);
         };
@@ -230,11 +230,11 @@ impl<'e, 's> Executor<'e, 's> {
             || spec.flags.contains(Flags::AUDITED)
         {
             match self.check_access(session, command, args) {
-                Ok(is_audited) => session.login.is_audited = is_audited,
+                Ok(needs_audit_line) => session.login.needs_audit_line = needs_audit_line,
                 Err(error) => return self.fail(session, Some(index), error, out),
             }
         }
-        if !session.is_plain || self.node.watches_commands() {
+        if !session.is_plain || self.node.needs_command_checks() {
             match self.check_mode(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
@@ -254,7 +254,7 @@ impl<'e, 's> Executor<'e, 's> {
         let (result, blocked) = self.call(session, command, args, planned.hashed, Waiting::Arriving, out);
         match result {
             Err(CommandError::NeedsOwner) => return self.send_to_owner(session, command, planned, reply_from, out),
-            Err(CommandError::Pending) => return self.put_off(spec, planned, reply_from, out),
+            Err(CommandError::Pending) => return self.defer_command(spec, planned, reply_from, out),
             _ => {}
         }
         // A blocked command is counted when its wait ends.
@@ -263,12 +263,12 @@ impl<'e, 's> Executor<'e, 's> {
         }
         let outcome = match (result, blocked) {
             (Err(error), _) => {
-                self.take_back(reply_from, out);
+                self.discard_reply(reply_from, out);
                 let outcome = self.fail_executed(session, index, error, out);
                 self.remember_if_unchanged(spec, planned, reply_from, out);
                 return outcome;
             }
-            (Ok(()), Some(spec)) => Outcome::Blocked(blocking::enroll(self, session, args, index, spec)),
+            (Ok(()), Some(spec)) => Outcome::Blocked(blocking::block_on_keys(self, session, args, index, spec)),
             (Ok(()), None) => {
                 self.remember_if_unchanged(spec, planned, reply_from, out);
                 Outcome::Done
@@ -319,7 +319,7 @@ impl<'e, 's> Executor<'e, 's> {
             // Invalidations of keys that were evicted for this command must precede its reply.
             session.client.mailbox.take(out);
         }
-        self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.refusal_of_shard())?;
+        self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if is_redirected {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
                 return remote(Place::Owner(slot));
@@ -334,7 +334,7 @@ impl<'e, 's> Executor<'e, 's> {
             if self.retry().is_some()
                 && spec.flags.contains(Flags::WRITE)
                 && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
-                && let Some(outcome) = self.recall(session, slot, out)
+                && let Some(outcome) = self.look_up_retry(session, slot, out)
             {
                 return Ok(Some(outcome));
             }
@@ -347,7 +347,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Lets the running command hide expired keys instead of deleting them.
     pub(super) fn read_as_replica(&mut self) {
-        self.ks.begin(Circumstances { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
+        self.ks.begin(CommandContext { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
     }
 
     /// Stores the reply of another node's write that has changed nothing, so that a retry gets the same reply.
@@ -371,14 +371,14 @@ impl<'e, 's> Executor<'e, 's> {
     /// Discards the partial reply of a command that will run again, and serves the clients that it has unblocked. If
     /// another node has sent it, later requests for its slot must wait, too.
     #[cold]
-    fn put_off(
+    fn defer_command(
         &mut self,
         spec: &'static CommandSpec,
         planned: &Planned<'_>,
         from: usize,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        self.take_back(from, out);
+        self.discard_reply(from, out);
         if self.terms.caller.is_node()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
         {
@@ -400,7 +400,7 @@ impl<'e, 's> Executor<'e, 's> {
         reply_from: usize,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        self.take_back(reply_from, out);
+        self.discard_reply(reply_from, out);
         match self.place(command.spec, planned, false) {
             Ok(place) => Outcome::remote(place),
             Err(error) => self.fail(session, Some(command.index), error, out),
@@ -428,7 +428,7 @@ impl<'e, 's> Executor<'e, 's> {
             let invalidates = self.invalidates(out);
             if self.terms.guards_writes || invalidates {
                 if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written().is_empty()) {
-                    self.confirm_unchanged([(self.ks.database(), spec, args)], invalidates);
+                    self.append_noop_effects([(self.ks.database(), spec, args)], invalidates);
                 }
                 match self.empties_all_slots(spec) {
                     true => self.await_acks_of_flush(reply_from..out.len(), invalidates),
@@ -523,11 +523,11 @@ impl<'e, 's> Executor<'e, 's> {
         out: &mut Vec<u8>,
     ) {
         let reply_from = out.len();
-        if self.node.watches_commands() {
-            self.node.observe_command(session, command.spec, args);
+        if self.node.needs_command_checks() {
+            self.node.monitor_command(session, command.spec, args);
         }
         // The transaction may contain CLIENT NO-TOUCH.
-        self.ks.begin(Circumstances { touch: !session.modes.no_touch, ..*self.ks.circumstances() });
+        self.ks.begin(CommandContext { touch: !session.modes.no_touch, ..*self.ks.circumstances() });
         let result = self.node.check_growth(self.ks, command.spec.flags);
         let result =
             result.and_then(|()| self.call(session, command, args, HashedKeys::default(), Waiting::Never, out).0);
@@ -559,7 +559,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// Closes the connection of a client that uses another protocol, without a reply: see
     /// [`foreign`](super::foreign).
     #[cold]
-    pub(crate) fn end_foreign(&mut self, session: &mut Session) -> Outcome {
+    pub(crate) fn close_foreign_client(&mut self, session: &mut Session) -> Outcome {
         self.node.incidents.foreign_request(session.client.addr);
         session.modes.closes = true;
         Outcome::Done
@@ -595,7 +595,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Discards the reply bytes and long strings from offset `reply_from` on.
     #[cold]
-    fn take_back(&mut self, reply_from: usize, out: &mut Vec<u8>) {
+    fn discard_reply(&mut self, reply_from: usize, out: &mut Vec<u8>) {
         out.truncate(reply_from);
         if let Some(long) = &mut self.long {
             long.truncate(reply_from);
@@ -610,8 +610,8 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Removes the reply from `reply_from` on, if the client does not want it (CLIENT REPLY).
     pub(super) fn apply_reply_mode(&mut self, session: &mut Session, reply_from: usize, out: &mut Vec<u8>) {
-        if take_silence(session) {
-            self.take_back(reply_from, out);
+        if take_reply_suppression(session) {
+            self.discard_reply(reply_from, out);
             // A suppressed reply gets an empty range, so that no error is sent in its place if the replicas do not
             // acknowledge.
             let of_it = self.scratch.unacked.iter_mut().rev().take_while(|write| write.reply.end > reply_from);
@@ -622,15 +622,15 @@ impl<'e, 's> Executor<'e, 's> {
     /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
     /// `None` if the write was never executed, and `Unknown` if its reply was too large or may be forgotten.
     #[cold]
-    pub(super) fn recall(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
+    pub(super) fn look_up_retry(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
         let (id, age_ms) = (self.ks.circumstances().write_id?, self.retry()?);
         match self.ks.retried(slot, id, age_ms) {
-            Retried::NotExecuted => None,
-            Retried::Done(reply) => {
-                self.recalled(session, slot, &reply, out);
+            RetryStatus::NotExecuted => None,
+            RetryStatus::Done(reply) => {
+                self.replay_reply(session, slot, &reply, out);
                 Some(Outcome::Done)
             }
-            Retried::ReplyTooLarge | Retried::Forgotten => Some(Outcome::Unknown),
+            RetryStatus::ReplyTooLarge | RetryStatus::Forgotten => Some(Outcome::Unknown),
         }
     }
 
@@ -678,12 +678,12 @@ impl<'e, 's> Executor<'e, 's> {
             logs.large_requests.offer(
                 spec,
                 args,
-                || session.client_shown(),
+                || session.client_addr_and_name(),
                 args.encoded_len() as u64,
                 settings.request_log,
             );
         }
-        logs.large_replies.offer(spec, args, || session.client_shown(), reply_len as u64, settings.reply_log);
+        logs.large_replies.offer(spec, args, || session.client_addr_and_name(), reply_len as u64, settings.reply_log);
     }
 }
 
@@ -702,7 +702,7 @@ fn may_read_replicas(session: &Session) -> bool {
 /// Runs after a command on a connection with special state, such as tracking: resets CLIENT CACHING and delivers push
 /// messages.
 #[cold]
-fn settle(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &mut Vec<u8>) {
+fn finish_pushes(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &mut Vec<u8>) {
     let configures =
         |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
     // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.

@@ -14,15 +14,15 @@ use rondache_node::{
     },
 };
 use rondache_protocol::{
-    bus::forward::{Group, Manner},
+    bus::forward::{Group, RequestOptions},
     resp::{
         request::{RequestLimits, RequestParser},
         writer::RespVersion,
     },
 };
 use rondache_store::{
-    keyspace::{Circumstances, ExpiryRole, Keyspace, Options},
-    replicate::testing::{EffectTap, ToldEffect},
+    keyspace::{CommandContext, ExpiryRole, Keyspace, Options},
+    replicate::testing::{EffectTap, RecordedEffect},
 };
 use rondache_system::clock;
 
@@ -121,14 +121,14 @@ impl Harness {
     }
 
     fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
-        let circumstances = Circumstances { role: self.role, ..Circumstances::at(self.now_ms) };
+        let circumstances = CommandContext { role: self.role, ..CommandContext::at(self.now_ms) };
         run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
     }
 
     /// The reply to a write that another node has forwarded.
     pub fn run_forwarded(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let write_id = Some(rondache_protocol::bus::identity::WriteId { origin: 1, number: 2 });
-        let circumstances = Circumstances { write_id, ..Circumstances::at(self.now_ms) };
+        let circumstances = CommandContext { write_id, ..CommandContext::at(self.now_ms) };
         run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
     }
 
@@ -164,7 +164,7 @@ pub fn show_reply(reply: &[u8]) -> String {
     reply.escape_ascii().to_string().replace("\\r\\n", "|")
 }
 
-fn show(effect: &ToldEffect) -> String {
+fn show(effect: &RecordedEffect) -> String {
     effect.args.iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
 }
 
@@ -175,7 +175,7 @@ pub fn run_on(
     session: &mut Session,
     tools: &mut Tools,
     words: &[&[u8]],
-    circumstances: Circumstances,
+    circumstances: CommandContext,
 ) -> Vec<u8> {
     let request = rondache_protocol::resp::client::request(words);
     let settings = node.settings.load();
@@ -189,7 +189,7 @@ pub fn run_on(
     let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
     executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
     executor.terms.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
-    let group = |first| Group { manner: Manner::default(), count: 1, first, requests: &[] };
+    let group = |first| Group { manner: RequestOptions::default(), count: 1, first, requests: &[] };
     let mut served = circumstances.write_id.map(|first| Served::new(Vec::new(), &group(first), 0, usize::MAX));
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();

@@ -58,7 +58,7 @@ impl Executor<'_, '_> {
         {
             return Ok(self.place_at(first.slot, reads_replica));
         }
-        self.place_rarer(spec, planned, reads_replica)
+        self.place_general(spec, planned, reads_replica)
     }
 
     #[inline]
@@ -73,14 +73,14 @@ impl Executor<'_, '_> {
         (routing.is_mine(slot) || reads_replica && routing.is_replica(slot)) && !self.scratch.refused.contains(slot)
     }
 
-    fn place_rarer(
+    fn place_general(
         &self,
         spec: &'static CommandSpec,
         planned: &Planned<'_>,
         reads_replica: bool,
     ) -> Result<Place, CommandError> {
         let (db, args) = (self.ks.database(), &planned.args);
-        if let Some(place) = self.place_walk(db, spec, args)? {
+        if let Some(place) = self.place_keyspace_command(db, spec, args)? {
             return Ok(place);
         }
         let mut runs_here = true;
@@ -105,7 +105,7 @@ impl Executor<'_, '_> {
         let always_works = matches!(spec.spread, Spread::Split(_) | Spread::FirstReady | Spread::AllNodes(_));
         if !always_works
             && !spec.flags.contains(Flags::RUNS_COMMANDS)
-            && self.place_rarer(spec, planned, false).is_err()
+            && self.place_general(spec, planned, false).is_err()
         {
             self.note_refusal(session, spec, &planned.args);
         }
@@ -130,7 +130,7 @@ impl Executor<'_, '_> {
 
     /// Decides where a command runs that uses keys it does not name, such as KEYS. Returns `None` if it is routed by
     /// its keys as usual.
-    fn place_walk(
+    fn place_keyspace_command(
         &self,
         db: Database,
         spec: &'static CommandSpec,
@@ -190,7 +190,7 @@ impl Executor<'_, '_> {
         }
         // In a transaction, INFO reports on the node that executes it.
         let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
-        if may_walk && self.place_walk(db, spec, args)?.is_some() {
+        if may_walk && self.place_keyspace_command(db, spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a transaction in a cluster: it concerns every node",
                 spec.name.to_ascii_uppercase()

@@ -31,7 +31,7 @@ pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the
 
 /// The treatment of a command on the redirect port and the replica port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Treatment {
+pub(crate) enum RedirectDecision {
     /// Execute it here: this node owns the slot, or there is no key.
     Here,
     /// Execute it on this node's replica: it only reads, and the client has sent READONLY.
@@ -44,22 +44,24 @@ pub(crate) enum Treatment {
 }
 
 /// Where a command runs whose keys are all in `slot`.
-pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> Treatment {
+pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> RedirectDecision {
     let routing = &node.cluster.routing;
     let reads = flags.contains(Flags::READONLY);
     match routing.route(slot) {
         Route::Mine if session.caller.is_on_replica_port() && !reads => {
-            return Treatment::Refused(moved_to_own_port(node, session, slot));
+            return RedirectDecision::Refused(moved_to_own_port(node, session, slot));
         }
-        Route::Mine => return Treatment::Here,
-        Route::Parked | Route::Down => return Treatment::Proxied(slot),
+        Route::Mine => return RedirectDecision::Here,
+        Route::Parked | Route::Down => return RedirectDecision::Proxied(slot),
         Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
         // Only the owner wakes clients that wait for a key.
-        Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => return Treatment::OnReplica,
-        Route::Peer(_) if session.caller.is_on_replica_port() => return Treatment::Proxied(slot),
+        Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => {
+            return RedirectDecision::OnReplica;
+        }
+        Route::Peer(_) if session.caller.is_on_replica_port() => return RedirectDecision::Proxied(slot),
         Route::Peer(_) => {}
     }
-    moved(node, session, slot).map_or(Treatment::Proxied(slot), Treatment::Refused)
+    moved(node, session, slot).map_or(RedirectDecision::Proxied(slot), RedirectDecision::Refused)
 }
 
 /// `MOVED` to the owner of a slot. `None` if the next owner is not known yet, or has no port with TLS for a client that
@@ -124,14 +126,16 @@ impl Executor<'_, '_> {
         let Some(slot) = only_slot(self.ks.database(), spec, &planned.args, &planned.hashed)? else { return Ok(None) };
         match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
             // An earlier request of the batch waits for the slot's owner, and must be executed first.
-            Treatment::Here | Treatment::OnReplica if self.scratch.refused.contains(slot) => Ok(Some(slot)),
-            Treatment::Here => Ok(None),
-            Treatment::OnReplica => {
+            RedirectDecision::Here | RedirectDecision::OnReplica if self.scratch.refused.contains(slot) => {
+                Ok(Some(slot))
+            }
+            RedirectDecision::Here => Ok(None),
+            RedirectDecision::OnReplica => {
                 self.read_as_replica();
                 Ok(None)
             }
-            Treatment::Proxied(slot) => Ok(Some(slot)),
-            Treatment::Refused(error) => Err(error),
+            RedirectDecision::Proxied(slot) => Ok(Some(slot)),
+            RedirectDecision::Refused(error) => Err(error),
         }
     }
 
@@ -153,18 +157,18 @@ impl Executor<'_, '_> {
         let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };
         match place_of(self.node, session, flags, slot) {
-            Treatment::Here => Ok(ExpiryRole::Owner),
-            Treatment::OnReplica => Ok(ExpiryRole::Replica),
-            Treatment::Proxied(slot) => {
-                Err(moved(self.node, session, slot).unwrap_or_else(|| why_proxied(self.node, slot)))
+            RedirectDecision::Here => Ok(ExpiryRole::Owner),
+            RedirectDecision::OnReplica => Ok(ExpiryRole::Replica),
+            RedirectDecision::Proxied(slot) => {
+                Err(moved(self.node, session, slot).unwrap_or_else(|| no_owner_error(self.node, slot)))
             }
-            Treatment::Refused(error) => Err(error),
+            RedirectDecision::Refused(error) => Err(error),
         }
     }
 }
 
 /// The error for a transaction that would have to wait for its slot's owner. Nothing was executed.
-fn why_proxied(node: &Node, slot: u16) -> CommandError {
+fn no_owner_error(node: &Node, slot: u16) -> CommandError {
     match node.cluster.routing.route(slot) {
         Route::Down => ForwardFailure::Down.into(),
         _ => CommandError::Other(format!("TRYAGAIN slot {slot} is between owners; nothing was executed").into()),
@@ -308,7 +312,7 @@ mod tests {
         let mut harness = sharing("bar", false);
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Down, false);
         for (refuses, code) in [(false, "-TRYAGAIN "), (true, "-CLUSTERDOWN Hash slot not served")] {
-            harness.node().cluster.routing.set_refuses(refuses);
+            harness.node().cluster.routing.set_refuses_writes(refuses);
             harness.run("MULTI");
             let refusal = harness.run("SET foo 1");
             assert!(refusal.starts_with(code), "{refusal}");
@@ -319,7 +323,7 @@ mod tests {
     #[test]
     fn transaction_is_refused_if_its_slot_goes_down_before_exec() {
         let mut harness = sharing("bar", false);
-        harness.node().cluster.routing.set_refuses(true);
+        harness.node().cluster.routing.set_refuses_writes(true);
         harness.run("MULTI");
         assert_eq!(harness.run("SET foo 1"), "+QUEUED|");
         let refusal = harness.run("EXEC");

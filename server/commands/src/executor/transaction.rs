@@ -27,25 +27,25 @@ use super::{
 use crate::handlers::{ctx::Command, generic, registry};
 
 /// A queued command with its entry in the command table.
-struct Queued<'q> {
+struct QueuedCommand<'q> {
     command: &'static Command,
     index: u16,
     args: Args<'q>,
     db: Database,
 }
 
-impl Queued<'_> {
+impl QueuedCommand<'_> {
     fn has(&self, flags: Flags) -> bool {
         self.command.spec.flags.contains(flags)
     }
 }
 
 /// The queued commands of a transaction that begins in `db`.
-fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item = Queued<'_>> {
+fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item = QueuedCommand<'_>> {
     transaction.commands().filter_map(move |(index, args)| {
         let command = registry::by_index(index)?;
         db = selected_db(command.spec, &args).map_or(db, |number| db.other(number));
-        Some(Queued { command, index, args, db })
+        Some(QueuedCommand { command, index, args, db })
     })
 }
 
@@ -107,7 +107,7 @@ impl Executor<'_, '_> {
             return Err(CommandError::ExecAbort);
         }
         if session.login.is_restricted && transaction.users_version != session.login.users_version {
-            self.check_queue(session, transaction)?;
+            self.recheck_permissions(session, transaction)?;
         }
         if session.watched_slots(&self.node.store) == Slots::Many && !session.is_redirected(&self.node.store) {
             self.node.note_obstacle(session, session.db, "exec", Cause::Watch);
@@ -126,7 +126,7 @@ impl Executor<'_, '_> {
             ));
         }
         let mut db = session.db;
-        for Queued { command, args, .. } in commands.iter().filter(|_| !self.settings.keep.is_empty()) {
+        for QueuedCommand { command, args, .. } in commands.iter().filter(|_| !self.settings.keep.is_empty()) {
             if command.spec.flags.contains(Flags::DENYOOM)
                 && let Err(error) = self.node.memory.check_kept(self.settings, db, command.spec, args)
             {
@@ -140,7 +140,7 @@ impl Executor<'_, '_> {
             self.ks.release();
             session.remote.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
         }
-        self.lock_queue(session, &commands).map_err(|Busy| self.node.scripts.busy.refusal_of_shard())?;
+        self.lock_queue(session, &commands).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if self.terms.is_clustered {
             // Routes change only while their shards are locked, so the result stays valid from here on.
             match self.place_transaction(session, transaction)? {
@@ -149,7 +149,7 @@ impl Executor<'_, '_> {
             }
             if self.retry().is_some()
                 && let Some(slot) = first_only_slot(&commands)
-                && let Some(executed) = self.recall(session, slot, out)
+                && let Some(executed) = self.look_up_retry(session, slot, out)
             {
                 return Ok(executed);
             }
@@ -172,7 +172,7 @@ impl Executor<'_, '_> {
 
     /// Checks the permissions for the queued commands again, because users have changed since MULTI.
     #[cold]
-    fn check_queue(&self, session: &Session, transaction: &Transaction) -> CommandResult {
+    fn recheck_permissions(&self, session: &Session, transaction: &Transaction) -> CommandResult {
         let Some(user) = &session.login.user else { return Ok(()) };
         let mut db = session.db;
         for queued in looked_up(transaction, self.node.store.database(session.db)) {
@@ -198,7 +198,7 @@ impl Executor<'_, '_> {
     fn run_all(
         &mut self,
         session: &mut Session,
-        commands: &[Queued<'_>],
+        commands: &[QueuedCommand<'_>],
         out: &mut Vec<u8>,
     ) -> Result<Outcome, CommandError> {
         let is_guarded = self.terms.guards_writes && commands.iter().any(|queued| queued.has(Flags::WRITE));
@@ -226,7 +226,7 @@ impl Executor<'_, '_> {
         let invalidates = self.invalidates(out);
         if is_guarded || invalidates {
             let writes = commands.iter().filter(|queued| queued.has(Flags::WRITE));
-            self.confirm_unchanged(writes.map(|queued| (queued.db, queued.command.spec, &queued.args)), invalidates);
+            self.append_noop_effects(writes.map(|queued| (queued.db, queued.command.spec, &queued.args)), invalidates);
             self.await_acks(reply_from..out.len(), invalidates);
         }
         Ok(Outcome::Done)
@@ -234,7 +234,7 @@ impl Executor<'_, '_> {
 
     /// Checks the quorum and the replicas for each write of a transaction. Returns where to retry the transaction if it
     /// must wait for a new replica.
-    fn check_writes(&mut self, commands: &[Queued<'_>]) -> Result<Option<Place>, CommandError> {
+    fn check_writes(&mut self, commands: &[QueuedCommand<'_>]) -> Result<Option<Place>, CommandError> {
         for queued in commands.iter().filter(|queued| queued.has(Flags::WRITE)) {
             if let Some(Place::Owner(slot)) = self.check_write(queued.db, queued.command.spec, &queued.args)? {
                 return Ok(Some(Place::Unit(slot)));
@@ -245,7 +245,7 @@ impl Executor<'_, '_> {
 
     /// Locks the shards of all queued commands and watched keys. Locks all shards if a command walks the keyspace, or
     /// if a script runs on a single node, where it may use any key.
-    fn lock_queue(&mut self, session: &Session, commands: &[Queued<'_>]) -> Result<(), Busy> {
+    fn lock_queue(&mut self, session: &Session, commands: &[QueuedCommand<'_>]) -> Result<(), Busy> {
         let mut shards = Vec::new();
         for queued in commands {
             if uses_all_slots(queued.db, queued.command.spec, &queued.args)
@@ -272,7 +272,7 @@ impl Executor<'_, '_> {
 }
 
 /// The slot of the first command whose keys are all in one slot.
-fn first_only_slot(commands: &[Queued<'_>]) -> Option<u16> {
+fn first_only_slot(commands: &[QueuedCommand<'_>]) -> Option<u16> {
     commands.iter().find_map(|queued| match slots_of(queued.db, queued.command.spec, &queued.args, |_| {}) {
         Slots::One(slot) => Some(slot),
         _ => None,

@@ -71,7 +71,7 @@ fn setuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let rules: Vec<&[u8]> = args.from(3).collect();
     let name = args.get(2);
     ctx.node.refresh_catalog()?;
-    ctx.node.change_users(ctx.session, |users, settings| users.set(name, &rules, settings.allows_channels))?;
+    ctx.node.change_users(ctx.session, |users, settings| users.set(name, &rules, settings.new_users_get_channels))?;
     ctx.reply.ok();
     Ok(())
 }
@@ -96,7 +96,7 @@ fn deluser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn load(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let settings = ctx.node.settings.load();
     let path = path(&settings.acl_file)?;
-    let loaded = file::load(path, settings.allows_channels, &settings.users).map_err(CommandError::err)?;
+    let loaded = file::load(path, settings.new_users_get_channels, &settings.users).map_err(CommandError::err)?;
     ctx.node.change_users(ctx.session, |users, _| {
         users.replace(loaded);
         Ok(())

@@ -82,7 +82,7 @@ pub struct BlockSpec {
     /// The reply to send on timeout.
     pub(crate) on_timeout: TimeoutReply,
     /// Whether the command also runs again when a key is deleted or gets another type, to return an error.
-    pub(crate) needs_keys: bool,
+    pub(crate) wakes_on_delete: bool,
     /// The arguments with which the command runs again, if they differ from the present ones. An argument that depends
     /// on the time of its first execution, such as XREAD's `$`, must be replaced, because the command may wait at
     /// another node later.
@@ -183,7 +183,7 @@ impl Ctx<'_, '_> {
             keys,
             timeout_ms,
             on_timeout,
-            needs_keys: false,
+            wakes_on_delete: false,
             resolved: None,
             load: None,
             until: None,
@@ -253,7 +253,7 @@ impl Ctx<'_, '_> {
         if self.reply.is_cut() {
             self.drop_reply(reply_from);
         }
-        if self.ks.has_met_expired() {
+        if self.ks.has_found_expired() {
             expire_keys_of(self.ks, self.spec, args);
         }
         if !self.session.is_plain {
@@ -270,7 +270,7 @@ impl Ctx<'_, '_> {
             self.ks.commit_effects(changed, verbatim, reply);
         }
         if self.ks.is_shielding() {
-            self.tell_shield(args, changed)?;
+            self.report_to_shield(args, changed)?;
         }
         result
     }
@@ -291,7 +291,7 @@ pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static Comma
     let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
     if !reads
         || session.pushes.tracked_by.is_none()
-            && !session.pushes.tracking.as_ref().is_some_and(|state| state.remembers())
+            && !session.pushes.tracking.as_ref().is_some_and(|state| state.records_reads())
     {
         return;
     }
@@ -315,7 +315,7 @@ impl Ctx<'_, '_> {
         let (spec, reply_from) = (command.spec, reply.len());
         self.ks.select(self.session.db);
         if self.node.hub.has_monitors() {
-            self.node.show_nested(self.session, spec, args);
+            self.node.monitor_script_command(self.session, spec, args);
         }
         let mut nested = Ctx {
             reply,
@@ -356,5 +356,5 @@ pub(crate) fn expire_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, 
     let spec = named_subcommand(spec, args);
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();
-    ks.expire_met(&keys);
+    ks.delete_found_expired(&keys);
 }

@@ -62,10 +62,10 @@ impl Ctx<'_, '_> {
     /// Gives an existing key a deadline, and records that. If the deadline has passed, deletes the key.
     pub(crate) fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
         if deadline_ms <= self.now_ms() {
-            self.delete_as_past(key);
+            self.delete_as_expired(key);
             return;
         }
-        let deadline_ms = self.ks.admitted_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
+        let deadline_ms = self.ks.allowed_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
         if self.ks.records_effects() && self.ks.deadline_ms(key).flatten().is_none_or(|old_ms| deadline_ms < old_ms) {
             self.ks.note_shortened(key);
         }
@@ -78,7 +78,7 @@ impl Ctx<'_, '_> {
 
     /// Deletes a key that was given a deadline in the past, and counts it as expired. Returns whether it existed. Its
     /// replicas get a plain DEL.
-    pub(crate) fn delete_as_past(&mut self, key: &Key<'_>) -> bool {
+    pub(crate) fn delete_as_expired(&mut self, key: &Key<'_>) -> bool {
         let was_there = self.ks.remove(key);
         if was_there {
             self.ks.count_expired(1, 0);

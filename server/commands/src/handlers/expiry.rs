@@ -50,7 +50,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
     let key = ctx.key(args, 1);
     let Some(entry) = ctx.ks.look(&key, true) else {
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
-            ctx.delete_as_past(&key);
+            ctx.delete_as_expired(&key);
         } else if condition.admits(Some(u64::MAX), 0) {
             // On the other side of a partition the key may exist, and this command could have shortened its TTL.
             ctx.ks.note_absent(&key);
@@ -73,7 +73,7 @@ fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let has_deadline = ctx.ks.look(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
     // A value that may be outdated keeps its short TTL, although the client is told otherwise.
-    if has_deadline && ctx.ks.admitted_deadline_ms(&key, None).is_none() {
+    if has_deadline && ctx.ks.allowed_deadline_ms(&key, None).is_none() {
         ctx.ks.set_deadline(&key, None);
         ctx.changed(&key, EventClass::GENERIC, "persist");
     }

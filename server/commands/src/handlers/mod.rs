@@ -21,7 +21,7 @@
 //!   floating point), or if it writes to several slots, record the result instead: `ctx.ks.effect(&key, &[b"SREM", …])`,
 //!   once per slot, with absolute deadlines. `executor/harness.rs` tests effects without a socket.
 //! - *Deadlines.* Read a TTL with `Expiry::parse` (`expire_args`), convert it with `ctx.deadline_ms`, and record
-//!   that deadline in the effect. If the deadline has passed, call `ctx.delete_as_past`.
+//!   that deadline in the effect. If the deadline has passed, call `ctx.delete_as_expired`.
 //! - *Blocking.* If there is nothing to return, call `ctx.block(keys, timeout_ms, …)` and return `Ok(())`. The command
 //!   runs again from its start when one of the keys changes. Before a blocking command takes an element, it calls
 //!   `ctx.must_queue_for(&key)`: if other clients wait already, it treats the key as empty.

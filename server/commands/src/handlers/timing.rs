@@ -20,7 +20,7 @@ pub(crate) type SharedRuns = Vec<(u16, u32)>;
 pub(crate) struct BatchTimer<'w> {
     started_ns: u64,
     /// The part of the time since then that `lap_ms` has already returned.
-    told_ms: u64,
+    reported_ms: u64,
     is_precise: bool,
     is_tracking: bool,
     /// The time of individually measured commands in ns.
@@ -34,7 +34,7 @@ impl<'w> BatchTimer<'w> {
         shared.clear();
         Self {
             started_ns: clock::monotonic_ns(),
-            told_ms: 0,
+            reported_ms: 0,
             is_precise: is_precise(settings),
             is_tracking: settings.latency_tracking,
             single_ns: 0,
@@ -45,7 +45,7 @@ impl<'w> BatchTimer<'w> {
     /// The whole ms since the batch started, or since the last call.
     pub(crate) fn lap_ms(&mut self) -> u64 {
         let elapsed_ms = (clock::monotonic_ns() - self.started_ns) / 1_000_000;
-        elapsed_ms - std::mem::replace(&mut self.told_ms, elapsed_ms)
+        elapsed_ms - std::mem::replace(&mut self.reported_ms, elapsed_ms)
     }
 
     /// Called before a command. Returns the present time in ns if the command is measured individually.
@@ -100,15 +100,15 @@ pub(crate) fn tell(
     let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
     // An administrative command may just have changed the thresholds, so check it against the new ones.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
-        tell_slow(node, session, spec, args, us);
+        report_slow(node, session, spec, args, us);
     }
 }
 
 #[cold]
-fn tell_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
+fn report_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
     let settings = node.settings.load();
     let time_s = clock::unix_ms() / 1000;
-    node.command_logs.slow.offer(spec, args, || session.client_shown(), us, settings.slow_log);
+    node.command_logs.slow.offer(spec, args, || session.client_addr_and_name(), us, settings.slow_log);
     if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
         let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         node.latency.add(kind, time_s, us / 1000);

@@ -51,7 +51,7 @@ fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         if !was_live {
             // If the key has already expired, delete it before the watch starts, so that its deletion does not count as
             // a change.
-            ctx.ks.expire_met(&[key]);
+            ctx.ks.delete_found_expired(&[key]);
         }
         let watchers = ctx.ks.shard_mut(key.shard()).watchers.get_or_insert_default();
         let flags = watchers.entry((db, Box::from(bytes))).or_default();

@@ -32,7 +32,7 @@ pub struct Parameter {
     /// Whether the parameter cannot change while the node runs.
     pub is_fixed: bool,
     /// Whether all nodes of a cluster share the parameter's value: see `peers::catalog`.
-    pub is_of_cluster: bool,
+    pub is_cluster_wide: bool,
     /// The cluster version from which `CONFIG SET` may change the parameter.
     pub since: u16,
     /// Whether the parameter's value must not appear in logs.
@@ -68,7 +68,7 @@ impl Parameter {
             alias: None,
             form,
             is_fixed: false,
-            is_of_cluster: false,
+            is_cluster_wide: false,
             since: 0,
             is_secret: false,
             is_hidden: false,
@@ -115,7 +115,7 @@ impl Parameter {
     }
 
     const fn of_cluster(mut self) -> Self {
-        self.is_of_cluster = true;
+        self.is_cluster_wide = true;
         self
     }
 
@@ -138,7 +138,7 @@ impl Parameter {
     /// Whether the parameter's value lives in the cluster's catalog: as a shared setting, or as users.
     #[must_use]
     pub fn is_in_catalog(&self) -> bool {
-        self.is_of_cluster || ["requirepass", "user"].contains(&self.name)
+        self.is_cluster_wide || ["requirepass", "user"].contains(&self.name)
     }
 
     /// Whether the parameter has no effect, and is accepted only because clients set it.
@@ -149,7 +149,7 @@ impl Parameter {
 
     /// Whether the user has chosen a value for a parameter without effect, and may rely on it.
     #[must_use]
-    pub fn is_set_in_vain(&self, settings: &Settings) -> bool {
+    pub fn is_set_without_effect(&self, settings: &Settings) -> bool {
         match self.access {
             Access::Accepted { default } => settings.accepted.get(self.name).is_some_and(|value| value != default),
             _ => false,

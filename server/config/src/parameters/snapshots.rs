@@ -28,8 +28,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Text("yes or no"),
         |_| "no".to_owned(),
         |s, text| {
-            s.snapshots.wants_log = Form::Switch.read(text)? == super::Value::Number(1);
-            if s.snapshots.wants_log && !s.snapshots.points.contains(&FREQUENT) {
+            s.snapshots.is_append_only = Form::Switch.read(text)? == super::Value::Number(1);
+            if s.snapshots.is_append_only && !s.snapshots.points.contains(&FREQUENT) {
                 s.snapshots.points.push(FREQUENT);
             }
             Ok(())

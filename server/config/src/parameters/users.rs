@@ -8,8 +8,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::number(
         "acl-pubsub-default",
         Form::Choice(&["resetchannels", "allchannels"]),
-        |s| i64::from(s.allows_channels),
-        |s, index| s.allows_channels = index == 1,
+        |s| i64::from(s.new_users_get_channels),
+        |s, index| s.new_users_get_channels = index == 1,
         "Whether new users may use no channels or all.",
     ),
     Parameter::text(
@@ -17,7 +17,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Lines("a name and rules, such as `app on >secret ~cache:* +@read`"),
         |s| if s.acl_file.is_empty() { s.users.lines() } else { String::new() },
         |s, lines| {
-            let all_channels = s.allows_channels;
+            let all_channels = s.new_users_get_channels;
             Arc::make_mut(&mut s.users).set_lines(lines, all_channels).map_err(|error| error.to_string())
         },
         "Users and what they may do. The rules are those of [Valkey](https://valkey.io/topics/acl/). A node that joins \

@@ -16,7 +16,7 @@ use rondache_store::sample::{self, SIZES, Simulated};
 use serde::{Deserialize, Serialize};
 
 pub use self::sentences::{count, percent, size};
-use crate::memory::DIVISIBLE_BYTES_MIN;
+use crate::memory::SHRINKABLE_BYTES_MIN;
 
 /// The minimum number of reads for a prediction.
 const READS_MIN: u64 = 10_000;
@@ -25,9 +25,9 @@ const SAMPLED_KEYS_MIN: u64 = 24;
 /// The cap on the calibration factor, which is the ratio of real to sampled misses. A higher ratio comes from a hot key
 /// that always misses, at any cache size.
 const CALIBRATION_MAX: f64 = 1.33;
-/// No prediction is made if the simulated misses exceed the real ones by more than `reads / DISAGREEMENT_SHARE`. The
+/// No prediction is made if the simulated misses exceed the real ones by more than `reads / MODEL_ERROR_DIVISOR`. The
 /// simulation is then a poor model of the cache, as for Redis's sampled LRU when keys are read in a loop.
-const DISAGREEMENT_SHARE: u64 = 5;
+const MODEL_ERROR_DIVISOR: u64 = 5;
 /// The maximum number of key families (keys with a common prefix) in a report.
 const FAMILIES_MAX: usize = 100;
 
@@ -87,12 +87,12 @@ const _: () = assert!(Size::Unlimited as usize == sample::UNLIMITED);
 
 /// The number of nodes that hold keys, and `replicas`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct ClusterShape {
     pub(crate) nodes: usize,
     pub(crate) replicas: usize,
 }
 
-impl Shape {
+impl ClusterShape {
     const fn nodes_at(self, size: Size) -> usize {
         match size {
             Size::OneFewer => self.nodes.saturating_sub(1),
@@ -104,7 +104,7 @@ impl Shape {
 
     /// The cluster's capacity for keys with the node count of `size`, relative to its current capacity. Up to
     /// `replicas + 1` nodes, another node adds only replicas and no capacity.
-    pub fn room_by_nodes(self, size: Size) -> f64 {
+    pub fn relative_capacity(self, size: Size) -> f64 {
         let room = |nodes: usize| (nodes as f64 / (self.replicas + 1) as f64).max(1.0);
         room(self.nodes_at(size)) / room(self.nodes)
     }
@@ -112,7 +112,7 @@ impl Shape {
 
 /// What a node has counted and simulated since its size last changed, for at most an hour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Observed {
+pub struct NodeObservation {
     pub(crate) window_ms: u64,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
@@ -145,7 +145,7 @@ pub struct Scenario {
 
 /// Why keys miss, as shares of the misses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Causes {
+pub struct MissCauses {
     pub(crate) evicted: f64,
     pub(crate) expired: f64,
     pub(crate) deleted: f64,
@@ -154,7 +154,7 @@ pub struct Causes {
     pub(crate) unknown: f64,
 }
 
-impl Causes {
+impl MissCauses {
     /// Attributes each family's misses to causes, in the proportions measured for its sampled keys.
     fn of<'a>(families: impl Iterator<Item = &'a sample::Family>) -> Self {
         let mut sums = [0.0; 5];
@@ -201,7 +201,7 @@ pub struct Family {
     pub keys_never_read: u64,
     /// How often several clients loaded the same missing key.
     pub stampedes: u64,
-    pub(crate) causes: Causes,
+    pub(crate) causes: MissCauses,
     pub(crate) is_shielded: bool,
 }
 
@@ -254,7 +254,7 @@ pub struct Advice {
     /// The predictions for each size.
     pub scenarios: Vec<Scenario>,
     /// Why keys were missing.
-    pub causes: Causes,
+    pub causes: MissCauses,
     /// The families of keys that the user may see.
     pub families: Vec<Family>,
     /// The number of key families that the user may not see.
@@ -266,7 +266,7 @@ pub struct Advice {
 }
 
 /// The context that is needed to write a report for one user.
-pub(crate) struct Reader<'a> {
+pub(crate) struct ReportContext<'a> {
     /// Whether the user may see the key family with this name.
     pub(crate) may_see: &'a dyn Fn(&str) -> bool,
     /// Whether a rule of the shield protects the keys with this prefix.
@@ -278,8 +278,8 @@ pub(crate) struct Reader<'a> {
 impl Advice {
     /// Predicts the hit ratio at each size, or sets `lacking` to the reason why it cannot. `explain` adds the key
     /// families and the advice texts.
-    pub fn predict(shape: Shape, members: &[Observed]) -> Self {
-        let sum = |of: fn(&Observed) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
+    pub fn predict(shape: ClusterShape, members: &[NodeObservation]) -> Self {
+        let sum = |of: fn(&NodeObservation) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
         let (hits, reads) = (sum(|it| it.hits), sum(|it| it.hits.saturating_add(it.misses)));
         let is_limited = members.iter().all(|member| member.limit_bytes > 0);
         let mut advice = Self {
@@ -303,7 +303,7 @@ impl Advice {
         } else if advice.evicted_keys > 0 && sum(|it| it.simulated.keys) < SAMPLED_KEYS_MIN {
             advice.lacking = Some("Not enough data yet: the cache holds too few keys for a sample.".to_owned());
         } else if sum(|it| it.simulated.misses[Size::Now as usize]).saturating_sub(reads - hits)
-            > reads / DISAGREEMENT_SHARE
+            > reads / MODEL_ERROR_DIVISOR
         {
             advice.lacking = Some("No prediction: the sample misses far more often than the real cache.".to_owned());
         } else {
@@ -312,20 +312,20 @@ impl Advice {
         advice
     }
 
-    fn scenarios_of(&self, shape: Shape, members: &[Observed]) -> Vec<Scenario> {
-        let sum = |of: &dyn Fn(&Observed) -> u64| members.iter().map(|member| of(member) as f64).sum::<f64>();
+    fn scenarios_of(&self, shape: ClusterShape, members: &[NodeObservation]) -> Vec<Scenario> {
+        let sum = |of: &dyn Fn(&NodeObservation) -> u64| members.iter().map(|member| of(member) as f64).sum::<f64>();
         let simulated = |size: Size| sum(&|member| member.simulated.misses[size as usize]);
         let (reads, misses, now) = (self.reads as f64, sum(&|member| member.misses), simulated(Size::Now));
         let calibration = ((misses + 1.0) / (now + 1.0)).clamp(1.0 / CALIBRATION_MAX, CALIBRATION_MAX);
         let reads_per_s: f64 =
             members.iter().map(|it| (it.hits as f64 + it.misses as f64) * 1000.0 / it.window_ms.max(1000) as f64).sum();
-        let capacity = |size: Size| size.memory() * shape.room_by_nodes(size);
+        let capacity = |size: Size| size.memory() * shape.relative_capacity(size);
         let exists = |size: &Size| match size {
             Size::Now => true,
             // A full node that cannot evict refuses writes, and the simulation does not model that.
             _ if !members.iter().all(|member| member.evicts) => false,
             Size::Quarter | Size::Half => {
-                members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= DIVISIBLE_BYTES_MIN)
+                members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= SHRINKABLE_BYTES_MIN)
             }
             _ => self.is_limited && shape.nodes_at(*size) > 0,
         };
@@ -358,10 +358,14 @@ impl Advice {
     }
 
     /// Merges the key families of all members into the report, and writes the advice texts.
-    pub(crate) fn explain<'a>(&mut self, families: impl Iterator<Item = &'a sample::Family>, reader: &Reader<'_>) {
+    pub(crate) fn explain<'a>(
+        &mut self,
+        families: impl Iterator<Item = &'a sample::Family>,
+        reader: &ReportContext<'_>,
+    ) {
         let mut merged = BTreeMap::<&str, sample::Family>::new();
         families.for_each(|family| merged.entry(&family.prefix).or_default().add(family));
-        self.causes = Causes::of(merged.values());
+        self.causes = MissCauses::of(merged.values());
         // Scale the sampled hits and misses up to the real totals.
         let hits = self.hit_ratio.unwrap_or(0.0) * self.reads as f64;
         let scale =
@@ -376,7 +380,7 @@ impl Advice {
             keys_without_ttl: family.keys_without_ttl,
             keys_never_read: family.keys_never_read,
             stampedes: family.stampedes,
-            causes: Causes::of([family].into_iter()),
+            causes: MissCauses::of([family].into_iter()),
             is_shielded: (reader.is_shielded)(prefix),
         };
         self.families = merged.iter().map(family).filter(|it| it.name == "*" || (reader.may_see)(&it.name)).collect();

@@ -4,15 +4,15 @@ use super::{Advice, Family, Level, Scenario, Sentence, Size};
 
 /// A change is worth its cost if it raises the hit ratio by at least this much.
 const GAIN_MIN: f64 = 0.01;
-/// This smaller gain is enough if the change also cuts the origin's load by the fraction `RELIEF_MIN`.
+/// This smaller gain is enough if the change also cuts the origin's load by the fraction `LOAD_CUT_MIN`.
 const SMALL_GAIN_MIN: f64 = 0.002;
-const RELIEF_MIN: f64 = 0.2;
+const LOAD_CUT_MIN: f64 = 0.2;
 /// The observation time after which a cache counts as warm. Until then it may still be filling, so no advice suggests a
 /// smaller cache or reports unread keys.
-const SETTLED_S: u64 = 15 * 60;
+const WARM_UP_S: u64 = 15 * 60;
 /// A young cache is reported as warming up if more than this fraction of its misses are for keys that were never
 /// stored.
-const YOUNG_SHARE_MIN: f64 = 0.3;
+const FIRST_READS_SHARE_MIN: f64 = 0.3;
 /// From this many stampedes on, the advice is a warning. Fewer are only mentioned.
 const STAMPEDES_MIN: u64 = 3;
 /// The advice mentions a key family if it accounts for this fraction of the misses or of the memory.
@@ -71,7 +71,7 @@ pub(super) fn all(advice: &Advice, bytes: u64, seed: &str) -> Vec<Sentence> {
 
 fn is_gain(from: &Scenario, to: &Scenario) -> bool {
     let gain = to.hit_ratio - from.hit_ratio;
-    gain >= GAIN_MIN || gain >= SMALL_GAIN_MIN && gain >= RELIEF_MIN * (1.0 - from.hit_ratio)
+    gain >= GAIN_MIN || gain >= SMALL_GAIN_MIN && gain >= LOAD_CUT_MIN * (1.0 - from.hit_ratio)
 }
 
 fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
@@ -104,7 +104,7 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
     } else if all.is_empty() {
         all.push(sentence(Level::Ok, why_not_more(advice, now), None));
     }
-    if advice.window_s < SETTLED_S && advice.causes.never_stored > YOUNG_SHARE_MIN {
+    if advice.window_s < WARM_UP_S && advice.causes.never_stored > FIRST_READS_SHARE_MIN {
         let share = advice.causes.never_stored * 100.0;
         let text = format!(
             "{share:.0} % of the misses were first reads. If the cache is still warming up, all these hit ratios will rise."
@@ -115,7 +115,7 @@ fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
     // or if the cache already evicts among all keys.
     let is_safe = advice.used_bytes < advice.memory_bytes / 5 * 2 || advice.evicts_all && advice.evicted_keys > 0;
     let harmless =
-        |size| advice.at(size).filter(|other| is_safe && advice.window_s >= SETTLED_S && !is_gain(other, now));
+        |size| advice.at(size).filter(|other| is_safe && advice.window_s >= WARM_UP_S && !is_gain(other, now));
     if let Some(other) = harmless(Size::Half).filter(|_| advice.is_limited) {
         let text =
             format!("Half the memory would still give {} hits, if all keys may be evicted.", percent(other.hit_ratio));
@@ -175,7 +175,7 @@ fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {
     let share = |keys: u64| keys as f64 / family.keys.max(1) as f64;
     let start = format!("{} takes {}", named(family), size(family.bytes));
     let (unread, lasting) = (share(family.keys_never_read), share(family.keys_without_ttl));
-    if advice.window_s >= SETTLED_S && unread > 0.8 && family.hits < family.keys {
+    if advice.window_s >= WARM_UP_S && unread > 0.8 && family.hits < family.keys {
         let text = format!(
             "{start}, and {:.0} % of these keys were never read. A short TTL would free memory.",
             unread * 100.0

@@ -1,10 +1,10 @@
 use super::*;
 
-const THREE: Shape = Shape { nodes: 3, replicas: 1 };
+const THREE: ClusterShape = ClusterShape { nodes: 3, replicas: 1 };
 
 /// A full node with 100,000 reads in 100 s.
-fn observed(misses: u64, simulated: [u64; SIZES]) -> Observed {
-    Observed {
+fn observed(misses: u64, simulated: [u64; SIZES]) -> NodeObservation {
+    NodeObservation {
         window_ms: 100_000,
         hits: 100_000 - misses,
         misses,
@@ -17,10 +17,13 @@ fn observed(misses: u64, simulated: [u64; SIZES]) -> Observed {
     }
 }
 
-fn explained(shape: Shape, member: Observed, families: &[sample::Family]) -> Advice {
+fn explained(shape: ClusterShape, member: NodeObservation, families: &[sample::Family]) -> Advice {
     let mut advice = Advice::predict(shape, &vec![member; shape.nodes]);
-    let reader =
-        Reader { may_see: &|name| name != "secret:*", is_shielded: &|prefix| prefix == "safe:", seed: "a:1".into() };
+    let reader = ReportContext {
+        may_see: &|name| name != "secret:*",
+        is_shielded: &|prefix| prefix == "safe:",
+        seed: "a:1".into(),
+    };
     advice.explain(families.iter(), &reader);
     advice
 }
@@ -46,7 +49,7 @@ fn change_of_the_sample_is_applied_to_the_real_misses() {
 
 #[test]
 fn second_node_adds_only_replicas() {
-    let advice = explained(Shape { nodes: 1, replicas: 1 }, observed(9000, FALLING), &[]);
+    let advice = explained(ClusterShape { nodes: 1, replicas: 1 }, observed(9000, FALLING), &[]);
     assert_eq!(advice.at(Size::OneMore).map(|it| (it.capacity, it.hit_ratio)), Some((Some(1.0), 0.91)));
     assert!(advice.at(Size::OneFewer).is_none() && lines(&advice)[0].starts_with("Two more nodes would"));
 }
@@ -65,7 +68,7 @@ fn larger_cache_never_looks_worse() {
 
 #[test]
 fn few_reads_give_no_prediction() {
-    let advice = explained(THREE, Observed { hits: 1000, ..observed(0, FALLING) }, &[]);
+    let advice = explained(THREE, NodeObservation { hits: 1000, ..observed(0, FALLING) }, &[]);
     assert_eq!(
         advice.lacking.as_deref(),
         Some("Not enough data yet: 3,000 of 10,000 reads since the size last changed.")
@@ -105,11 +108,11 @@ fn sample_that_does_not_behave_as_the_cache_gives_no_prediction() {
 
 #[test]
 fn smaller_cache_is_advised_only_if_it_can_evict_what_does_not_fit() {
-    let settled = Observed { window_ms: 1_000_000, ..observed(9000, [9000; SIZES]) };
+    let settled = NodeObservation { window_ms: 1_000_000, ..observed(9000, [9000; SIZES]) };
     let advises_half =
         |member| lines(&explained(THREE, member, &[])).iter().any(|line| line.starts_with("Half the memory"));
-    assert!(advises_half(settled) && !advises_half(Observed { evicts_all: false, ..settled }));
-    assert!(!advises_half(Observed { evicted: 0, used_bytes: 70 << 20, ..settled }));
+    assert!(advises_half(settled) && !advises_half(NodeObservation { evicts_all: false, ..settled }));
+    assert!(!advises_half(NodeObservation { evicted: 0, used_bytes: 70 << 20, ..settled }));
 }
 
 #[test]

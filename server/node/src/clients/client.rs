@@ -63,7 +63,7 @@ pub struct Client {
     pub awaits_replies: AtomicBool,
     /// Bits that record whether the client's transaction was ended, opened or broken while a script blocked the worker.
     /// `net/standin.rs` defines them, and applies them to the session afterwards.
-    pub missed_steps: AtomicU8,
+    pub missed_multi_bits: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
     /// Whether the client's invalidations were redirected to a connection that has ended.
@@ -190,14 +190,14 @@ impl Clients {
     /// Creates a client that CLIENT LIST does not show: another node, a client of another node, or the embedding
     /// service.
     #[must_use]
-    pub fn unlisted(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
+    pub fn create_unregistered(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
         self.create(addr, local_addr, -1, now_ms)
     }
 
     /// Creates an unregistered client that represents a reading client of another node. `link` is the connection from
     /// that node.
     #[must_use]
-    pub fn standing_in(&self, id: u64, link: &Client) -> Arc<Client> {
+    pub fn for_remote_reader(&self, id: u64, link: &Client) -> Arc<Client> {
         Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)
     }
 
@@ -225,7 +225,7 @@ impl Clients {
             uses_tls: AtomicBool::new(false),
             is_plain: AtomicBool::new(false),
             awaits_replies: AtomicBool::new(false),
-            missed_steps: AtomicU8::new(0),
+            missed_multi_bits: AtomicU8::new(0),
             is_subscribed: AtomicBool::new(false),
             has_broken_redirect: AtomicBool::new(false),
             remote_wait: AtomicU8::new(0),
@@ -467,4 +467,4 @@ pub fn flags(client: &Client, facts: &ClientFacts) -> String {
 }
 
 /// The name of the `CLIENT CAPA` capability for topology pushes, and of the push message.
-pub const CAPABILITY: &str = "topology";
+pub const TOPOLOGY_CAPABILITY: &str = "topology";

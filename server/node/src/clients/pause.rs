@@ -14,7 +14,7 @@ pub struct Pause {
     /// When the pause ends (Unix time in ms). 0: no pause. The only field that is read if there is no pause.
     until_ms: AtomicU64,
     /// Whether all commands are delayed, and not only writes.
-    holds_all: AtomicBool,
+    delays_all: AtomicBool,
     /// Makes a change of the two fields above atomic.
     change: Mutex<()>,
     /// Notified when CLIENT UNPAUSE ends the pause.
@@ -30,7 +30,7 @@ impl Pause {
         let _change = self.change.lock();
         let old_until_ms = self.until_ms.load(Ordering::Relaxed);
         let is_running = old_until_ms > now_ms;
-        self.holds_all.store(all || is_running && self.holds_all.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.delays_all.store(all || is_running && self.delays_all.load(Ordering::Relaxed), Ordering::Relaxed);
         self.until_ms.store(until_ms.max(if is_running { old_until_ms } else { 0 }), Ordering::Release);
     }
 
@@ -65,13 +65,13 @@ impl Pause {
     /// Whether the pause delays a command. `writes`: the command may write.
     #[must_use]
     pub fn holds(&self, writes: bool, now_ms: u64) -> bool {
-        self.is_set() && self.remaining_ms(now_ms).is_some() && (writes || self.holds_all.load(Ordering::Relaxed))
+        self.is_set() && self.remaining_ms(now_ms).is_some() && (writes || self.delays_all.load(Ordering::Relaxed))
     }
 
     /// Whether no key may change at present, not even by expiry or eviction.
     #[inline]
     #[must_use]
-    pub fn holds_writes(&self, now_ms: u64) -> bool {
+    pub fn delays_writes(&self, now_ms: u64) -> bool {
         self.is_set() && self.remaining_ms(now_ms).is_some()
     }
 
@@ -90,9 +90,9 @@ impl Pause {
     }
 
     /// Counts a connection with a delayed command, as long as the returned value exists.
-    pub fn enter(&self) -> Waiting<'_> {
+    pub fn enter(&self) -> PausedClientGuard<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Waiting(&self.waiting)
+        PausedClientGuard(&self.waiting)
     }
 
     /// The number of connections with a delayed command.
@@ -104,9 +104,9 @@ impl Pause {
 
 /// A connection with a delayed command.
 #[derive(Debug)]
-pub struct Waiting<'a>(&'a AtomicUsize);
+pub struct PausedClientGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Waiting<'_> {
+impl Drop for PausedClientGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

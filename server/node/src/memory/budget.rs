@@ -34,14 +34,14 @@ pub const SMALL_BYTES_MAX: usize = 512 * 1024;
 pub const MEDIUM_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The budget is `maxmemory` divided by this.
-const BUDGET_SHARE: u64 = 8;
+const BUDGET_DIVISOR: u64 = 8;
 /// The minimum budget. Writes that wait for replicas may use all of it.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
 /// all entry nodes can arrive at one owner together.
-const CONTAINER_SHARE: u64 = 64;
+const CONTAINER_DIVISOR: u64 = 64;
 /// A single request may always be as long as the container's limit divided by this.
-const REQUEST_SHARE: u64 = 32;
+const REQUEST_DIVISOR: u64 = 32;
 
 /// The memory that a process needs beside its keys and its budget.
 pub const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
@@ -87,7 +87,7 @@ impl Charge {
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
-            self.memory.count_passing(before, bytes);
+            self.memory.count_in_flight(before, bytes);
         }
     }
 
@@ -115,11 +115,11 @@ impl Memory {
     pub(super) fn set_budget(&self, settings: &Settings) {
         let bytes = match settings.maxmemory_bytes {
             0 => 0,
-            bytes => (bytes / BUDGET_SHARE).max(BUDGET_BYTES_MIN),
+            bytes => (bytes / BUDGET_DIVISOR).max(BUDGET_BYTES_MIN),
         };
         self.backlog().set_limit(bytes as usize);
         // Stay below `maxmemory-clients`, so that clients are made to wait before that limit closes them.
-        let lower = [settings.client_bytes_max() / 2, os::container_bytes().unwrap_or(0) / CONTAINER_SHARE];
+        let lower = [settings.client_bytes_max() / 2, os::container_bytes().unwrap_or(0) / CONTAINER_DIVISOR];
         self.budget.bytes.store(lower.into_iter().filter(|bytes| *bytes > 0).fold(bytes, u64::min), Relaxed);
     }
 
@@ -178,7 +178,7 @@ impl Memory {
     fn value_len_max(&self) -> usize {
         let Some(bytes) = self.limit.lock().bytes_for_keys() else { return usize::MAX };
         // A node cannot evict the keys that it holds as a replica, so count on only half of its memory.
-        let share = if self.pressure.has_owners() { 2 } else { 1 };
+        let share = if self.pressure.has_incoming_streams() { 2 } else { 1 };
         (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(MEDIUM_BYTES_MAX)
     }
 
@@ -190,13 +190,13 @@ impl Memory {
     /// The length of the longest forwarded buffer whose copies fit into the container. A node that holds replicas
     /// allows for more copies than `buffer_len_max` does.
     pub fn forwarded_len_max(&self) -> usize {
-        self.len_with_copies(if self.pressure.has_owners() { COPIES_OF_MEMBER } else { COPIES_ALONE })
+        self.len_with_copies(if self.pressure.has_incoming_streams() { COPIES_OF_MEMBER } else { COPIES_ALONE })
     }
 
     fn len_with_copies(&self, copies: u64) -> usize {
         let Some(container) = self.ceiling.container_bytes().filter(|_| self.is_limited()) else { return usize::MAX };
         let room = container.saturating_sub(PROCESS_BYTES + self.meters.sum().by_keys());
-        (room / copies).max(container / REQUEST_SHARE) as usize
+        (room / copies).max(container / REQUEST_DIVISOR) as usize
     }
 }
 

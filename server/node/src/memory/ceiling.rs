@@ -22,7 +22,7 @@ use super::Memory;
 
 /// The reserve between the ceiling and the container's limit: the limit divided by this, but at least
 /// `RESERVE_BYTES_MIN`. It covers the program's code, sockets, and data that arrives between two measurements.
-const RESERVE_SHARE: u64 = 16;
+const RESERVE_DIVISOR: u64 = 16;
 const RESERVE_BYTES_MIN: u64 = 40 * 1024 * 1024;
 /// The bytes that may be written between two measurements.
 const STEP_BYTES: u64 = 1024 * 1024;
@@ -32,7 +32,7 @@ const STEP_BYTES: u64 = 1024 * 1024;
 pub(super) struct Ceiling {
     /// The ceiling, and the reserve above it, in bytes. Not set if the node has no container, or shares its process.
     bytes_and_reserve: OnceLock<(u64, u64)>,
-    is_breached: AtomicBool,
+    is_near_oom_kill: AtomicBool,
     /// The memory of the keys at the last measurement, and the bytes that were written since.
     measured_at_bytes: AtomicU64,
     written_bytes: AtomicU64,
@@ -44,7 +44,7 @@ impl Ceiling {
     }
 
     pub(super) fn fit(&self, container_bytes: u64) {
-        let reserve = (container_bytes / RESERVE_SHARE).max(RESERVE_BYTES_MIN).min(container_bytes / 4);
+        let reserve = (container_bytes / RESERVE_DIVISOR).max(RESERVE_BYTES_MIN).min(container_bytes / 4);
         self.bytes_and_reserve.get_or_init(|| (container_bytes - reserve, reserve));
     }
 }
@@ -81,11 +81,11 @@ impl Memory {
 
     /// Whether replicas must not grow, because the kernel would soon kill the process.
     #[inline]
-    pub fn is_breached(&self) -> bool {
-        self.ceiling.is_breached.load(Relaxed) && self.is_limited()
+    pub fn is_near_oom_kill(&self) -> bool {
+        self.ceiling.is_near_oom_kill.load(Relaxed) && self.is_limited()
     }
 
-    /// Measures resident memory, and updates `is_breached` and the cap on the keys' memory. A lower cap applies at
+    /// Measures resident memory, and updates `is_near_oom_kill` and the cap on the keys' memory. A lower cap applies at
     /// once. Above the ceiling it first turns huge pages off, and returns free pages to the system.
     pub(super) fn measure_ceiling(&self) {
         let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
@@ -100,10 +100,10 @@ impl Memory {
             allocator.return_free_pages(true);
             resident = os::private_bytes().unwrap_or(resident);
         }
-        self.ceiling.is_breached.store(resident > ceiling + reserve / 2, Relaxed);
+        self.ceiling.is_near_oom_kill.store(resident > ceiling + reserve / 2, Relaxed);
         let used = self.held().by_keys();
         self.ceiling.measured_at_bytes.store(used, Relaxed);
-        let cap = (used + ceiling).saturating_sub(resident).max(ceiling / RESERVE_SHARE);
+        let cap = (used + ceiling).saturating_sub(resident).max(ceiling / RESERVE_DIVISOR);
         limit.set_cap(cap);
         let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());
         self.limit_bytes.store(if limit.bytes() == 0 { 0 } else { in_force.min(cap) }, Relaxed);

@@ -64,7 +64,7 @@ const TOLERATED_MS: u64 = 10_000;
 /// the store.
 const SAVE_CREDIT_FACTOR: u64 = 40;
 /// Compression gets credit for another full pass when the keys have grown by the limit divided by this.
-const GROWTH_SHARE: u64 = 64;
+const GROWTH_DIVISOR: u64 = 64;
 /// A step counts as at least this many visited bytes.
 const STEP_BYTES_MIN: u64 = 64;
 /// Without scan credit, the compactor sleeps this many times as long as it has worked.
@@ -72,19 +72,19 @@ const FRUITLESS_REST_FACTOR: u32 = 200;
 /// The longest sleep. A cap is needed because the measured working time includes preemption by other threads.
 const REST_MAX: Duration = Duration::from_millis(200);
 /// The compactor may use one core per this many worker threads, and at most one core.
-const THREADS_SHARE: u32 = 2;
+const WORKERS_PER_CORE: u32 = 2;
 
 /// The compactor's state and counters, for other threads.
 #[derive(Debug, Default)]
 pub struct Compaction {
     /// Whether compression may still make room. `false` without a compactor.
-    pub may_gain: AtomicBool,
+    pub may_free_memory: AtomicBool,
     /// Whether compression has been behind for longer than [`BEHIND_MS_MAX`].
-    is_outrun: AtomicBool,
+    has_pause_timed_out: AtomicBool,
     /// Whether blocks are being moved out of half-empty pages.
     pub is_defragmenting: AtomicBool,
     /// Whether the process grows faster than it is defragmented.
-    is_overgrown: AtomicBool,
+    throttles_clients: AtomicBool,
     /// The compactor's thread. It is unparked when keys are evicted, because the process may be growing.
     pub thread: OnceLock<Thread>,
     /// How often the compactor has published its state.
@@ -103,13 +103,13 @@ impl Memory {
 
     /// Whether clients that send much have to call [`Memory::await_defragmentation`].
     #[inline]
-    pub fn is_overgrown(&self) -> bool {
-        self.compaction.is_overgrown.load(Relaxed)
+    pub fn throttles_clients(&self) -> bool {
+        self.compaction.throttles_clients.load(Relaxed)
     }
 
     /// Waits until the compactor has caught up with the growth of the process, for about `SLOWED_MS_MAX` at most.
     pub async fn await_defragmentation(&self) {
-        for _ in (0..SLOWED_MS_MAX).take_while(|_| self.is_overgrown()) {
+        for _ in (0..SLOWED_MS_MAX).take_while(|_| self.throttles_clients()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -120,7 +120,7 @@ impl Memory {
         let (state, limit_bytes) = (&self.compaction, self.limit_bytes.load(Relaxed));
         let is_full = limit_bytes > 0 && self.held().by_keys() * 100 / limit_bytes >= BEHIND_FROM_PERCENT;
         state.thread.get().filter(|_| is_full).inspect(|thread| thread.unpark());
-        is_full && state.may_gain.load(Relaxed) && !state.is_outrun.load(Relaxed)
+        is_full && state.may_free_memory.load(Relaxed) && !state.has_pause_timed_out.load(Relaxed)
     }
 
     /// Blocks until there is room, or until the compactor finds nothing more to compress, for about ten seconds at
@@ -128,8 +128,8 @@ impl Memory {
     pub fn await_compression(&self) -> bool {
         const WAITS_MAX: usize = 10_000;
         let (state, asked_at) = (&self.compaction, self.compaction.decisions.load(Acquire));
-        let may_gain = || state.decisions.load(Acquire) < asked_at + 2 || state.may_gain.load(Relaxed);
-        for _ in (0..WAITS_MAX).take_while(|_| self.room_bytes() == 0 && may_gain()) {
+        let may_free_memory = || state.decisions.load(Acquire) < asked_at + 2 || state.may_free_memory.load(Relaxed);
+        for _ in (0..WAITS_MAX).take_while(|_| self.room_bytes() == 0 && may_free_memory()) {
             state.thread.get().inspect(|thread| thread.unpark());
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -140,7 +140,7 @@ impl Memory {
     pub fn room_bytes(&self) -> u64 {
         match self.limit_bytes.load(Relaxed) {
             0 => u64::MAX,
-            bytes if self.pressure.has_owners() => bytes - super::pressure::margin_bytes(bytes),
+            bytes if self.pressure.has_incoming_streams() => bytes - super::pressure::margin_bytes(bytes),
             bytes => bytes,
         }
         .saturating_sub(self.held().by_keys())
@@ -162,17 +162,17 @@ impl Pages for Memory {
 #[derive(Debug, Default)]
 pub struct Policy {
     /// How many more bytes the compactor may scan at full speed without saving any by compression.
-    save_credit: u64,
-    /// The lowest memory use of the keys since `save_credit` was refilled. `has_saved`: compression has saved memory
+    compress_credit: u64,
+    /// The lowest memory use of the keys since `compress_credit` was refilled. `has_saved`: compression has saved memory
     /// since then.
-    least_bytes: u64,
+    key_bytes_min: u64,
     has_saved: bool,
     /// How many more bytes the compactor may scan without moving a block. `None`: it is not defragmenting.
     move_credit: Option<u64>,
     /// Resident memory when fragmentation was last found acceptable.
-    calm_bytes: u64,
+    accepted_resident_bytes: u64,
     /// Fragmented bytes that could not be reclaimed, and until when they are tolerated (ms).
-    stuck: (u64, u64),
+    tolerated_gaps: (u64, u64),
     /// When the compressor fell behind (ms).
     behind_since_ms: Option<u64>,
 }
@@ -195,26 +195,29 @@ impl Policy {
         let strings = match percent {
             _ if !settings.compresses => Strings::None,
             ALL_FROM_PERCENT.. => Strings::All,
-            REPLICAS_FROM_PERCENT.. if memory.pressure.has_owners() => Strings::OfReplicas,
+            REPLICAS_FROM_PERCENT.. if memory.pressure.has_incoming_streams() => Strings::OfReplicas,
             _ => Strings::None,
         };
-        self.least_bytes = self.least_bytes.min(held.by_keys());
-        let has_grown = self.has_saved && held.by_keys() > self.least_bytes + limit_bytes / GROWTH_SHARE;
+        self.key_bytes_min = self.key_bytes_min.min(held.by_keys());
+        let has_grown = self.has_saved && held.by_keys() > self.key_bytes_min + limit_bytes / GROWTH_DIVISOR;
         // New strings may be compressible, so grant credit for another full pass.
         if has_grown || percent < REPLICAS_FROM_PERCENT {
-            (self.save_credit, self.least_bytes, self.has_saved) = (round_bytes(limit_bytes), held.by_keys(), false);
+            (self.compress_credit, self.key_bytes_min, self.has_saved) =
+                (round_bytes(limit_bytes), held.by_keys(), false);
         }
-        state.may_gain.store(settings.compresses && (strings != Strings::All || self.save_credit > 0), Relaxed);
+        state
+            .may_free_memory
+            .store(settings.compresses && (strings != Strings::All || self.compress_credit > 0), Relaxed);
 
-        let is_saving = strings == Strings::All && self.save_credit > 0;
+        let is_saving = strings == Strings::All && self.compress_credit > 0;
         let is_behind = is_saving && percent >= BEHIND_FROM_PERCENT;
-        let was_paused = self.behind_since_ms.is_some() && !state.is_outrun.load(Relaxed);
+        let was_paused = self.behind_since_ms.is_some() && !state.has_pause_timed_out.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
         // Above the limit, the pause of slot transfers needs no timeout: compression or eviction ends it.
-        let is_outrun =
+        let has_pause_timed_out =
             percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
-        state.is_outrun.store(is_outrun, Relaxed);
-        if was_paused != (is_behind && !is_outrun) {
+        state.has_pause_timed_out.store(has_pause_timed_out, Relaxed);
+        if was_paused != (is_behind && !has_pause_timed_out) {
             memory.pressure.repeat_demand();
         }
         if is_saving {
@@ -234,10 +237,10 @@ impl Policy {
             }
             Some(gap_bytes)
         };
-        let is_overgrown = self.judge(process_bytes, allowed, gaps, now_ms);
-        state.is_overgrown.store(is_overgrown, Relaxed);
+        let throttles_clients = self.plan_defragmentation(process_bytes, allowed, gaps, now_ms);
+        state.throttles_clients.store(throttles_clients, Relaxed);
         // Holding a reserve evicts keys, so wait until compression can make no more room.
-        if is_overgrown && !state.may_gain.load(Relaxed) {
+        if throttles_clients && !state.may_free_memory.load(Relaxed) {
             memory.limit.lock().hold_reserve();
         }
         state.is_defragmenting.store(self.move_credit.is_some(), Relaxed);
@@ -246,29 +249,29 @@ impl Policy {
     }
 
     /// Decides whether to defragment. Returns whether to throttle clients. Measuring fragmentation takes some 50 µs.
-    fn judge(
+    fn plan_defragmentation(
         &mut self,
         process_bytes: u64,
         allowed_bytes: u64,
         gaps: impl FnOnce() -> Option<u64>,
         now_ms: u64,
     ) -> bool {
-        if self.stuck.0 > 0 && now_ms >= self.stuck.1 {
-            (self.stuck, self.calm_bytes) = Default::default();
+        if self.tolerated_gaps.0 > 0 && now_ms >= self.tolerated_gaps.1 {
+            (self.tolerated_gaps, self.accepted_resident_bytes) = Default::default();
         }
-        self.calm_bytes = self.calm_bytes.min(process_bytes + SLACK_BYTES);
-        let is_grown = self.move_credit.is_some() || process_bytes > self.calm_bytes + SLACK_BYTES;
+        self.accepted_resident_bytes = self.accepted_resident_bytes.min(process_bytes + SLACK_BYTES);
+        let is_grown = self.move_credit.is_some() || process_bytes > self.accepted_resident_bytes + SLACK_BYTES;
         let is_large = is_grown && process_bytes > allowed_bytes / 100 * DEFRAGMENT_FROM_PERCENT;
         let Some(gap_bytes) = is_large.then(gaps).flatten() else {
             self.move_credit = None;
             return false;
         };
         if self.move_credit == Some(0) {
-            self.stuck = (gap_bytes + SLACK_BYTES, now_ms + TOLERATED_MS);
+            self.tolerated_gaps = (gap_bytes + SLACK_BYTES, now_ms + TOLERATED_MS);
         }
-        let gap_bytes_max = (allowed_bytes / 100 + GAP_BYTES_MIN).max(self.stuck.0);
+        let gap_bytes_max = (allowed_bytes / 100 + GAP_BYTES_MIN).max(self.tolerated_gaps.0);
         if gap_bytes <= gap_bytes_max {
-            (self.move_credit, self.calm_bytes) = (None, process_bytes);
+            (self.move_credit, self.accepted_resident_bytes) = (None, process_bytes);
             return false;
         }
         self.move_credit.get_or_insert(MOVE_CREDIT_BYTES_MAX.min(allowed_bytes));
@@ -280,8 +283,8 @@ impl Policy {
         // An empty table costs time, too.
         let spent = work.visited_bytes.max(STEP_BYTES_MIN);
         let earned = (work.saved_bytes + work.sampled_bytes) * SAVE_CREDIT_FACTOR;
-        self.save_credit =
-            self.save_credit.saturating_add(earned).saturating_sub(spent).min(round_bytes(task.limit_bytes));
+        self.compress_credit =
+            self.compress_credit.saturating_add(earned).saturating_sub(spent).min(round_bytes(task.limit_bytes));
         self.has_saved |= work.saved_bytes > 0;
         if let Some(credit) = &mut self.move_credit {
             // A collection counts as only a few scanned bytes. Charge a minimum per step, so that a full pass over
@@ -294,14 +297,14 @@ impl Policy {
 
     /// Drops the remaining compression credit, because the compactor has scanned all strings.
     pub fn give_up(&mut self) {
-        self.save_credit = 0;
+        self.compress_credit = 0;
     }
 
     /// How long to rest after work that took `worked`, on a node with `threads` workers.
     pub fn rest(&self, task: Task, worked: Duration, threads: usize) -> Duration {
-        let threads = threads.clamp(1, THREADS_SHARE as usize) as u32;
-        let is_worthwhile = self.save_credit > 0 || task.defragments;
-        if is_worthwhile { worked * (THREADS_SHARE - threads) / threads } else { worked * FRUITLESS_REST_FACTOR }
+        let threads = threads.clamp(1, WORKERS_PER_CORE as usize) as u32;
+        let is_worthwhile = self.compress_credit > 0 || task.defragments;
+        if is_worthwhile { worked * (WORKERS_PER_CORE - threads) / threads } else { worked * FRUITLESS_REST_FACTOR }
             .min(REST_MAX)
     }
 }
@@ -315,7 +318,7 @@ mod tests {
 
     /// Whether the policy defragments, and whether it slows clients, at a limit of 200 MiB.
     fn verdict(policy: &mut Policy, process_mib: u64, gap_mib: u64, now_ms: u64) -> (bool, bool) {
-        let slows = policy.judge(process_mib * MIB, 200 * MIB, || Some(gap_mib * MIB), now_ms);
+        let slows = policy.plan_defragmentation(process_mib * MIB, 200 * MIB, || Some(gap_mib * MIB), now_ms);
         (policy.move_credit.is_some(), slows)
     }
 

@@ -95,7 +95,7 @@ impl Memory {
     }
 
     /// The numbers of keys that the thread has yet to free, and that it has freed.
-    pub fn keys_in_background(&self) -> (usize, usize) {
+    pub fn lazy_free_counts(&self) -> (usize, usize) {
         let work = self.freeing.work.lock();
         (work.pending_keys, work.freed_keys)
     }

@@ -19,9 +19,9 @@ use super::Memory;
 
 /// Writes other than pushes may exceed the limit by `maxmemory` divided by this. A consumer records each job that it
 /// has popped, in a hash or a sorted set. If that failed, the job would be lost, and the queue would never drain.
-const RESERVE_SHARE: u64 = 16;
-/// The scan completes one pass for every `maxmemory / ROUND_SHARE` written bytes.
-const ROUND_SHARE: u64 = 32;
+const RESERVE_DIVISOR: u64 = 16;
+/// The scan completes one pass for every `maxmemory / ROUND_DIVISOR` written bytes.
+const ROUND_DIVISOR: u64 = 32;
 /// The maximum number of scan steps per call. They take a few milliseconds.
 const STEPS_MAX: u64 = 2048;
 /// The approximate memory overhead of a new key, beyond the bytes of its request.
@@ -32,7 +32,7 @@ pub(super) struct Kept {
     tally: Mutex<Tally>,
     bytes: AtomicU64,
     /// The written bytes for which the scan has not advanced yet.
-    unpaid_bytes: AtomicU64,
+    unscanned_bytes: AtomicU64,
 }
 
 fn is_beyond_share(settings: &Settings, bytes: u64) -> bool {
@@ -87,8 +87,8 @@ impl Memory {
     /// # Errors
     /// The kept keys would exceed their share and the reserve.
     pub fn check_kept_growth(&self, settings: &Settings, bytes: usize) -> CommandResult {
-        self.kept.unpaid_bytes.fetch_add(bytes as u64, Relaxed);
-        let reserve_bytes = settings.maxmemory_bytes / RESERVE_SHARE;
+        self.kept.unscanned_bytes.fetch_add(bytes as u64, Relaxed);
+        let reserve_bytes = settings.maxmemory_bytes / RESERVE_DIVISOR;
         if is_beyond_share(settings, (self.kept_bytes() + bytes as u64).saturating_sub(reserve_bytes)) {
             Err(CommandError::KeptKeysFull)
         } else {
@@ -100,16 +100,16 @@ impl Memory {
     /// Does nothing while another thread scans.
     #[inline(never)]
     pub fn measure_kept(&self, store: &Store, settings: &Settings, steps_min: u64) {
-        let Kept { tally, bytes, unpaid_bytes } = &self.kept;
+        let Kept { tally, bytes, unscanned_bytes } = &self.kept;
         let Some(mut tally) = tally.try_lock() else { return };
         if settings.keep.is_empty() || settings.maxmemory_bytes == 0 {
             *tally = Tally::default();
         } else {
-            let round_bytes = settings.maxmemory_bytes / ROUND_SHARE;
+            let round_bytes = settings.maxmemory_bytes / ROUND_DIVISOR;
             let step_bytes = (round_bytes / tally.steps_per_round()).max(1);
-            let due = unpaid_bytes.fetch_min(round_bytes, Relaxed).min(round_bytes) / step_bytes;
+            let due = unscanned_bytes.fetch_min(round_bytes, Relaxed).min(round_bytes) / step_bytes;
             let steps = (0..due.max(steps_min).min(STEPS_MAX)).take_while(|_| tally.step(store, &settings.keep));
-            unpaid_bytes.fetch_sub(due.min(steps.count() as u64) * step_bytes, Relaxed);
+            unscanned_bytes.fetch_sub(due.min(steps.count() as u64) * step_bytes, Relaxed);
         }
         bytes.store(tally.bytes(), Relaxed);
     }

@@ -36,16 +36,16 @@ const SMALL_BYTES: u64 = 24 * 1024 * 1024;
 const PERCENT_MIN: u64 = 70;
 
 /// The excess is averaged over about this many measurements.
-const LOOKS: u64 = 16;
+const SMOOTHING_TICKS: u64 = 16;
 
-/// The reserve for defragmentation is `maxmemory` divided by this. It is held for `RESERVE_LOOKS` measurements.
-const RESERVE_SHARE: u64 = 32;
-const RESERVE_LOOKS: u32 = 100;
+/// The reserve for defragmentation is `maxmemory` divided by this. It is held for `RESERVE_TICKS` measurements.
+const RESERVE_DIVISOR: u64 = 32;
+const RESERVE_TICKS: u32 = 100;
 
-/// Extra memory that is allowed during membership changes. It lasts for `BONUS_LOOKS` measurements after the last
+/// Extra memory that is allowed during membership changes. It lasts for `BONUS_TICKS` measurements after the last
 /// change of a slot.
 const BONUS_BYTES: u64 = 8 * 1024 * 1024;
-const BONUS_LOOKS: u32 = 30;
+const BONUS_TICKS: u32 = 30;
 
 /// Computes the effective memory limit.
 #[derive(Debug, Default)]
@@ -57,9 +57,9 @@ pub(super) struct Limit {
     resident_bytes: u64,
     tolerated_bytes: u64,
     excess_bytes: u64,
-    reserve_looks: u32,
+    reserve_ticks: u32,
     bonus_bytes: u64,
-    bonus_looks: u32,
+    bonus_ticks: u32,
     /// The cap that follows from the container's limit: see `ceiling`.
     cap_bytes: Option<u64>,
 }
@@ -68,7 +68,7 @@ impl Limit {
     /// Sets the memory of the node before it has any keys.
     pub(super) fn set_empty(&mut self, bytes: u64) {
         self.empty_bytes = bytes.min(EMPTY_BYTES_MAX);
-        self.tolerated_bytes = self.tolerated_bytes.max(self.goal());
+        self.tolerated_bytes = self.tolerated_bytes.max(self.tolerated_bytes_min());
     }
 
     /// Sets `maxmemory`. A new value resets the excess and the bonus, and tolerates the memory that is resident now.
@@ -76,54 +76,54 @@ impl Limit {
         if bytes != self.maxmemory_bytes {
             self.maxmemory_bytes = bytes;
             (self.excess_bytes, self.bonus_bytes) = (0, 0);
-            self.tolerated_bytes = self.resident_bytes.max(self.goal());
+            self.tolerated_bytes = self.resident_bytes.max(self.tolerated_bytes_min());
         }
     }
 
     /// Updates the smoothed excess from a measurement of resident memory, and counts down the reserve's time. Called
     /// once per tick.
-    pub(super) fn look(&mut self, resident_bytes: u64) {
+    pub(super) fn record_resident(&mut self, resident_bytes: u64) {
         self.resident_bytes = resident_bytes;
-        self.reserve_looks = self.reserve_looks.saturating_sub(1);
+        self.reserve_ticks = self.reserve_ticks.saturating_sub(1);
         // Tolerate less as soon as pages were returned to the system, but leave room for small fluctuations.
         let lowered = self.tolerated_bytes.min(resident_bytes + resident_bytes / 32);
-        self.tolerated_bytes = lowered.max(self.goal());
+        self.tolerated_bytes = lowered.max(self.tolerated_bytes_min());
         let excess = resident_bytes.saturating_sub(self.tolerated_bytes);
-        self.excess_bytes = (self.excess_bytes * (LOOKS - 1) + excess) / LOOKS;
+        self.excess_bytes = (self.excess_bytes * (SMOOTHING_TICKS - 1) + excess) / SMOOTHING_TICKS;
     }
 
     /// Lowers the limit by the reserve for a while. Called while the process grows faster than it is defragmented.
     pub(super) fn hold_reserve(&mut self) {
-        self.reserve_looks = RESERVE_LOOKS;
+        self.reserve_ticks = RESERVE_TICKS;
     }
 
     /// Raises the limit by `BONUS_BYTES` if the node is more than three quarters full. On an emptier node only new keys
     /// would use the bonus.
     pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
         if used_bytes > self.maxmemory_bytes / 4 * 3 {
-            (self.bonus_bytes, self.bonus_looks) = (BONUS_BYTES, BONUS_LOOKS);
+            (self.bonus_bytes, self.bonus_ticks) = (BONUS_BYTES, BONUS_TICKS);
         }
     }
 
     pub(super) fn prolong_bonus(&mut self) {
-        if self.bonus_looks > 0 {
-            self.bonus_looks = BONUS_LOOKS;
+        if self.bonus_ticks > 0 {
+            self.bonus_ticks = BONUS_TICKS;
         }
     }
 
     /// Whether a bonus or a reserve ends after some more measurements.
     pub(super) fn is_counting_looks(&self) -> bool {
-        self.bonus_looks > 0 || self.reserve_looks > 0
+        self.bonus_ticks > 0 || self.reserve_ticks > 0
     }
 
     /// Takes back the unused part of the bonus. Called with each measurement.
     pub(super) fn trim_bonus(&mut self, needed_bytes: u64) {
-        self.bonus_looks = self.bonus_looks.saturating_sub(1);
+        self.bonus_ticks = self.bonus_ticks.saturating_sub(1);
         self.repay_bonus(self.uncapped_bytes().saturating_sub(needed_bytes));
     }
 
     pub(super) fn repay_bonus(&mut self, bytes: u64) {
-        if self.bonus_looks == 0 {
+        if self.bonus_ticks == 0 {
             self.bonus_bytes = self.bonus_bytes.saturating_sub(bytes).min(BONUS_BYTES / 2);
         }
     }
@@ -152,7 +152,7 @@ impl Limit {
             return 0;
         }
         let least = self.maxmemory_bytes / 100 * PERCENT_MIN;
-        let reserve_bytes = if self.reserve_looks > 0 { self.maxmemory_bytes / RESERVE_SHARE } else { 0 };
+        let reserve_bytes = if self.reserve_ticks > 0 { self.maxmemory_bytes / RESERVE_DIVISOR } else { 0 };
         self.maxmemory_bytes.saturating_sub(reserve_bytes.max(2 * self.excess_bytes)).max(least)
             + self.allowance_bytes(self.maxmemory_bytes)
             + self.bonus_bytes
@@ -172,7 +172,7 @@ impl Limit {
     }
 
     /// The resident memory that is always tolerated.
-    fn goal(&self) -> u64 {
+    fn tolerated_bytes_min(&self) -> u64 {
         self.maxmemory_bytes / 100 * TOLERATED_PERCENT + self.empty_bytes + self.bonus_bytes + TOLERATED_BYTES
     }
 }
@@ -194,7 +194,7 @@ mod tests {
     fn usual_fragmentation_leaves_the_limit_alone() {
         let mut limit = limit(100 * MIB);
         for resident in [20, 60, 100, 108, 109, 107] {
-            limit.look(resident * MIB);
+            limit.record_resident(resident * MIB);
             assert_eq!(limit.bytes(), 100 * MIB);
         }
     }
@@ -202,15 +202,15 @@ mod tests {
     #[test]
     fn a_lower_maxmemory_asks_for_no_more_than_the_difference() {
         let mut limit = limit(100 * MIB);
-        limit.look(110 * MIB);
+        limit.record_resident(110 * MIB);
         limit.set_maxmemory(50 * MIB);
         // Evictions free few pages at first. New entries fill the gaps, and older pages become empty.
         for resident in (60..=110).rev() {
-            limit.look(resident * MIB);
+            limit.record_resident(resident * MIB);
             assert_eq!(limit.bytes(), 50 * MIB);
         }
         // Memory that was returned to the system is not tolerated again.
-        (0..100).for_each(|_| limit.look(70 * MIB));
+        (0..100).for_each(|_| limit.record_resident(70 * MIB));
         assert!(limit.bytes() < 45 * MIB);
     }
 
@@ -218,13 +218,13 @@ mod tests {
     fn excess_lowers_the_limit_slowly_and_within_bounds() {
         let mut limit = limit(100 * MIB);
         // 10 MiB more than tolerated.
-        limit.look(119 * MIB);
+        limit.record_resident(119 * MIB);
         assert!((98 * MIB..100 * MIB).contains(&limit.bytes()));
-        (0..200).for_each(|_| limit.look(119 * MIB));
+        (0..200).for_each(|_| limit.record_resident(119 * MIB));
         assert!((79 * MIB..82 * MIB).contains(&limit.bytes()), "{}", limit.bytes());
-        (0..200).for_each(|_| limit.look(500 * MIB));
+        (0..200).for_each(|_| limit.record_resident(500 * MIB));
         assert_eq!(limit.bytes(), 70 * MIB);
-        (0..500).for_each(|_| limit.look(100 * MIB));
+        (0..500).for_each(|_| limit.record_resident(100 * MIB));
         assert!(limit.bytes() > 99 * MIB);
     }
 
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn without_maxmemory_there_is_no_limit() {
         let mut limit = limit(0);
-        limit.look(1000 * MIB);
+        limit.record_resident(1000 * MIB);
         assert_eq!(limit.bytes(), 0);
     }
 }

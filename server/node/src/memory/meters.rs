@@ -33,7 +33,7 @@ const STACK_LEN: usize = 8 * 1024 * 1024;
 const DRIFT_BYTES_MAX: u64 = 4096;
 
 /// The number of threads with their own counters. Further threads share one.
-const PLACES: usize = 256;
+const OWN_METERS_MAX: usize = 256;
 
 /// The counters of a thread.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ pub(super) struct Meters {
     /// The memory of the replication streams' queues.
     pub(super) backlog: Arc<Backlog>,
     /// The memory of other in-flight buffers: see [`Charge`](super::budget::Charge).
-    passing_bytes: AtomicUsize,
+    in_flight_buffer_bytes: AtomicUsize,
 }
 
 /// The allocator's counters of one thread.
@@ -105,18 +105,18 @@ impl Counters {
 impl Default for Meters {
     fn default() -> Self {
         Self {
-            places: (0..PLACES).map(|_| CachePadded::default()).collect(),
+            places: (0..OWN_METERS_MAX).map(|_| CachePadded::default()).collect(),
             taken: AtomicUsize::new(0),
             shared: CachePadded::default(),
             backlog: Arc::default(),
-            passing_bytes: AtomicUsize::new(0),
+            in_flight_buffer_bytes: AtomicUsize::new(0),
         }
     }
 }
 
 /// The node's memory at one moment, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Held {
+pub(super) struct MemoryUse {
     /// All allocated memory.
     pub(super) total: u64,
     /// The buffers of clients.
@@ -125,7 +125,7 @@ pub(super) struct Held {
     pub(super) queued: u64,
 }
 
-impl Held {
+impl MemoryUse {
     /// The part that `maxmemory` limits.
     pub(super) fn by_keys(self) -> u64 {
         self.total.saturating_sub(self.clients + self.queued)
@@ -133,15 +133,15 @@ impl Held {
 }
 
 impl Meters {
-    pub(super) fn sum(&self) -> Held {
-        let taken = self.taken.load(Relaxed).min(PLACES);
+    pub(super) fn sum(&self) -> MemoryUse {
+        let taken = self.taken.load(Relaxed).min(OWN_METERS_MAX);
         let (mut total, mut clients) = (0, 0);
         for place in self.places[..taken].iter().chain([&self.shared]) {
             total += place.held.load(Relaxed);
             clients += place.clients.load(Relaxed);
         }
-        let queued = (self.backlog.bytes() + self.passing_bytes.load(Relaxed)) as u64;
-        Held { total: total.max(0) as u64, clients: clients.max(0) as u64, queued }
+        let queued = (self.backlog.bytes() + self.in_flight_buffer_bytes.load(Relaxed)) as u64;
+        MemoryUse { total: total.max(0) as u64, clients: clients.max(0) as u64, queued }
     }
 
     /// The bytes that this thread has allocated, and not freed, since it last published its count.
@@ -170,7 +170,11 @@ impl Meters {
     fn meter_for_life(&self) {
         let Some(counters) = Counters::of_this_thread() else { return };
         let place = self.taken.fetch_add(1, Relaxed);
-        METER.set(Some(if place < PLACES { Meter::Own { place, counters } } else { Meter::Shared { counters } }));
+        METER.set(Some(if place < OWN_METERS_MAX {
+            Meter::Own { place, counters }
+        } else {
+            Meter::Shared { counters }
+        }));
         self.publish();
     }
 
@@ -188,11 +192,11 @@ impl Meters {
 }
 
 /// While this exists, the memory that its thread allocates counts as the node's.
-pub struct Visit<'a> {
+pub struct MeterGuard<'a> {
     memory: &'a Memory,
 }
 
-impl Drop for Visit<'_> {
+impl Drop for MeterGuard<'_> {
     fn drop(&mut self) {
         self.memory.publish();
         METER.set(None);
@@ -234,12 +238,12 @@ impl Memory {
 
     /// Meters a thread that does not belong to the node, as long as the returned value exists. Returns `None` if the
     /// thread already has a meter, or if jemalloc's counters are not available.
-    pub fn visit(&self) -> Option<Visit<'_>> {
+    pub fn visit(&self) -> Option<MeterGuard<'_>> {
         if METER.get().is_some() {
             return None;
         }
         METER.set(Some(self.visiting_meter()?));
-        Some(Visit { memory: self })
+        Some(MeterGuard { memory: self })
     }
 
     fn visiting_meter(&self) -> Option<Meter> {
@@ -278,7 +282,7 @@ impl Memory {
     }
 
     #[inline]
-    pub(super) fn held(&self) -> Held {
+    pub(super) fn held(&self) -> MemoryUse {
         self.publish();
         self.meters.sum()
     }
@@ -312,11 +316,11 @@ impl Memory {
     }
 
     /// Records that the size of an in-flight buffer of this thread has changed. No keys are evicted for it.
-    pub fn count_passing(&self, before: usize, now: usize) {
+    pub fn count_in_flight(&self, before: usize, now: usize) {
         // Add before publishing and subtract afterwards, so that no other thread counts the buffer as memory of keys.
-        self.meters.passing_bytes.fetch_add(now.saturating_sub(before), Relaxed);
+        self.meters.in_flight_buffer_bytes.fetch_add(now.saturating_sub(before), Relaxed);
         self.publish();
-        self.meters.passing_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
+        self.meters.in_flight_buffer_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
         self.note_resized(before, now);
     }
 

@@ -55,22 +55,22 @@ const SAMPLES: usize = 16;
 const LONG_EVICTION_KEYS: u64 = 1024;
 
 /// The largest step by which the effective limit falls.
-const PORTION_BYTES: u64 = 256 * 1024;
+const LIMIT_STEP_BYTES: u64 = 256 * 1024;
 
 /// [`Memory::defer_excess`] raises the effective limit by at most the limit divided by this.
-const DEFERRED_SHARE: u64 = 32;
+const DEFERRED_DIVISOR: u64 = 32;
 
 /// Ticks that compression gets to make room before a lowered limit evicts keys.
 const GRACE_TICKS: u64 = 10;
 
-/// The most that [`Memory::note_unpacked`] adds to the limit for copied values that are not compressed yet.
+/// The most that [`Memory::note_uncompressed_copies`] adds to the limit for copied values that are not compressed yet.
 const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Without `maxmemory`, smaller cache sizes are simulated only if the node uses at least this much memory.
-pub(crate) const DIVISIBLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+pub(crate) const SHRINKABLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// The allocator of a process that belongs to one node.
 pub trait Allocator: Pages + Sync + std::fmt::Debug {
@@ -99,8 +99,8 @@ pub struct Memory {
     evicts: AtomicBool,
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
-    /// No eviction is attempted until this time: see [`Memory::evict_unless_futile`].
-    futile_until_ms: AtomicU64,
+    /// No eviction is attempted until this time: see [`Memory::evict_with_backoff`].
+    evict_backoff_until_ms: AtomicU64,
     /// Incremented while a single write evicts very many keys, so that the worker does not look stalled.
     pub(crate) long_evictions: AtomicU64,
     /// The highest measured use, for INFO.
@@ -156,7 +156,7 @@ impl Memory {
             .limit
             .lock()
             .bytes_at(factor)
-            .unwrap_or(if factor < 1.0 && used >= DIVISIBLE_BYTES_MIN as f64 { used * factor } else { f64::INFINITY });
+            .unwrap_or(if factor < 1.0 && used >= SHRINKABLE_BYTES_MIN as f64 { used * factor } else { f64::INFINITY });
         (limit - empty_bytes as f64).max(0.0) / (used - empty_bytes as f64).max(1.0)
     }
 
@@ -196,7 +196,7 @@ impl Memory {
     /// Whether the clients' buffers exceed `maxmemory-clients`.
     #[inline]
     #[must_use]
-    pub fn clients_have_too_much(&self) -> bool {
+    pub fn clients_exceed_limit(&self) -> bool {
         let bytes_max = self.client_bytes_max.load(Relaxed);
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
@@ -247,11 +247,14 @@ impl Memory {
             if self.freeing.await_progress() {
                 continue;
             }
-            let has_failed = !self.evict_unless_futile(ks, settings, rng);
+            let has_failed = !self.evict_with_backoff(ks, settings, rng);
             if has_failed && ks.store().release_flushed_keys() && !self.exceeds_limit_by(8) {
                 return true;
             }
-            if has_failed && self.pressure.has_owners() && scope_of(settings.maxmemory_policy) == Some(Scope::All) {
+            if has_failed
+                && self.pressure.has_incoming_streams()
+                && scope_of(settings.maxmemory_policy) == Some(Scope::All)
+            {
                 // This node holds only replicas, and their owners are about to evict. Let the write proceed.
                 return true;
             }
@@ -271,27 +274,27 @@ impl Memory {
     /// memory.
     fn defer_excess(&self) {
         let (limit, used) = (self.limit.lock(), self.held().by_keys());
-        if used > self.limit_bytes.load(Relaxed) + 4 * PORTION_BYTES && !limit.is_capped() {
-            self.limit_bytes.fetch_max(used.min(limit.bytes() + limit.bytes() / DEFERRED_SHARE), Relaxed);
+        if used > self.limit_bytes.load(Relaxed) + 4 * LIMIT_STEP_BYTES && !limit.is_capped() {
+            self.limit_bytes.fetch_max(used.min(limit.bytes() + limit.bytes() / DEFERRED_DIVISOR), Relaxed);
         }
     }
 
     /// Tries to evict one key, and returns whether it did. Backs off after a failure: if all keys have kept prefixes, a
     /// search scans the whole store in vain, so failed searches get at most 10 % of the time.
-    fn evict_unless_futile(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
+    fn evict_with_backoff(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         if settings.keep.prefixes.is_empty() {
             return evict_one(ks, settings, None, rng);
         }
         let began_ms = clock::boot_ms();
-        let has_evicted = began_ms >= self.futile_until_ms.load(Relaxed) && evict_one(ks, settings, None, rng);
+        let has_evicted = began_ms >= self.evict_backoff_until_ms.load(Relaxed) && evict_one(ks, settings, None, rng);
         if !has_evicted {
-            self.futile_until_ms.fetch_max(began_ms + 10 * (clock::boot_ms() - began_ms), Relaxed);
+            self.evict_backoff_until_ms.fetch_max(began_ms + 10 * (clock::boot_ms() - began_ms), Relaxed);
         }
         has_evicted
     }
 
     /// Records the current memory use as the empty node's baseline, which does not count against a small `maxmemory`.
-    pub fn note_empty(&self) {
+    pub fn record_baseline(&self) {
         let mut limit = self.limit.lock();
         limit.set_empty(self.held().by_keys());
         self.limit_bytes.store(limit.bytes(), Relaxed);
@@ -321,7 +324,7 @@ impl Memory {
         let Some(gap_bytes) = self.is_limited().then(gap_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
         limit.trim_bonus(held.by_keys() + 2 * pressure::margin_bytes(held.by_keys()));
-        limit.look(held.by_keys() + gap_bytes);
+        limit.record_resident(held.by_keys() + gap_bytes);
         // A lower limit takes effect in steps: see `lower_limit`.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
@@ -349,7 +352,7 @@ impl Memory {
 
     /// Raises the effective limit for copied or loaded keys, which arrive uncompressed, so that they cause no
     /// evictions. The limit falls again as they are compressed. Does nothing if this node has no compressed values.
-    pub fn note_unpacked(&self, store: &Store) {
+    pub fn note_uncompressed_copies(&self, store: &Store) {
         let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
         let needed = self.held().by_keys() + 2 * pressure::margin_bytes(now);
         let next = needed.min(limit.bytes() + UNPACKED_BYTES_MAX);
@@ -364,7 +367,7 @@ impl Memory {
     fn follow_compression(&self) {
         let limit = self.limit.lock();
         let now = self.limit_bytes.load(Relaxed);
-        let margin = if self.pressure.has_owners() { 2 * pressure::margin_bytes(now) } else { 0 };
+        let margin = if self.pressure.has_incoming_streams() { 2 * pressure::margin_bytes(now) } else { 0 };
         let next = (self.held().by_keys() + margin).max(limit.bytes());
         if next < now {
             self.limit_bytes.store(next, Relaxed);
@@ -381,23 +384,23 @@ impl Memory {
         if now <= wanted {
             return false;
         }
-        if self.compaction.may_gain.load(Relaxed)
+        if self.compaction.may_free_memory.load(Relaxed)
             && self.grace_ticks.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
         {
             return false;
         }
-        if self.pressure.has_owners() {
+        if self.pressure.has_incoming_streams() {
             // Take one step per tick, smaller than the margin, so that the owners of this node's replicas evict their
             // shares too.
             let (margin, used) = (pressure::margin_bytes(now), self.held().by_keys());
             let next = now.min(used + margin).saturating_sub(margin / 2);
             // Cap the step. On a large node the owners need many ticks to evict half a margin, and the next local write
             // would have to evict in their place.
-            let next = next.max(now.min(used).saturating_sub(2 * PORTION_BYTES));
+            let next = next.max(now.min(used).saturating_sub(2 * LIMIT_STEP_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;
         }
-        let next = now.min(self.held().by_keys()).saturating_sub(PORTION_BYTES).max(wanted);
+        let next = now.min(self.held().by_keys()).saturating_sub(LIMIT_STEP_BYTES).max(wanted);
         self.limit_bytes.store(next, Relaxed);
         true
     }

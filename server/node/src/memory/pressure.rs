@@ -35,13 +35,13 @@ const SHARE_MAX: f64 = 0.05;
 const ROUND_KEYS_MAX: f64 = 4096.0;
 /// Each tick multiplies the number of evictions expected from owners by this. Some never arrive: an owner may have
 /// died, or have no key to evict.
-const AWAITED_PER_TICK: f64 = 0.95;
+const AWAITED_DECAY_PER_TICK: f64 = 0.95;
 /// From this percentage of its own limit on, an owner would soon have to evict anyway.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// A node's request to the owners of its replicas to evict keys.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Demand {
+pub struct EvictionDemand {
     /// The running total of the requested fractions of keys. [`SHARE_ALL`] means 100 %.
     pub shares: u64,
     /// Whether the node has no room for further writes.
@@ -52,9 +52,9 @@ pub struct Demand {
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
     /// The current eviction request. Each incoming replication stream has a receiver.
-    demand: watch::Sender<Demand>,
+    demand: watch::Sender<EvictionDemand>,
     /// No other lock is taken while it is held.
-    balance: Mutex<Balance>,
+    balance: Mutex<PendingEvictions>,
     /// The keys that writes have evicted since the last round, because the margin was used up.
     evicted_by_writes: AtomicU64,
     has_full_replica: AtomicBool,
@@ -62,14 +62,14 @@ pub(super) struct Pressure {
 
 /// Evictions that were decided and have not happened yet, in keys.
 #[derive(Debug, Default)]
-struct Balance {
+struct PendingEvictions {
     /// Evictions expected from other owners.
     awaited: f64,
     /// Evictions that this node still has to make. Negative if its writes have evicted more than their share.
     own: f64,
 }
 
-impl Balance {
+impl PendingEvictions {
     /// Starts an eviction round that frees the fraction `excess` of the memory. Returns the fraction of keys to evict,
     /// and the number of this node's own keys to evict. `None`: too little excess remains after the evictions that are
     /// already expected.
@@ -89,7 +89,7 @@ impl Balance {
 
 impl Pressure {
     /// Whether this node has incoming replication streams.
-    pub(super) fn has_owners(&self) -> bool {
+    pub(super) fn has_incoming_streams(&self) -> bool {
         self.demand.receiver_count() > 0
     }
 
@@ -99,7 +99,7 @@ impl Pressure {
     }
 
     pub(super) fn note_evicted_by_write(&self) {
-        if self.has_owners() {
+        if self.has_incoming_streams() {
             self.evicted_by_writes.fetch_add(1, Relaxed);
         }
     }
@@ -111,9 +111,9 @@ pub(super) fn margin_bytes(limit_bytes: u64) -> u64 {
 }
 
 impl Memory {
-    /// Registers an incoming stream. It must call [`Memory::relieve`] after it has applied records, and after every
+    /// Registers an incoming stream. It must call [`Memory::relieve_pressure`] after it has applied records, and after every
     /// change of the demand.
-    pub fn demand(&self) -> watch::Receiver<Demand> {
+    pub fn demand(&self) -> watch::Receiver<EvictionDemand> {
         self.pressure.demand.subscribe()
     }
 
@@ -137,18 +137,18 @@ impl Memory {
     /// Lets the expected evictions decay. Wakes the incoming streams while memory is short, because they may all be
     /// idle.
     pub(super) fn tick_pressure(&self) {
-        self.pressure.balance.lock().awaited *= AWAITED_PER_TICK;
+        self.pressure.balance.lock().awaited *= AWAITED_DECAY_PER_TICK;
         let is_short = self.excess().is_some();
         self.pressure.demand.send_if_modified(|demand| is_short || demand.is_full);
     }
 
-    /// Whether [`Memory::relieve`] has something to do.
+    /// Whether [`Memory::relieve_pressure`] has something to do.
     pub fn needs_relief(&self) -> bool {
         self.excess().is_some() || self.pressure.demand.borrow().is_full
     }
 
     /// Evicts this node's share of keys, and updates the eviction request to the owners.
-    pub fn relieve(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) {
+    pub fn relieve_pressure(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) {
         let (share, is_full) = match scope_of(settings.maxmemory_policy) {
             Some(scope) => (self.run_round(scope, ks, settings, rng), self.must_evict()),
             None => (None, self.excess().is_some()),
@@ -175,7 +175,7 @@ impl Memory {
             balance.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
             balance.start_round(excess, census.keys as f64, census.held_keys as f64)?
         };
-        (0..count).all(|_| self.evict_unless_futile(ks, settings, rng));
+        (0..count).all(|_| self.evict_with_backoff(ks, settings, rng));
         Some(share)
     }
 

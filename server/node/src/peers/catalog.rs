@@ -101,7 +101,7 @@ pub type Configured = Vec<(Item, u64)>;
 
 /// The catalog of the cluster that a node was in before its start.
 #[derive(Clone)]
-pub struct Remembered {
+pub struct SavedCatalog {
     /// The cluster whose catalog this was.
     pub cluster: ClusterId,
     /// The latest change of each entry.
@@ -120,13 +120,13 @@ pub struct Catalog {
     own: BTreeMap<Item, String>,
     configured: Configured,
     /// Items that the node's configuration contained before the last restart or reload.
-    formerly_named: BTreeSet<Item>,
+    formerly_configured: BTreeSet<Item>,
     started_ms: u64,
     /// The cluster versions that this program speaks.
     versions: (u16, u16),
     /// The catalog saved by the previous run. It may be outdated, so it is set aside until the node has the current
     /// catalog.
-    remembered: Option<Remembered>,
+    remembered: Option<SavedCatalog>,
 }
 
 impl fmt::Debug for Catalog {
@@ -137,7 +137,7 @@ impl fmt::Debug for Catalog {
 
 /// The items that are part of the settings, with their values.
 fn items_of(settings: &Settings) -> BTreeMap<Item, String> {
-    let shared = parameters::all().filter(|parameter| parameter.is_of_cluster && parameter.name != SHIELD_RULES);
+    let shared = parameters::all().filter(|parameter| parameter.is_cluster_wide && parameter.name != SHIELD_RULES);
     let shared =
         shared.map(|parameter| ((Kind::Setting, parameter.name.to_owned()), parameter.get_for_catalog(settings)));
     let users = settings.users.iter().map(|user| ((Kind::User, user.name().to_string()), rules::describe(user)));
@@ -171,13 +171,13 @@ fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
 }
 
 /// The key of the entry that stores the hash of an item's configured value.
-fn marker_of((kind, name): &Item) -> Item {
+fn configured_hash_key((kind, name): &Item) -> Item {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
 /// The key of the entry that stores the version of the newest dropped tombstone of `kind`. The entry is sent only
 /// together with all users and rules. Release 0.1 forwards it unchanged.
-fn mark_of(kind: Kind) -> Item {
+fn tombstone_mark_key(kind: Kind) -> Item {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
 
@@ -214,7 +214,7 @@ impl Catalog {
             entries: BTreeMap::new(),
             own,
             configured,
-            formerly_named: BTreeSet::new(),
+            formerly_configured: BTreeSet::new(),
             started_ms,
             versions: settings.cluster.versions,
             remembered: None,
@@ -226,7 +226,7 @@ impl Catalog {
     pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<Item> {
         let own = items_of(settings);
         let has_other_password = own.get(&default_user()) != self.own.get(&default_user());
-        self.formerly_named.extend(self.configured.drain(..).map(|(item, _)| item));
+        self.formerly_configured.extend(self.configured.drain(..).map(|(item, _)| item));
         (self.own, self.configured) = (own, configured_in(settings));
         if has_other_password {
             self.started_ms = now_ms;
@@ -262,14 +262,14 @@ impl Catalog {
     /// Fills the missing entries from this node's settings. Called when the node starts a cluster.
     pub(crate) fn found(&mut self) {
         let version = Version { time: 1, node: self.node };
-        let markers = self.configured.iter().map(|(item, hash)| (marker_of(item), hash.to_string()));
+        let markers = self.configured.iter().map(|(item, hash)| (configured_hash_key(item), hash.to_string()));
         for (item, value) in self.own.clone().into_iter().chain(markers) {
             self.entries.entry(item.clone()).or_insert(Change { item, value: Some(value), version });
         }
     }
 
     /// Clears the entries, and sets the catalog of the node's previous run aside until `enter`.
-    pub(super) fn remember(&mut self, remembered: Remembered) {
+    pub(super) fn remember(&mut self, remembered: SavedCatalog) {
         self.entries.clear();
         self.remembered = Some(remembered);
     }
@@ -278,8 +278,8 @@ impl Catalog {
     /// the catalog from the saved one and from its configuration. Returns the items that have to be applied.
     pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<Item> {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
-        self.formerly_named.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
-        let Some(Remembered { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
+        self.formerly_configured.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
+        let Some(SavedCatalog { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
             if !is_founder {
                 return Vec::new();
             }
@@ -337,13 +337,18 @@ impl Catalog {
         let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
         let values = match LISTS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
             Some((kind, _)) => {
-                let is_removed = |item: &&Item| self.get(&marker_of(item)).is_some() && !self.own.contains_key(*item);
+                let is_removed =
+                    |item: &&Item| self.get(&configured_hash_key(item)).is_some() && !self.own.contains_key(*item);
                 let removed = self.names(*kind).filter(is_removed).filter(|_| hash.is_some());
-                removed.flat_map(|item| [(item.clone(), None), (marker_of(item), None)]).collect()
+                removed.flat_map(|item| [(item.clone(), None), (configured_hash_key(item), None)]).collect()
             }
             None => vec![(item.clone(), self.configured_value(item))],
         };
-        values.into_iter().chain([(marker_of(item), hash)]).map(|(item, value)| self.set(item, value, now_ms)).collect()
+        values
+            .into_iter()
+            .chain([(configured_hash_key(item), hash)])
+            .map(|(item, value)| self.set(item, value, now_ms))
+            .collect()
     }
 
     /// Returns an item's configured value. If the configuration sets only the default user's password, permissions set
@@ -363,18 +368,18 @@ impl Catalog {
     /// The items whose value in this node's configuration differs from the last configuration that the cluster agreed
     /// on.
     pub fn pending(&self) -> impl Iterator<Item = &(Item, u64)> {
-        self.configured.iter().filter(|(item, hash)| self.get(&marker_of(item)) != Some(&hash.to_string()))
+        self.configured.iter().filter(|(item, hash)| self.get(&configured_hash_key(item)) != Some(&hash.to_string()))
     }
 
     /// Whether an item was configured, and no command has changed it since.
     fn is_as_configured(&self, item: &Item) -> bool {
-        self.get(&marker_of(item))
+        self.get(&configured_hash_key(item))
             .is_some_and(|hash| self.get(item).is_none_or(|value| xxh3_64(value.as_bytes()).to_string() == hash))
     }
 
     /// The items that were removed from this node's configuration, and still have their configured value.
     pub fn removed(&self) -> impl Iterator<Item = &Item> {
-        self.formerly_named.iter().filter(|item| !names(&self.configured, item) && self.is_as_configured(item))
+        self.formerly_configured.iter().filter(|item| !names(&self.configured, item) && self.is_as_configured(item))
     }
 
     /// Gives the removed items their defaults, unless one of the `others` still names them.
@@ -384,7 +389,11 @@ impl Catalog {
         for item in Vec::from_iter(removed.cloned()) {
             tracing::warn!(?item, "no member has this in its configuration any more, so its default applies");
             if item == default_user() {
-                changes.push(self.set(removed_password(), self.get(&marker_of(&item)).map(str::to_owned), now_ms));
+                changes.push(self.set(
+                    removed_password(),
+                    self.get(&configured_hash_key(&item)).map(str::to_owned),
+                    now_ms,
+                ));
             }
             changes.extend(self.configure(&item, now_ms));
         }
@@ -397,7 +406,9 @@ impl Catalog {
         let is_undo = |(item, hash): &(Item, u64)| {
             let is_open =
                 *item == default_user() && self.get(item).is_some_and(|rules| split_passwords(rules).0 == ["nopass"]);
-            is_open && self.get(&marker_of(item)).is_none() && self.get(&removed_password()) == Some(&hash.to_string())
+            is_open
+                && self.get(&configured_hash_key(item)).is_none()
+                && self.get(&removed_password()) == Some(&hash.to_string())
         };
         let agreed = self
             .pending()
@@ -429,7 +440,9 @@ impl Catalog {
             items.extend(self.own.keys().filter(|item| item.0 != Kind::Setting && self.get(item).is_none()).cloned());
         }
         // Apply the default user again if its agreed configuration has changed: `with_own_password` depends on it.
-        items.extend(items.contains(&marker_of(&default_user())).then(default_user).filter(|_| self.is_known()));
+        items.extend(
+            items.contains(&configured_hash_key(&default_user())).then(default_user).filter(|_| self.is_known()),
+        );
         self.limit_tombstones();
         items
     }
@@ -437,7 +450,7 @@ impl Catalog {
     /// Removes deleted items whose tombstones are gone, from this catalog and from `theirs`. An item counts as deleted
     /// if the other side lacks it, and has dropped a newer tombstone. Returns the removed items.
     fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<Item> {
-        let (mark, mut dropped) = (mark_of(kind), Vec::new());
+        let (mark, mut dropped) = (tombstone_mark_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
             let stays = change.item.0 != kind || is_known || mark < Some(change.version);
             dropped.extend((!stays && change.value.is_some()).then(|| change.item.clone()));
@@ -471,8 +484,8 @@ impl Catalog {
             for (kind, version, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
                 self.entries.remove(&(*kind, name.clone()));
                 if LISTS.iter().any(|(listed, _)| listed == kind) {
-                    let new = Change { item: mark_of(*kind), value: Some(String::new()), version: *version };
-                    let mark = self.entries.entry(mark_of(*kind)).or_insert(new);
+                    let new = Change { item: tombstone_mark_key(*kind), value: Some(String::new()), version: *version };
+                    let mark = self.entries.entry(tombstone_mark_key(*kind)).or_insert(new);
                     mark.version = mark.version.max(*version);
                 }
             }
@@ -520,7 +533,7 @@ impl Catalog {
                     Ok(())
                 }
                 (Kind::Setting, Some(value)) => {
-                    match parameters::lookup(name).filter(|parameter| parameter.is_of_cluster) {
+                    match parameters::lookup(name).filter(|parameter| parameter.is_cluster_wide) {
                         Some(parameter) if parameter.get_for_catalog(settings) != value => {
                             let value = parameter.with_unit(value).unwrap_or_else(|| value.to_owned());
                             let shown = if parameter.is_secret { "(hidden)" } else { &value };
@@ -551,7 +564,7 @@ impl Catalog {
 
 /// Divides changes into messages. The first has all entries other than libraries and scripts, so that a node learns its
 /// users at once.
-pub(crate) fn in_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
+pub(crate) fn split_into_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
     let (mut messages, mut len) = (Vec::<Vec<Change>>::new(), 0);
     for change in changes {
         len += change.item.1.len() + change.value.as_ref().map_or(0, String::len);
@@ -698,7 +711,7 @@ mod tests {
         for (version_max, brought) in [(1, None), (2, Some(2))] {
             let mut returning = Member::new(2, &[]);
             let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
-            returning.0.remember(Remembered { cluster: ClusterId(1), changes, edited: Vec::new() });
+            returning.0.remember(SavedCatalog { cluster: ClusterId(1), changes, edited: Vec::new() });
             returning.learn(&Member::founder(&[]));
             let changes = returning.0.take_remembered(version_max);
             assert!(changes.iter().any(|change| change.item == user("u")));

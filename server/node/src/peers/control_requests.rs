@@ -19,7 +19,7 @@ pub struct ControlRequests {
     /// The node's cluster and its live members. `None`: the node is in no cluster yet.
     pub membership: Mutex<Option<Membership>>,
     /// How often `/readyz` has said that the node is leaving.
-    pub checks_refused: AtomicU64,
+    pub readyz_refusals: AtomicU64,
     /// The error message if the node exits with a failure: it could not hand off its slots, or load its snapshot.
     pub loss: std::sync::OnceLock<String>,
     /// Set if the node has stopped in order to join this other cluster.

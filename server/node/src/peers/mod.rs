@@ -121,7 +121,7 @@ impl Cluster {
     #[inline]
     #[must_use]
     pub fn may_write(&self) -> bool {
-        !self.routing.refuses()
+        !self.routing.refuses_writes()
     }
 }
 

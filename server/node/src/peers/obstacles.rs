@@ -10,7 +10,7 @@ use rondache_config::parameters::show_databases;
 use rondache_protocol::slot::WholeDatabases;
 use rondache_system::clock;
 
-use super::problems::{Problem, RECENT};
+use super::problems::{Problem, SHOW_EVENT_FOR};
 
 /// The maximum number of commands listed per database and remedy, and of clients listed per command.
 const NAMED_MAX: usize = 8;
@@ -127,7 +127,7 @@ const CHANGE: &str = "change the application: no setting makes this work in a cl
 impl Group {
     fn raise(&mut self, db: usize) {
         let now_ms = clock::boot_ms();
-        if std::mem::replace(&mut self.until_ms, now_ms + RECENT.as_millis() as u64) <= now_ms {
+        if std::mem::replace(&mut self.until_ms, now_ms + SHOW_EVENT_FOR.as_millis() as u64) <= now_ms {
             let Problem { what, remedy } = self.problem(db);
             tracing::warn!("{what}; {remedy}");
         }

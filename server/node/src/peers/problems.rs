@@ -18,9 +18,9 @@ use super::{
 };
 
 /// How long a problem is shown if its condition is checked at least once a second.
-pub const PRESENT: Duration = Duration::from_secs(3);
+pub const SHOW_ONGOING_FOR: Duration = Duration::from_secs(3);
 /// How long a problem is shown if it is a one-time event.
-pub const RECENT: Duration = Duration::from_mins(5);
+pub const SHOW_EVENT_FOR: Duration = Duration::from_mins(5);
 
 /// The largest number of problems. Further ones are dropped.
 const LEN_MAX: usize = 256;
@@ -220,7 +220,7 @@ mod tests {
     fn problem_is_listed_once_and_ends_by_itself() {
         let problems = Problems::default();
         problems.raise(Duration::ZERO, "over".to_owned(), "wait");
-        (0..2).for_each(|_| problems.raise(RECENT, "present".to_owned(), "act"));
+        (0..2).for_each(|_| problems.raise(SHOW_EVENT_FOR, "present".to_owned(), "act"));
         assert_eq!(problems.list(), [Problem { what: "present".to_owned(), remedy: "act".to_owned() }]);
     }
 }

@@ -25,7 +25,7 @@ use super::{bus::credentials::ClusterFacts, thread::net::ClusterNet};
 /// The first word of the file, and the version of the format.
 const MAGIC: &str = "rondache-cluster 1 ";
 /// Changes within this time are written together.
-const GATHERED_FOR: Duration = Duration::from_millis(200);
+const WRITE_DEBOUNCE: Duration = Duration::from_millis(200);
 /// How long a member that left or was forgotten is kept in the file. When a whole cluster is stopped node by node, the
 /// last node must still know the first.
 const FORMER_KEPT_MS: u64 = 24 * 3600 * 1000;
@@ -85,7 +85,7 @@ impl SavedCluster {
             Err(error) => return Err(error.into()),
         };
         let (head, body) = text.split_once('\n').ok_or(SavedError::Damaged)?;
-        if head != head_of(body) {
+        if head != header_line(body) {
             return Err(SavedError::Damaged);
         }
         serde_json::from_str(body).map(Some).map_err(|_| SavedError::Damaged)
@@ -97,7 +97,7 @@ impl SavedCluster {
     /// The directory cannot be written.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         let body = serde_json::to_string_pretty(self)?;
-        disk::replace_text(path, &format!("{}\n{body}", head_of(&body)))
+        disk::replace_text(path, &format!("{}\n{body}", header_line(&body)))
     }
 
     /// Updates the members from the view, and keeps former members for a while.
@@ -126,7 +126,7 @@ impl SavedCluster {
 }
 
 /// The file's header line, with the checksum of `body`.
-pub fn head_of(body: &str) -> String {
+pub fn header_line(body: &str) -> String {
     format!("{MAGIC}{:016x}", xxhash_rust::xxh3::xxh3_64(body.as_bytes()))
 }
 
@@ -166,13 +166,13 @@ pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: P
         if net.view.changed().await.is_err() {
             return;
         }
-        tokio::time::sleep(GATHERED_FOR).await;
+        tokio::time::sleep(WRITE_DEBOUNCE).await;
     }
 }
 
 /// The file in which a node saves its cluster.
 #[derive(Debug)]
-pub struct SavedAt {
+pub struct ClusterFile {
     /// The file.
     pub path: PathBuf,
     /// The file's content when the node started.

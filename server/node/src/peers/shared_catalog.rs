@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
-    catalog::{Catalog, Change, Configured, Item, Kind, Remembered, in_messages, version_entry},
-    version::{self, Rise},
+    catalog::{Catalog, Change, Configured, Item, Kind, SavedCatalog, split_into_messages, version_entry},
+    version::{self, UpgradeTimer},
 };
 
 /// How long a changed library is left out of catalog sync. The command that changes it runs on every member, and would
 /// fail at a member that already got the library from the catalog.
 const CODE_SETTLING_MS: u64 = 2_000;
 /// How long a command waits for a quorum.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A message between the catalogs of two members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,9 +68,9 @@ struct State {
     unsent: BTreeMap<Item, Change>,
     /// Libraries and scripts that have not been applied yet. Bound: one entry per item.
     code: BTreeSet<Item>,
-    /// When each live member was first seen, by the boot clock. `settling_ms` has the times of recent library changes.
-    met_ms: BTreeMap<Identity, u64>,
-    settling_ms: BTreeMap<Item, u64>,
+    /// When each live member was first seen, by the boot clock. `library_changed_ms` has the times of recent library changes.
+    first_seen_ms: BTreeMap<Identity, u64>,
+    library_changed_ms: BTreeMap<Item, u64>,
     /// The number of the latest quorum read that a command has requested. `sent_round` is the latest that was sent.
     round: u64,
     sent_round: u64,
@@ -80,9 +80,9 @@ struct State {
     quorum: usize,
     live: usize,
     /// The highest cluster version that at least half of the live members support.
-    version_of_half: u16,
+    version_max_of_half: u16,
     is_founder: bool,
-    rise: Rise,
+    rise: UpgradeTimer,
 }
 
 impl SharedCatalog {
@@ -91,16 +91,16 @@ impl SharedCatalog {
             catalog,
             unsent: BTreeMap::new(),
             code: BTreeSet::new(),
-            met_ms: BTreeMap::new(),
-            settling_ms: BTreeMap::new(),
+            first_seen_ms: BTreeMap::new(),
+            library_changed_ms: BTreeMap::new(),
             round: 0,
             sent_round: 0,
             answers: BTreeMap::new(),
             quorum: 1,
             live: 1,
-            version_of_half: version::FIRST,
+            version_max_of_half: version::FIRST,
             is_founder: false,
-            rise: Rise::default(),
+            rise: UpgradeTimer::default(),
         };
         let [has_news, has_changed, has_code] = std::array::from_fn(|_| Notify::new());
         Self { state: Mutex::new(state), has_answers: Condvar::new(), has_news, has_changed, has_code }
@@ -117,7 +117,7 @@ impl SharedCatalog {
     }
 
     /// Keeps the catalog of an earlier run, for the case that the node finds that cluster again.
-    pub fn remember(&self, remembered: Remembered) {
+    pub fn remember(&self, remembered: SavedCatalog) {
         self.state.lock().catalog.remember(remembered);
     }
 
@@ -150,7 +150,7 @@ impl SharedCatalog {
         let (mut state, value) = (self.state.lock(), text.map(code_as_value));
         if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
             if item.0 == Kind::Library && state.live > 1 {
-                state.settling_ms.insert(item.clone(), clock::boot_ms());
+                state.library_changed_ms.insert(item.clone(), clock::boot_ms());
             }
             state.catalog.set(item, value, clock::unix_ms());
             self.has_changed.notify_one();
@@ -173,7 +173,7 @@ impl SharedCatalog {
 
     /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if no quorum answers.
     pub(crate) fn read_from_quorum(&self) -> bool {
-        let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_PATIENCE);
+        let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_TIMEOUT);
         state.round += 1;
         let round = state.round;
         self.has_news.notify_one();
@@ -209,9 +209,9 @@ impl SharedCatalog {
     }
 
     /// Takes the messages for all other members: the unsent changes, and the request of a new quorum read.
-    pub fn take_news(&self) -> Outbox {
+    pub fn take_outgoing(&self) -> Outbox {
         let state = &mut *self.state.lock();
-        let mut news: Outbox = in_messages(state.unsent.values())
+        let mut news: Outbox = split_into_messages(state.unsent.values())
             .into_iter()
             .map(|changes| (None, CatalogMessage::Changes(changes)))
             .collect();
@@ -231,10 +231,10 @@ impl SharedCatalog {
     pub fn see(&self, view: &View) {
         let mut state = self.state.lock();
         (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
-        state.version_of_half = version::spoken_by_half(view);
+        state.version_max_of_half = version::supported_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
-        let met = |member| (member, state.met_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));
-        state.met_ms = view.live().map(|member| met(member.info.identity)).collect();
+        let met = |member| (member, state.first_seen_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));
+        state.first_seen_ms = view.live().map(|member| met(member.info.identity)).collect();
         self.has_answers.notify_all();
     }
 
@@ -244,7 +244,7 @@ impl SharedCatalog {
         match message {
             CatalogMessage::Changes(changes) => {
                 let mut items = state.catalog.merge(changes);
-                let remembered = state.catalog.take_remembered(state.version_of_half);
+                let remembered = state.catalog.take_remembered(state.version_max_of_half);
                 if !remembered.is_empty() {
                     items.extend(state.catalog.merge(remembered.clone()));
                     self.send(state, remembered);
@@ -253,12 +253,13 @@ impl SharedCatalog {
                 Vec::new()
             }
             CatalogMessage::Compare { digest, round } => {
-                state.settling_ms.retain(|_, changed_ms| clock::boot_ms() < *changed_ms + CODE_SETTLING_MS);
-                let met_ms = state.met_ms.get(&from).copied().unwrap_or(u64::MAX);
-                let is_sent =
-                    |change: &&Change| state.settling_ms.get(&change.item).is_none_or(|at_ms| *at_ms < met_ms);
+                state.library_changed_ms.retain(|_, changed_ms| clock::boot_ms() < *changed_ms + CODE_SETTLING_MS);
+                let first_seen_ms = state.first_seen_ms.get(&from).copied().unwrap_or(u64::MAX);
+                let is_sent = |change: &&Change| {
+                    state.library_changed_ms.get(&change.item).is_none_or(|at_ms| *at_ms < first_seen_ms)
+                };
                 let differs = state.catalog.is_known() && digest != state.catalog.digest();
-                let changes = in_messages(state.catalog.changes().filter(|change| differs && is_sent(change)));
+                let changes = split_into_messages(state.catalog.changes().filter(|change| differs && is_sent(change)));
                 let end = CatalogMessage::Compared { round, configured: state.catalog.configured().clone() };
                 changes.into_iter().map(CatalogMessage::Changes).chain([end]).map(|reply| (Some(from), reply)).collect()
             }

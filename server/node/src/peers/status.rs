@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     problems::Problem,
     routing::{Route, Routing},
-    survey::Pulse,
+    survey::RecentTraffic,
 };
 
 /// The release of this program.
@@ -173,7 +173,7 @@ pub struct MemberStatus {
     pub clock_skew_ms: Option<i64>,
     /// The member's recent traffic, if known.
     #[serde(skip)]
-    pub pulse: Option<Pulse>,
+    pub pulse: Option<RecentTraffic>,
 }
 
 /// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
@@ -354,7 +354,7 @@ impl ClusterStatus {
     }
 
     /// The recent traffic figures of the other live members, and this node's `own`.
-    pub fn pulses(&self, own: Pulse) -> Vec<Pulse> {
+    pub fn pulses(&self, own: RecentTraffic) -> Vec<RecentTraffic> {
         let others = self.known_members().filter(|(place, member)| *place != self.myself && !member.state.is_gone());
         others.filter_map(|(_, member)| member.pulse).chain([own]).collect()
     }
@@ -595,7 +595,7 @@ pub struct Report {
     /// The member's clock (Unix time in ms).
     pub now_ms: u64,
     /// The member's recent traffic.
-    pub pulse: Pulse,
+    pub pulse: RecentTraffic,
 }
 
 /// Counters, for metrics.

@@ -4,11 +4,11 @@ use rondache_store::sample::{Family, HotKey};
 use serde::{Deserialize, Serialize};
 
 use super::problems::Problem;
-use crate::advice::Observed;
+use crate::advice::NodeObservation;
 
 /// A member's traffic in the last seconds. It is part of each of its reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulse {
+pub struct RecentTraffic {
     /// The interval that `commands`, `hits`, `misses` and `loads_saved` cover.
     pub elapsed_ms: u64,
     /// Executed commands.
@@ -22,7 +22,7 @@ pub struct Pulse {
     /// The median and the 99th percentile of the commands' execution times. `None`: none was timed.
     pub latency_ns: Option<[u64; 2]>,
     /// The results of the member's samples.
-    pub observed: Observed,
+    pub observed: NodeObservation,
 }
 
 /// A query for the console's data between members, or its reply.
@@ -44,7 +44,7 @@ pub struct Details {
     /// The member's name.
     pub name: String,
     /// The results of its samples.
-    pub observed: Observed,
+    pub observed: NodeObservation,
     pub(crate) families: Vec<Family>,
     /// The member's most read keys.
     pub hot_keys: Vec<HotKey>,

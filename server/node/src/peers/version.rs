@@ -33,18 +33,18 @@ pub fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
 /// A restarted node may raise the cluster to the version in its files, but no higher than this. Members that do not
 /// support that version have missed the upgrade, and exit. The cap keeps a node that upgraded alone from shutting down
 /// most of the cluster.
-pub(super) fn spoken_by_half(view: &View) -> u16 {
+pub(super) fn supported_by_half(view: &View) -> u16 {
     let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
     versions.sort_unstable();
     versions.get(versions.len() / 2).copied().unwrap_or(FIRST)
 }
 
-/// [`Rise::due`] is called every second. After a longer gap the node was frozen, and its view may be out of date.
+/// [`UpgradeTimer::due`] is called every second. After a longer gap the node was frozen, and its view may be out of date.
 const GAP_MS_MAX: u64 = 5_000;
 
 /// Decides when the version rises.
 #[derive(Debug, Default)]
-pub(super) struct Rise {
+pub(super) struct UpgradeTimer {
     /// The members at the last call of `due`, if all were alive and supported a higher version.
     members: Vec<Identity>,
     /// The time of the last call of `due`, and since when all `members` have been alive without interruption.
@@ -52,7 +52,7 @@ pub(super) struct Rise {
     since_ms: u64,
 }
 
-impl Rise {
+impl UpgradeTimer {
     /// The version to which the cluster has to rise now, if any. `delay_ms`: `upgrade-delay`. `now_ms` is monotonic.
     ///
     /// The delay restarts whenever a member is down, because that member may be rolling back to the previous release.
@@ -96,12 +96,12 @@ mod tests {
     #[test]
     fn one_new_member_outweighs_one_old_member_but_not_two() {
         let members = [(1, 2, Health::Alive), (2, 1, Health::Alive), (3, 1, Health::Alive)];
-        assert_eq!([2, 3].map(|len| spoken_by_half(&view(&members[..len]))), [2, 1]);
+        assert_eq!([2, 3].map(|len| supported_by_half(&view(&members[..len]))), [2, 1]);
     }
 
     /// The first of these seconds in which version 1 rises to 2, with a delay of 10 s.
     fn second_of_rise(seconds: impl Iterator<Item = u64>, members_at: impl Fn(u64) -> Members<'static>) -> Option<u64> {
-        let (mut rise, mut held) = (Rise::default(), Rise::default());
+        let (mut rise, mut held) = (UpgradeTimer::default(), UpgradeTimer::default());
         seconds.into_iter().find(|second| {
             let view = view(members_at(*second));
             assert_eq!(held.due(1, &view, None, second * 1000), None);

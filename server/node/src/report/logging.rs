@@ -65,7 +65,7 @@ pub fn warn_without_effect(names: &[&str]) {
 
 /// Warns that `appendonly yes` gives frequent snapshots and no append-only file.
 pub fn warn_of_append_only(settings: &Settings) {
-    if settings.snapshots.wants_log {
+    if settings.snapshots.is_append_only {
         tracing::warn!(
             "'appendonly yes': there is no append-only file here. Instead a snapshot is saved every ten seconds, or less \
              often if it takes long, and a crash loses the writes since the last one"
@@ -75,7 +75,7 @@ pub fn warn_of_append_only(settings: &Settings) {
 
 /// Logs that the node accepts connections. Startup scripts wait for this line, and scripts written for Redis depend on
 /// its exact wording.
-pub fn say_ready(settings: &Settings) {
+pub fn log_ready(settings: &Settings) {
     let (threads, pid) = (settings.threads, std::process::id());
     let ready = if settings.as_redis.is_some() { "Ready" } else { "ready" };
     if !settings.unix_socket.is_empty() {
@@ -117,7 +117,7 @@ enum Incident {
 /// Logs misbehaving clients: each kind of incident at most once a minute per address.
 #[derive(Debug, Default)]
 pub struct Incidents {
-    quiet: Mutex<Quiet<Incident>>,
+    quiet: Mutex<LogRateLimiter<Incident>>,
 }
 
 impl Incidents {
@@ -147,7 +147,7 @@ impl Incidents {
     }
 
     fn is_due(&self, from: IpAddr, incident: Incident) -> bool {
-        self.quiet.lock().may_mention(from.to_canonical(), incident, clock::boot_ms())
+        self.quiet.lock().may_log(from.to_canonical(), incident, clock::boot_ms())
     }
 }
 
@@ -155,37 +155,37 @@ impl Incidents {
 // the disk with log lines.
 
 /// The time during which a source is not logged again.
-pub const SILENCE: Duration = Duration::from_secs(60);
+pub const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of sources and kinds that are remembered. Further ones are not logged.
 pub const SOURCES_MAX: usize = 1024;
 
 /// Rate-limits log lines by source address and kind of problem. `K` is the kind of problem. There must be few kinds.
 #[derive(Debug)]
-pub struct Quiet<K> {
-    mentioned_ms: HashMap<(IpAddr, K), u64>,
+pub struct LogRateLimiter<K> {
+    logged_ms: HashMap<(IpAddr, K), u64>,
 }
 
-impl<K> Default for Quiet<K> {
+impl<K> Default for LogRateLimiter<K> {
     fn default() -> Self {
-        Self { mentioned_ms: HashMap::new() }
+        Self { logged_ms: HashMap::new() }
     }
 }
 
-impl<K: Copy + Eq + Hash> Quiet<K> {
-    /// Returns whether to log a problem of `source` now. If so, suppresses that kind from that source for `SILENCE`.
+impl<K: Copy + Eq + Hash> LogRateLimiter<K> {
+    /// Returns whether to log a problem of `source` now. If so, suppresses that kind from that source for `LOG_REPEAT_INTERVAL`.
     /// `now_ms` may come from any monotonic clock.
-    pub(crate) fn may_mention(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
+    pub(crate) fn may_log(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
         let source = (source, kind);
-        let silence_ms = SILENCE.as_millis() as u64;
-        if self.mentioned_ms.len() >= SOURCES_MAX {
-            self.mentioned_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < silence_ms);
+        let silence_ms = LOG_REPEAT_INTERVAL.as_millis() as u64;
+        if self.logged_ms.len() >= SOURCES_MAX {
+            self.logged_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < silence_ms);
         }
-        let known = self.mentioned_ms.get(&source).copied();
+        let known = self.logged_ms.get(&source).copied();
         let is_due = known.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= silence_ms);
-        let may = is_due && (known.is_some() || self.mentioned_ms.len() < SOURCES_MAX);
+        let may = is_due && (known.is_some() || self.logged_ms.len() < SOURCES_MAX);
         if may {
-            self.mentioned_ms.insert(source, now_ms);
+            self.logged_ms.insert(source, now_ms);
         }
         may
     }
@@ -199,28 +199,28 @@ mod tests {
 
     #[test]
     fn source_is_logged_once_a_minute() {
-        let (mut quiet, source) = (Quiet::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
-        assert!(quiet.may_mention(source, (), 1000));
-        assert!(!quiet.may_mention(source, (), 60_999));
-        assert!(quiet.may_mention(source, (), 61_000));
+        let (mut quiet, source) = (LogRateLimiter::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert!(quiet.may_log(source, (), 1000));
+        assert!(!quiet.may_log(source, (), 60_999));
+        assert!(quiet.may_log(source, (), 61_000));
     }
 
     #[test]
     fn other_kinds_of_the_same_source_are_logged() {
-        let (mut quiet, source) = (Quiet::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
-        assert!(quiet.may_mention(source, "garbage", 0));
-        assert!(quiet.may_mention(source, "another secret", 1));
-        assert!(!quiet.may_mention(source, "garbage", 2));
+        let (mut quiet, source) = (LogRateLimiter::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert!(quiet.may_log(source, "garbage", 0));
+        assert!(quiet.may_log(source, "another secret", 1));
+        assert!(!quiet.may_log(source, "garbage", 2));
     }
 
     #[test]
     fn sources_beyond_the_limit_are_not_logged_until_others_expire() {
-        let mut quiet = Quiet::default();
+        let mut quiet = LogRateLimiter::default();
         let source = |index: u32| IpAddr::V4(Ipv4Addr::from_bits(index));
         for index in 0..SOURCES_MAX as u32 {
-            assert!(quiet.may_mention(source(index), (), 0));
+            assert!(quiet.may_log(source(index), (), 0));
         }
-        assert!(!quiet.may_mention(source(5000), (), 1));
-        assert!(quiet.may_mention(source(5000), (), 60_000));
+        assert!(!quiet.may_log(source(5000), (), 1));
+        assert!(quiet.may_log(source(5000), (), 60_000));
     }
 }

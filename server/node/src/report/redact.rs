@@ -8,7 +8,7 @@ use rondache_request::args::Args;
 pub(crate) const REPLACEMENT: &[u8] = b"(redacted)";
 
 /// Whether the argument at `index` is a secret.
-pub(crate) fn hides(spec: &CommandSpec, args: &Args<'_>, index: usize) -> bool {
+pub(crate) fn is_secret_arg(spec: &CommandSpec, args: &Args<'_>, index: usize) -> bool {
     match spec.subcommand(args.get(1)).map_or(spec.secrets, |(_, subcommand)| subcommand.secrets) {
         SecretArgs::From(first) => index >= usize::from(first),
         SecretArgs::AfterAuth => (index.saturating_sub(2).max(2)..index).any(|before| args.is(before, "auth")),

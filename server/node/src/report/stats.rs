@@ -247,7 +247,7 @@ impl Stats {
     }
 
     /// Counts an event outside of a batch. Any thread may call it.
-    pub fn in_background(&self, count: impl FnOnce(&WorkerStats)) {
+    pub fn count_outside_batch(&self, count: impl FnOnce(&WorkerStats)) {
         count(self.background.lock().get_or_insert_with(|| self.register()));
     }
 

@@ -17,7 +17,7 @@ use std::sync::{Arc, atomic::Ordering};
 use rondache_acl::user::User;
 use rondache_config::settings::Settings;
 use rondache_protocol::{
-    bus::forward::{Manner, Patience, Preface},
+    bus::forward::{Patience, Preface, RequestOptions},
     resp::{request::RequestLimits, writer::RespVersion},
 };
 use rondache_request::keys::Slots;
@@ -83,7 +83,7 @@ pub struct Login {
     /// The version of the users that `user` was looked up in.
     pub users_version: u64,
     /// Whether the last allowed call still has to be written to the audit log.
-    pub is_audited: bool,
+    pub needs_audit_line: bool,
 }
 
 /// The connection options that the client has set.
@@ -269,7 +269,7 @@ impl Session {
     }
 
     /// The address and the name of the client, also if it is connected to another node.
-    pub fn client_shown(&self) -> (String, String) {
+    pub fn client_addr_and_name(&self) -> (String, String) {
         match self.remote.preface.as_ref().and_then(|preface| preface.client.as_ref()) {
             Some((addr, name)) => (addr.to_string(), name.clone()),
             None => (self.client.shown_addrs().0, self.client.facts.lock().name.clone()),
@@ -310,7 +310,7 @@ impl Session {
     /// Whether only commands about subscriptions are allowed. In RESP2 a client cannot distinguish messages from other
     /// replies.
     #[must_use]
-    pub fn is_listening_only(&self) -> bool {
+    pub fn is_resp2_subscriber(&self) -> bool {
         self.pushes.subscriptions.is_some() && self.resp == RespVersion::V2
     }
 
@@ -331,7 +331,7 @@ impl Session {
 
     /// Adopts the connection state (database, protocol, modes) that came with a remote request. `origin` identifies the
     /// sending worker.
-    pub fn take_manner(&mut self, manner: &Manner, origin: u64) {
+    pub fn adopt_request_options(&mut self, manner: &RequestOptions, origin: u64) {
         self.pushes.tracked_by = manner.is_tracked.then_some((origin, manner.client));
         self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
         self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
@@ -350,7 +350,7 @@ impl Session {
 
 /// Returns whether the client wants no reply to the current command, and advances CLIENT REPLY SKIP. Call it exactly
 /// once per command.
-pub fn take_silence(session: &mut Session) -> bool {
+pub fn take_reply_suppression(session: &mut Session) -> bool {
     let (is_silent, next) = match session.modes.reply_mode {
         ReplyMode::On => return false,
         ReplyMode::Off => (true, ReplyMode::Off),

@@ -138,7 +138,7 @@ impl Node {
 
 /// A node's records about its clients' logins and calls.
 #[derive(Debug)]
-pub struct Records {
+pub struct AccessRecords {
     /// ACL LOG.
     pub log: AccessLog,
     /// The audit log.
@@ -147,7 +147,7 @@ pub struct Records {
     pub(crate) failed_logins: Mutex<FailedLogins>,
 }
 
-impl Records {
+impl AccessRecords {
     /// Empty records, which follow changes of the settings.
     #[must_use]
     pub(crate) fn new(settings: &SettingsCell) -> Self {

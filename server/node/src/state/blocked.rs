@@ -22,7 +22,7 @@ use rondache_request::{
     timeout::TimeoutReply,
 };
 use rondache_store::{
-    keyspace::{Circumstances, Keyspace, Written},
+    keyspace::{CommandContext, Keyspace, Written},
     shield::tally::Wait,
     waiters::{Ticket, Waiter},
 };
@@ -47,7 +47,7 @@ pub struct BlockedCommand {
     /// The client that waits.
     pub client: Arc<Client>,
     /// The context of the command's first attempt. A retry of a remote request finds the reply by the write id in it.
-    pub circumstances: Circumstances,
+    pub circumstances: CommandContext,
     /// The command's position among blocked clients: see [`BlockedCommands::take_turn`].
     pub turn: u64,
     /// The protocol version of its reply.
@@ -59,11 +59,11 @@ pub struct BlockedCommand {
     /// The request, which runs again when a key changes.
     pub args: OwnedArgs,
     /// Whether the arguments differ from those that the client has sent.
-    pub is_resolved: bool,
+    pub has_rewritten_args: bool,
     /// The keys that it waits for.
     pub keys: Vec<Box<[u8]>>,
     /// Whether the command also runs again when a key is deleted or gets another type.
-    pub needs_keys: bool,
+    pub wakes_on_delete: bool,
     /// The reply if no key is ready in time.
     pub on_timeout: TimeoutReply,
     /// Set if the command waits for another client's load.
@@ -190,7 +190,7 @@ impl BlockedCommands {
         let mut needed: HashMap<(usize, &[u8]), bool> = HashMap::new();
         for waiting in &all {
             for key in &waiting.keys {
-                *needed.entry((waiting.circumstances.db, key)).or_default() |= waiting.needs_keys;
+                *needed.entry((waiting.circumstances.db, key)).or_default() |= waiting.wakes_on_delete;
             }
         }
         (needed.len(), needed.values().filter(|is_needed| **is_needed).count())
@@ -201,7 +201,7 @@ impl BlockedCommands {
     pub fn unblock(&self, stats: &Stats, client_id: u64, with_error: bool) -> bool {
         let Some((ticket, waiting)) = self.of_client(client_id) else { return false };
         self.end(ticket, &waiting, |reply| {
-            stats.in_background(|stats| stats.count_call(waiting.command));
+            stats.count_outside_batch(|stats| stats.count_call(waiting.command));
             if with_error {
                 reply.raw(UNBLOCKED);
             } else {
@@ -222,7 +222,7 @@ impl BlockedCommands {
             && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.circumstances.db)
         {
             self.end(ticket, &waiting, |reply| {
-                stats.in_background(|stats| stats.count_rejection(Some(waiting.command), &error));
+                stats.count_outside_batch(|stats| stats.count_rejection(Some(waiting.command), &error));
                 reply.error(error.to_string());
             });
         }
@@ -297,7 +297,7 @@ impl Blocked {
                     deadline = None;
                     self.time_out(node);
                 }
-                () = node.cluster.routing.wait_beyond(seen) => {}
+                () = node.cluster.routing.wait_for_change(seen) => {}
             }
         }
     }
@@ -312,7 +312,7 @@ impl Blocked {
     /// Ends the wait with the timeout's reply, unless another reply is on its way.
     pub fn time_out(&self, node: &Node) {
         self.end(node, |reply| {
-            node.stats.in_background(|stats| stats.count_call(self.waiting.command));
+            node.stats.count_outside_batch(|stats| stats.count_call(self.waiting.command));
             self.waiting.write_timeout(reply);
         });
     }
@@ -332,7 +332,7 @@ impl Blocked {
 
     /// Whether anything that the client sends ends the wait.
     #[must_use]
-    pub fn yields_to_input(&self) -> bool {
+    pub fn ends_on_client_input(&self) -> bool {
         self.waiting.load.is_some()
     }
 
@@ -372,15 +372,15 @@ impl Blocked {
 
     /// Whether another node must get the command as [`Blocked::request`] encodes it, and not as the client has sent it.
     #[must_use]
-    pub fn is_resolved(&self) -> bool {
-        self.waiting.is_resolved
+    pub fn has_rewritten_args(&self) -> bool {
+        self.waiting.has_rewritten_args
     }
 
     /// Encodes the command as a request with `rest_ms` as its timeout. A read that waits for a load is encoded
     /// unchanged.
     #[must_use]
     pub fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
-        if self.yields_to_input() {
+        if self.ends_on_client_input() {
             let mut request = Vec::new();
             rondache_request::encode::write_request(self.waiting.args.as_args().from(0), &mut request);
             return request;

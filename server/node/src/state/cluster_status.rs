@@ -18,7 +18,7 @@ use crate::peers::{
 };
 
 /// How long the count of keys waits for shards that commands have locked.
-const COUNT_PATIENCE: Duration = Duration::from_millis(100);
+const COUNT_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The number of keys on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Node {
     }
 
     fn try_count_keys(&self) -> Option<KeyCounts> {
-        let deadline = Instant::now() + COUNT_PATIENCE;
+        let deadline = Instant::now() + COUNT_LOCK_TIMEOUT;
         let mut counts = KeyCounts::default();
         for shard in 0..SHARDS {
             let shard = self.store.lock_until(shard, deadline)?;

@@ -31,14 +31,14 @@ use rondache_request::{
 use rondache_script::Scripts;
 use rondache_store::{
     Store,
-    keyspace::{Circumstances, Keyspace, invalidation::Invalidation},
+    keyspace::{CommandContext, Keyspace, invalidation::Invalidation},
     types::hashing::{self, HashKeys},
 };
 use rondache_system::{clock, secret::secret_u64};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::{access::Records, blocked::BlockedCommands};
+use self::{access::AccessRecords, blocked::BlockedCommands};
 use crate::{
     clients::{client::Clients, hub, pause},
     memory,
@@ -104,7 +104,7 @@ pub struct Node {
     /// Rate-limited log lines about misbehaving clients.
     pub incidents: logging::Incidents,
     /// ACL LOG, and the audit log.
-    pub records: Records,
+    pub records: AccessRecords,
     /// Notified after every change of the settings, for effects that cannot be applied where the change was made.
     pub settings_changed: Notify,
     /// Cancelled when the node must stop.
@@ -120,7 +120,7 @@ pub struct Node {
 impl Node {
     /// Access to the keys for the node's own work.
     pub fn keyspace(&self) -> Keyspace<'_> {
-        Keyspace::new(&self.store, &self.hub, Circumstances::at(clock::unix_ms()))
+        Keyspace::new(&self.store, &self.hub, CommandContext::at(clock::unix_ms()))
     }
 
     /// A node with an empty store, and without threads and sockets.
@@ -133,7 +133,7 @@ impl Node {
         // Has no effect if the process already runs another node: its collections use the existing keys.
         let _ = hashing::set_keys(HashKeys { fast: secret_u64(), strong: [secret_u64(), secret_u64()] });
         let started_ms = clock::unix_ms();
-        let records = Records::new(&settings);
+        let records = AccessRecords::new(&settings);
         let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
         let store = Store::new(secret_u64());
         let whole = settings.load().cluster.whole_databases;
@@ -209,7 +209,7 @@ impl Node {
             return;
         }
         noted.push(hash);
-        let (addr, client) = session.client_shown();
+        let (addr, client) = session.client_addr_and_name();
         let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
         let client = if client.is_empty() { session.client.facts.lock().lib_name.clone() } else { client };
         let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
@@ -231,14 +231,14 @@ impl Node {
     /// Whether commands need special checks: for MONITOR, for CLIENT PAUSE, because a script has run for too long, or
     /// while a snapshot is loaded.
     #[inline]
-    pub fn watches_commands(&self) -> bool {
+    pub fn needs_command_checks(&self) -> bool {
         self.hub.has_monitors() || self.pause.is_set() || self.scripts.busy.is_busy() || self.snapshots.is_loading()
     }
 
     /// Sends a command to MONITOR before it runs, unless it is an admin command or flagged to be skipped. RESET first
     /// ends the client's own MONITOR.
     #[cold]
-    pub fn observe_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+    pub fn monitor_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
         if spec.connection == ConnectionEffect::Resets {
             // For RESET, MONITOR's line would be written after the reply, where the client expects the next reply.
             self.hub.monitors.remove(&session.client);
@@ -252,7 +252,7 @@ impl Node {
 
     /// Sends to MONITOR a command that a script calls, or the command that starts a script.
     #[cold]
-    pub fn show_nested(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+    pub fn monitor_script_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
         match spec.flags.contains(Flags::RUNS_COMMANDS) {
             true => self.show(session, &session.client.shown_addrs().0, spec, args),
             false => self.show(session, &"lua", spec, args),
@@ -262,7 +262,7 @@ impl Node {
     fn show(&self, session: &Session, source: &dyn std::fmt::Display, spec: &'static CommandSpec, args: &Args<'_>) {
         let words = args.from(0).enumerate().map(|(index, arg)| {
             // Do not show users' names and passwords.
-            if redact::hides(spec, args, index) { redact::REPLACEMENT } else { arg }
+            if redact::is_secret_arg(spec, args, index) { redact::REPLACEMENT } else { arg }
         });
         self.hub.monitors.show(clock::unix_us(), session.db, source, words);
     }

@@ -26,7 +26,7 @@ use crate::{peers::routing::guard::BEAT_INTERVAL_MS, report::stats::WorkerStats}
 /// A worker is stalled after this many times `suspicion-timeout` without progress, which is 3.6 s by default. It is not
 /// shorter, because a command on a big key may take seconds, and a failover costs more than that: all slots have to be
 /// copied back to the node.
-const SUSPICIONS: u64 = 3;
+const STALL_TIMEOUT_FACTOR: u64 = 3;
 
 /// The progress of all workers.
 #[derive(Debug, Default)]
@@ -89,13 +89,13 @@ impl StallWatch {
             looks_max = looks_max.max(*looks);
         }
         let still_ms = looks_max * BEAT_INTERVAL_MS;
-        let is_stalled = still_ms > SUSPICIONS * suspicion_ms;
+        let is_stalled = still_ms > STALL_TIMEOUT_FACTOR * suspicion_ms;
         progress.stalled_ms.store(if is_stalled { still_ms } else { 0 }, Relaxed);
         is_stalled
     }
 
     /// Checks the workers. While one is stalled, blocks the calling thread and all its tasks, unless `replicas` is 0.
-    pub fn stand_still_while_stalled(&mut self, node: &Node) {
+    pub fn block_while_stalled(&mut self, node: &Node) {
         // Idle workers beat only once in a round. One that misses its beat wakes the node.
         if node.activity.is_idle() {
             return self.seen.clear();
@@ -114,7 +114,7 @@ impl StallWatch {
         tracing::error!(
             "a worker has made no progress for {} ms: this node stops gossiping, so that other members take over its \
              slots; SLOWLOG will name the command",
-            SUSPICIONS * suspicion_ms
+            STALL_TIMEOUT_FACTOR * suspicion_ms
         );
         while is_stalled() {
             thread::sleep(Duration::from_millis(BEAT_INTERVAL_MS));
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     const SUSPICION_MS: u64 = 1000;
-    const LOOKS_MAX: u64 = SUSPICIONS * SUSPICION_MS / BEAT_INTERVAL_MS;
+    const LOOKS_MAX: u64 = STALL_TIMEOUT_FACTOR * SUSPICION_MS / BEAT_INTERVAL_MS;
 
     #[test]
     fn stalled_worker_is_detected_until_it_continues() {

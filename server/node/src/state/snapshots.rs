@@ -71,7 +71,7 @@ pub struct State {
     /// `Some(true)` after SHUTDOWN SAVE, `Some(false)` after SHUTDOWN NOSAVE, and `None` if neither was given.
     pub saves_at_end: Option<bool>,
     /// How the node has left its cluster.
-    pub parting: Option<Parting>,
+    pub parting: Option<ClusterExit>,
     /// For each client that waits for a save: the save's number, and when the client last polled. Bound: the
     /// connections.
     waiting: BTreeMap<u64, (u64, Instant)>,
@@ -79,7 +79,7 @@ pub struct State {
 
 /// How a node has left its cluster.
 #[derive(Debug)]
-pub enum Parting {
+pub enum ClusterExit {
     /// The node has left, and these members keep running.
     Left(Vec<Run>),
     /// The whole cluster has stopped.
@@ -106,7 +106,7 @@ impl State {
     }
 
     /// Whether a save runs that this client does not wait for.
-    pub fn is_saving_without(&self, client: u64) -> bool {
+    pub fn is_saving_for_others(&self, client: u64) -> bool {
         self.is_saving() && !self.waiting.contains_key(&client)
     }
 }

@@ -1,6 +1,6 @@
 //! Gathers what the console and `rondache advise` show, from this node and from the other members.
 //!
-//! Members send their details only on request, and at most once in `ROUND`. A member that does not
+//! Members send their details only on request, and at most once in `DETAILS_CACHED_FOR`. A member that does not
 //! answer in time is left out and named, so a report needs neither a quorum nor an owner for every slot.
 
 use std::{
@@ -23,21 +23,21 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Node;
 use crate::{
-    advice::{Advice, Observed, Reader, Shape},
+    advice::{Advice, ClusterShape, NodeObservation, ReportContext},
     peers::{
         bus::{control::Control, links::ControlLinks},
         routing::Route,
-        survey::{Details, KeyFacts, Pulse, RuleCounts, SlowCommand, SurveyMessage},
+        survey::{Details, KeyFacts, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage},
     },
     report::command_log::LoggedCommand,
 };
 
 /// How long the members' answers are cached, counted from the query.
-const ROUND: Duration = Duration::from_millis(1500);
+const DETAILS_CACHED_FOR: Duration = Duration::from_millis(1500);
 /// How long to wait for the members' answers.
 const PATIENCE: Duration = Duration::from_millis(700);
 /// A lookup waits this long for its key's shard. The shard of a hot key is often locked.
-const SHARD_PATIENCE: Duration = Duration::from_millis(200);
+const SHARD_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The statistics for the advice cover the current period and the one before. The first periods are short, so that the
 /// misses of a cold start soon stop counting.
 const PERIOD_MIN: Duration = Duration::from_mins(5);
@@ -63,17 +63,17 @@ pub struct Survey {
     /// Key lookups that wait for their owner's reply. Bound: one for each connection of the admin port.
     lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
     /// The beginnings of the current period, of the one before, and of the first.
-    periods: Mutex<Option<[Mark; 3]>>,
+    periods: Mutex<Option<[CountersAt; 3]>>,
     /// This node's latest traffic figures.
-    pub pulse: Mutex<Pulse>,
+    pub pulse: Mutex<RecentTraffic>,
 }
 
 /// The node's hits, misses and evictions at a moment.
 #[derive(Clone, Copy, Debug)]
-struct Mark(Instant, [u64; 3]);
+struct CountersAt(Instant, [u64; 3]);
 
 /// The details of all members that have answered, this node's first.
-pub struct Gathered {
+pub struct GatheredDetails {
     /// The reports of the members that have replied.
     pub members: Vec<Arc<Details>>,
     /// The names of the members that have not replied.
@@ -109,7 +109,7 @@ impl Survey {
 
     /// Frees answers that are too old.
     pub fn end_round(&self) {
-        self.round.lock().take_if(|(began, _)| began.elapsed() > ROUND);
+        self.round.lock().take_if(|(began, _)| began.elapsed() > DETAILS_CACHED_FOR);
     }
 }
 
@@ -133,9 +133,9 @@ fn slow_command(LoggedCommand { time_s, amount, args, .. }: LoggedCommand) -> Op
 }
 
 impl Node {
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> CountersAt {
         let reads = self.reads();
-        Mark(Instant::now(), [reads.hits, reads.misses, self.stats.sum(|worker| worker.evicted.get())])
+        CountersAt(Instant::now(), [reads.hits, reads.misses, self.stats.sum(|worker| worker.evicted.get())])
     }
 
     /// Resets the statistics for the advice. Called when the cluster's size has changed, or the node's counters were
@@ -148,7 +148,7 @@ impl Node {
     }
 
     /// Returns this node's statistics for the advice. Begins a new period if one is due.
-    pub fn observe(&self) -> Observed {
+    pub fn observe(&self) -> NodeObservation {
         let (now, settings) = (self.mark(), self.settings.load());
         let mut periods = self.survey.periods.lock();
         let periods = periods.get_or_insert([now; 3]);
@@ -156,9 +156,9 @@ impl Node {
             self.store.sampler().begin_period();
             *periods = [now, periods[0], periods[2]];
         }
-        let Mark(began, before) = periods[1];
+        let CountersAt(began, before) = periods[1];
         let [hits, misses, evicted] = std::array::from_fn(|at| now.1[at].saturating_sub(before[at]));
-        Observed {
+        NodeObservation {
             window_ms: began.elapsed().as_millis() as u64,
             hits,
             misses,
@@ -172,11 +172,11 @@ impl Node {
     }
 
     /// The number of live members that hold keys, and `replicas`.
-    pub fn shape(&self) -> Shape {
+    pub fn shape(&self) -> ClusterShape {
         let settings = self.settings.load();
         let status = self.cluster.status(&settings);
         let nodes = status.members.iter().filter(|member| !member.state.is_gone() && member.weight > 0).count();
-        Shape { nodes: nodes.max(1), replicas: settings.cluster.replicas }
+        ClusterShape { nodes: nodes.max(1), replicas: settings.cluster.replicas }
     }
 
     fn details(&self) -> Details {
@@ -227,7 +227,7 @@ impl Node {
 
     /// Returns the members' details, and asks for them if no recent answers are cached. `None`: replies are still
     /// outstanding, so the caller must retry shortly.
-    pub fn try_gather(&self) -> Option<Gathered> {
+    pub fn try_gather(&self) -> Option<GatheredDetails> {
         let peers = self.cluster.routing.peers();
         let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
         self.survey.end_round();
@@ -250,7 +250,7 @@ impl Node {
             let status = self.cluster.status(&self.settings.load());
             let silent =
                 status.members.iter().filter(|member| silent.contains(&member.id)).map(|member| member.name.clone());
-            Gathered {
+            GatheredDetails {
                 members: [self.details().into()].into_iter().chain(answers.into_values()).collect(),
                 silent: silent.collect(),
             }
@@ -258,11 +258,11 @@ impl Node {
     }
 
     /// The advice for the whole cluster, with the names that a user may see.
-    pub fn advise(&self, gathered: &Gathered, user: &User) -> Advice {
+    pub fn advise(&self, gathered: &GatheredDetails, user: &User) -> Advice {
         let settings = self.settings.load();
-        let observed: Vec<Observed> = gathered.members.iter().map(|member| member.observed).collect();
+        let observed: Vec<NodeObservation> = gathered.members.iter().map(|member| member.observed).collect();
         let mut advice = Advice::predict(self.shape(), &observed);
-        let reader = Reader {
+        let reader = ReportContext {
             may_see: &|name| may_read(user, None, name.as_bytes()),
             is_shielded: &|prefix| settings.shield.protecting(prefix.as_bytes()).is_some(),
             seed: crate::peers::own_addrs(&settings).client.to_string(),
@@ -279,7 +279,7 @@ impl Node {
         let mut ks = self.keyspace();
         ks.select(db);
         let key = ks.key(name);
-        if !ks.try_hold_one_for(key.shard(), SHARD_PATIENCE) || !self.cluster.routing.is_mine(key.slot) {
+        if !ks.try_hold_one_for(key.shard(), SHARD_LOCK_TIMEOUT) || !self.cluster.routing.is_mine(key.slot) {
             return None;
         }
         Some(ks.peek(&key).map(|entry| KeyFacts {

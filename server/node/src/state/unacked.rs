@@ -24,7 +24,7 @@ use super::Node;
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a reply waits for a best-effort acknowledgement: see `UnackedWrite::is_optional`.
-const OPTIONAL_PATIENCE: Duration = Duration::from_secs(1);
+const OPTIONAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The streams of a slot's replicas. The number is a position in the stream: a replica that has acknowledged it has the
 /// write.
@@ -116,7 +116,7 @@ impl UnackedWrite {
     ///   more are wanted, the earlier replicas still count.
     /// - The slot was taken from this node: the new owner may not have the write, so no acknowledgement counts any
     ///   more.
-    fn look_again(mut self, node: &Node) -> Vec<Self> {
+    fn refresh_replicas(mut self, node: &Node) -> Vec<Self> {
         if self.is_optional {
             return vec![self];
         }
@@ -151,7 +151,7 @@ pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Durati
         return;
     }
     let is_optional = unacked.iter().all(|write| write.is_optional);
-    let deadline = Instant::now() + if is_optional { patience.min(OPTIONAL_PATIENCE) } else { patience };
+    let deadline = Instant::now() + if is_optional { patience.min(OPTIONAL_ACK_TIMEOUT) } else { patience };
     let mut lost = Vec::new();
     loop {
         let until = deadline.min(Instant::now() + LOOK_INTERVAL);
@@ -159,7 +159,7 @@ pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Durati
         if confirmed.is_ok() || Instant::now() >= deadline {
             break;
         }
-        *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.look_again(node)).collect();
+        *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.refresh_replicas(node)).collect();
         lost.extend(unacked.extract_if(.., |write| write.is_lost));
     }
     unacked.append(&mut lost);

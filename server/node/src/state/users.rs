@@ -130,7 +130,7 @@ impl Node {
         if !listeners.is_empty() {
             self.hub.channels.for_each(|kind, name, client| {
                 let user = listeners.get(&client.id);
-                if user.is_some_and(|user| !user.may_listen(name, kind == Kind::Pattern)) {
+                if user.is_some_and(|user| !user.may_subscribe(name, kind == Kind::Pattern)) {
                     client.mailbox.close(CloseReason::Killed);
                 }
             });

@@ -7,7 +7,7 @@ use std::{
 
 use rondache_node::{
     memory::budget::{MEDIUM_BYTES_MAX, Overdraft, SMALL_BYTES_MAX},
-    session::take_silence,
+    session::take_reply_suppression,
 };
 use rondache_protocol::resp::{request::Step, writer::ReplyWriter};
 use rondache_request::error::CommandError;
@@ -27,7 +27,7 @@ const STALL_MAX: Duration = Duration::from_secs(2);
 const CONGESTED_BYTES_PER_MS: usize = 8 * 1024;
 
 /// A connection's right to read one request beyond the memory budget, and its progress in reading that request.
-pub(super) struct Loan {
+pub(super) struct OverdraftUse {
     overdraft: Overdraft,
     is_medium: bool,
     received: usize,
@@ -63,7 +63,7 @@ impl Connection {
         let is_medium = received + missing <= MEDIUM_BYTES_MAX;
         let holds_little = is_medium || received <= SMALL_BYTES_MAX;
         self.loan.take_if(|loan| loan.is_medium != is_medium || holds_little && loan.received == received);
-        if let Some(Loan { overdraft, received: before, due, .. }) = self.loan.as_deref_mut() {
+        if let Some(OverdraftUse { overdraft, received: before, due, .. }) = self.loan.as_deref_mut() {
             let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / BYTES_PER_MS_MIN;
             let (earned, now) = (*due + Duration::from_millis(earned_ms as u64), Instant::now());
             *due = if overdraft.is_wanted() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
@@ -79,7 +79,8 @@ impl Connection {
             for _ in (0..(received + missing) / CONGESTED_BYTES_PER_MS).take_while(|_| memory.is_congested()) {
                 sleep(Duration::from_millis(1)).await;
             }
-            self.loan = Some(Box::new(Loan { overdraft, is_medium, received, due: Instant::now() + STALL_MAX }));
+            self.loan =
+                Some(Box::new(OverdraftUse { overdraft, is_medium, received, due: Instant::now() + STALL_MAX }));
             break;
         }
         true
@@ -95,7 +96,7 @@ impl Connection {
                 self.pending.drain(..end);
                 self.has_more = true;
                 self.session.transaction.iter_mut().for_each(|open| open.is_broken = true);
-                if let Some(error) = self.refusal.take().filter(|_| !take_silence(&mut self.session)) {
+                if let Some(error) = self.refusal.take().filter(|_| !take_reply_suppression(&mut self.session)) {
                     ReplyWriter::new(out, self.session.resp).error(error.to_string());
                 }
             }

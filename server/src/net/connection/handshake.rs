@@ -13,7 +13,7 @@ use super::Connection;
 use crate::net::{listener, transport::Transport};
 
 /// The timeout of a TLS handshake.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 thread_local! {
     /// A single permit, so that only one handshake per thread computes at a time.
@@ -30,7 +30,7 @@ impl Connection {
             biased;
             // A new client has no messages, so anything in its mailbox is an order to close.
             () = Self::input_or_mail(&self.transport, &self.session, false) => return false,
-            outcome = timeout(PATIENCE, stream.handshake(&turns)) => outcome,
+            outcome = timeout(HANDSHAKE_TIMEOUT, stream.handshake(&turns)) => outcome,
         };
         let client = &self.session.client;
         let error = match outcome {

@@ -88,7 +88,7 @@ pub(crate) struct Connection {
     /// Counts the buffers of the remote requests as in-flight memory.
     remote_charge: Charge,
     /// Set while the incomplete request is read beyond the memory budget.
-    loan: Option<Box<admission::Loan>>,
+    loan: Option<Box<admission::OverdraftUse>>,
     /// The error for a refused request. Set while the rest of that request is read and discarded.
     refusal: Option<CommandError>,
     /// The bytes that this client has published to other nodes since it last waited for them to catch up.
@@ -167,7 +167,7 @@ impl Connection {
             }
             let received = self.session.client.bytes_in.load(Ordering::Relaxed) - received_before;
             if received >= SLOWED_BYTES_MIN || self.published_bytes >= PUBLISHED_BYTES_MAX {
-                Box::pin(self.give_way()).await;
+                Box::pin(self.throttle_heavy_client()).await;
             }
         }
     }
@@ -189,7 +189,7 @@ impl Connection {
     }
 
     /// Slows a client that sends or publishes much, so that other clients need not wait.
-    async fn give_way(&mut self) {
+    async fn throttle_heavy_client(&mut self) {
         self.node.memory.await_defragmentation().await;
         if self.published_bytes >= PUBLISHED_BYTES_MAX {
             self.published_bytes = 0;
@@ -288,7 +288,8 @@ impl Connection {
         let turn = self.execute(worker, &read_buf[..len], &mut from, out);
         self.keep(worker, &read_buf[from..len]);
         // A long argument has arrived in a single read, and was copied. The next one will be received without a copy.
-        self.had_long_arg |= from == len && len > COPIED_LEN_MAX && worker.runner.batch.is_one_long(COPIED_LEN_MAX);
+        self.had_long_arg |=
+            from == len && len > COPIED_LEN_MAX && worker.runner.batch.is_single_long_request(COPIED_LEN_MAX);
         Poll::Ready(turn)
     }
 
@@ -319,7 +320,7 @@ impl Connection {
         let turn = self.execute(worker, &pending, &mut from, out);
         self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
         self.loan.take_if(|_| from > 0);
-        if self.cuts_long_arg(worker) {
+        if self.ends_in_long_arg(worker) {
             self.keep(worker, &pending[from..]);
         } else {
             pending.drain(..from);
@@ -493,7 +494,7 @@ impl Connection {
         if bytes != before {
             self.node.memory.count_client_buffers(before, bytes);
         }
-        if bytes > before && self.node.memory.clients_have_too_much() {
+        if bytes > before && self.node.memory.clients_exceed_limit() {
             housekeeping::enforce(&self.node, Some(&self.session.client));
         }
     }

@@ -39,7 +39,7 @@ pub(super) struct IncomingArg {
 
 impl Connection {
     /// Whether the incomplete request ends in an argument that is long enough for its own blocks.
-    pub(super) fn cuts_long_arg(&self, worker: &Worker) -> bool {
+    pub(super) fn ends_in_long_arg(&self, worker: &Worker) -> bool {
         !self.has_more
             && self.long_arg.is_none()
             && self.parser.open_bulk().is_some_and(|bulk| {
@@ -53,7 +53,7 @@ impl Connection {
     /// Stores received bytes that were not executed in `pending`, which must be empty. If they end in the start of a
     /// long argument, that argument goes to `incoming` instead.
     pub(super) fn keep(&mut self, worker: &Worker, rest: &[u8]) {
-        self.had_long_arg = self.cuts_long_arg(worker);
+        self.had_long_arg = self.ends_in_long_arg(worker);
         let Some(bulk) = self.parser.open_bulk().filter(|_| self.had_long_arg) else {
             self.pending.extend_from_slice(rest);
             return;

@@ -30,7 +30,7 @@ struct Interruptions {
     /// Whether the command may take long. Then the client gets its messages meanwhile, and may be unblocked or killed.
     is_blocking: bool,
     /// Whether reads wait for other clients' loads, until the client sends more.
-    yields_to_input: bool,
+    ends_on_client_input: bool,
     /// Whether the owner was told that the client is killed.
     is_killed: bool,
 }
@@ -41,8 +41,8 @@ impl Connection {
     pub(super) async fn wait_for_remote(&mut self, key: RemoteBatchKey, end: &mut BatchEnd) -> bool {
         let mut interruptions = with_worker(|worker| {
             let remote = worker.links.remote(key)?;
-            let (is_blocking, yields_to_input) = (remote.may_take_long(), remote.reads().is_some());
-            Some(Interruptions { is_blocking, yields_to_input, is_killed: false })
+            let (is_blocking, ends_on_client_input) = (remote.may_take_long(), remote.reads().is_some());
+            Some(Interruptions { is_blocking, ends_on_client_input, is_killed: false })
         })
         .unwrap_or_default();
         if interruptions.is_blocking {
@@ -54,8 +54,8 @@ impl Connection {
                 with_worker(|worker| self.poll_remote(cx, worker, key, end, &mut interruptions, may_read))
             };
             let goes_on = match poll_fn(poll).await {
-                Some(Progress::Through) => {
-                    return with_worker(|worker| self.finish_remote(worker, key)) && self.has_sent_last().await;
+                Some(Progress::Complete) => {
+                    return with_worker(|worker| self.finish_remote(worker, key)) && self.flush_and_stay_open().await;
                 }
                 Some(Progress::Written(mut unacked)) => {
                     unacked::wait(&self.node, &mut unacked, unacked::patience(&self.node)).await;
@@ -77,7 +77,7 @@ impl Connection {
 
     /// Flushes the remaining replies. Returns `false` if the connection must close, for example because the transaction
     /// closed it.
-    async fn has_sent_last(&mut self) -> bool {
+    async fn flush_and_stay_open(&mut self) -> bool {
         (self.unsent.is_empty() || self.write_unsent().await) && !self.session.modes.closes
     }
 
@@ -106,8 +106,8 @@ impl Connection {
             }
         }
         let mut entry = EntryNode::new(&self.node, &mut self.session, worker);
-        let progress = entry.go_on(key, Instant::now());
-        if let Some(blocked) = entry.came_home.take() {
+        let progress = entry.make_progress(key, Instant::now());
+        if let Some(blocked) = entry.blocked_locally.take() {
             *end = BatchEnd::Blocked(blocked);
         }
         start_tasks(&self.node, worker);
@@ -119,9 +119,9 @@ impl Connection {
         };
         self.remote_charge.set_if_large(remote.memory_usage());
         remote.schedule.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
-        if interruptions.yields_to_input && self.transport.poll_more(cx).is_ready() {
-            interruptions.yields_to_input = false;
-            worker.links.hurry(key, id);
+        if interruptions.ends_on_client_input && self.transport.poll_more(cx).is_ready() {
+            interruptions.ends_on_client_input = false;
+            worker.links.end_load_wait(key, id);
             cx.waker().wake_by_ref();
         }
         if !interruptions.is_blocking || interruptions.is_killed {
@@ -189,11 +189,11 @@ impl Connection {
             // element.
             self.queue_messages(u64::MAX);
         }
-        let is_straight = remote.is_straight();
-        if !is_straight {
+        let are_replies_in_order = remote.are_replies_in_order();
+        if !are_replies_in_order {
             remote.assemble(&mut out);
         }
-        let mut replies = if is_straight { remote.replies.as_slice() } else { &out };
+        let mut replies = if are_replies_in_order { remote.replies.as_slice() } else { &out };
         if self.session.client.mailbox.is_killed() {
             replies = replies.strip_suffix(UNBLOCKED).unwrap_or(replies);
         }

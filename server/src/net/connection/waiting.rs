@@ -30,7 +30,7 @@ impl Connection {
     /// Waits for the reply of a blocked command, and sends it. If the slot moves, puts the command back into `pending`
     /// instead. Returns `false` if the connection is closed, or must be.
     pub(super) async fn wait_blocked(&mut self, mut blocked: Blocked) -> bool {
-        let (began, yields) = (Instant::now(), blocked.yields_to_input());
+        let (began, yields) = (Instant::now(), blocked.ends_on_client_input());
         let mut has_yielded = false;
         let unblocked = loop {
             let may_read = !yields && self.pending.len() < READ_WHILE_BLOCKED_MAX;

@@ -22,7 +22,7 @@ pub(crate) struct AllSlots {
     request: RemoteRequest,
     missing: SlotMask,
     /// The number of parts from earlier rounds.
-    settled: usize,
+    earlier_parts: usize,
     /// The slots assigned to each node in this round.
     pub(super) shares: Vec<(Target, SlotMask)>,
 }
@@ -31,17 +31,21 @@ impl RemoteBatch {
     /// Replaces the batch's only request with one request per node, for the first round.
     pub(crate) fn begin_covering(&mut self, routing: &Routing) {
         let Some(request) = self.items.pop() else { return };
-        self.kind =
-            Kind::AllSlots(Box::new(AllSlots { request, missing: SlotMask::all(), settled: 0, shares: Vec::new() }));
-        self.share_missing(routing);
+        self.kind = Kind::AllSlots(Box::new(AllSlots {
+            request,
+            missing: SlotMask::all(),
+            earlier_parts: 0,
+            shares: Vec::new(),
+        }));
+        self.request_missing_slots(routing);
     }
 
     /// Takes the replies of a round, and begins the next. Returns whether the finished round has covered any slot.
     /// `None`: there is no next round.
-    pub(crate) fn cover_again(&mut self, routing: &Routing) -> Option<bool> {
+    pub(crate) fn next_cover_round(&mut self, routing: &Routing) -> Option<bool> {
         let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
         let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);
-        for mut item in self.items.split_off(walk.settled) {
+        for mut item in self.items.split_off(walk.earlier_parts) {
             let reply = if let State::Done { from, len } = item.state { from..from + len } else { 0..0 };
             match split_part(&self.replies[reply.clone()], is_flush) {
                 // Drop a reply that covers no slot, unless it counts deleted keys. INVALIDATE may have deleted keys in
@@ -68,17 +72,17 @@ impl RemoteBatch {
             self.items.push(item);
         }
         gather.parts = self.items.len();
-        let has_progress = std::mem::replace(&mut walk.settled, gather.parts) < gather.parts;
+        let has_progress = std::mem::replace(&mut walk.earlier_parts, gather.parts) < gather.parts;
         if is_last || walk.missing == SlotMask::none() {
             self.kind = Kind::default();
             return None;
         }
-        self.share_missing(routing);
+        self.request_missing_slots(routing);
         Some(has_progress)
     }
 
     /// Adds one request per node for the slots that are not covered yet. Fails these requests if a slot is down.
-    fn share_missing(&mut self, routing: &Routing) {
+    fn request_missing_slots(&mut self, routing: &Routing) {
         let Kind::AllSlots(walk) = &mut self.kind else { return };
         let (shares, mut at, mut is_down) = (&mut walk.shares, 0, false);
         shares.clear();

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use rondache_node::state::blocked::UNBLOCKED;
-use rondache_protocol::{bus::forward::Manner, slot::Database};
+use rondache_protocol::{bus::forward::RequestOptions, slot::Database};
 use rondache_request::{
     args::{Args, OwnedArgs},
     encode::write_request,
@@ -37,7 +37,7 @@ pub(crate) struct FirstReady {
 
 impl FirstReady {
     pub(crate) fn new(db: Database, args: &Args<'_>, timeout: Option<Duration>, new_request: NewRequest) -> Self {
-        let new_request = NewRequest { manner: Manner { is_unit: true, ..new_request.manner }, ..new_request };
+        let new_request = NewRequest { manner: RequestOptions { is_unit: true, ..new_request.manner }, ..new_request };
         Self { db, args: args.to_owned_args(), key: 1, since: None, timeout, stopped_with: None, new_request }
     }
 

@@ -30,7 +30,7 @@ use rondache_node::{
     state::unacked::UnackedWrite,
 };
 use rondache_protocol::{
-    bus::forward::{Manner, Patience, Preface},
+    bus::forward::{Patience, Preface, RequestOptions},
     resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_request::failure::ForwardFailure;
@@ -38,7 +38,7 @@ use rondache_store::keyspace::Written;
 use rondache_system::clock;
 
 use self::{all_slots::AllSlots, blocking::Blocking, first_ready::FirstReady, transaction::Transaction, wait::WaitFor};
-use super::merge::Gather;
+use super::merge::SplitCommand;
 
 /// The remote requests of one batch.
 ///
@@ -52,7 +52,7 @@ pub(crate) struct RemoteBatch {
     pub(crate) local: Vec<u8>,
     /// The replies to the remote requests in `items`.
     pub(crate) replies: Vec<u8>,
-    pub(crate) gathers: Vec<Gather>,
+    pub(crate) gathers: Vec<SplitCommand>,
     /// The number of requests that have neither a reply nor a failure.
     pub(crate) unresolved: usize,
     /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is an index into
@@ -154,14 +154,14 @@ impl Default for Kind {
 #[derive(Debug, Default)]
 pub(crate) struct Plain {
     /// Set if there are reads that may wait for other clients' loads. Anything that the client sends ends that wait.
-    pub(crate) reads: Option<Reads>,
+    pub(crate) reads: Option<WaitingReads>,
     /// Whether there is a WATCH of a client that watched no keys at other nodes before.
     pub(crate) begins_watch: bool,
 }
 
 /// The state of a batch's reads that may wait for other clients to load their keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reads {
+pub(crate) struct WaitingReads {
     /// How long the client had waited before the batch began (ms).
     pub(crate) waited_before_ms: u32,
     /// Whether an owner has let one of the reads wait.
@@ -234,7 +234,7 @@ impl RemoteBatch {
     }
 
     /// Drops the requests that are addressed to dead nodes. For a WAIT they fail instead, which counts as no replica.
-    pub(crate) fn leave_out(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
+    pub(crate) fn drop_dead_targets(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
         for index in (0..self.items.len()).rev() {
             let item = &self.items[index];
             if matches!((item.state, item.target), (State::Waiting, Target::Node(peer)) if is_dead(peer)) {
@@ -252,16 +252,16 @@ impl RemoteBatch {
     }
 
     /// The state of the batch's reads that may wait for other clients' loads. `None`: it has no such reads.
-    pub(crate) fn reads(&self) -> Option<Reads> {
+    pub(crate) fn reads(&self) -> Option<WaitingReads> {
         if let Kind::Plain(plain) = &self.kind { plain.reads } else { None }
     }
 
-    fn reads_mut(&mut self) -> Option<&mut Reads> {
+    fn reads_mut(&mut self) -> Option<&mut WaitingReads> {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
     /// Records that the owner has reported a request as pending, and sets the pause before it is sent again.
-    pub(crate) fn put_off(&mut self, index: usize, now: Instant) {
+    pub(crate) fn mark_pending(&mut self, index: usize, now: Instant) {
         self.resolve(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
         self.reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
@@ -336,7 +336,7 @@ impl RemoteBatch {
     }
 
     /// Records whether the request waits at its owner for missing replicas.
-    pub(crate) fn note_lacking(&mut self, index: usize, lacks_replicas: bool) {
+    pub(crate) fn set_lacks_replicas(&mut self, index: usize, lacks_replicas: bool) {
         if let Some(item) = self.items.get_mut(index) {
             item.lacks_replicas = lacks_replicas;
         }
@@ -418,7 +418,7 @@ pub(crate) struct RemoteRequest {
     pub(crate) request: Range<usize>,
     pub(crate) slot: u16,
     pub(crate) target: Target,
-    pub(crate) manner: Manner,
+    pub(crate) manner: RequestOptions,
     /// The sequence number in the request's write id. Assigned when the request is first sent or run.
     pub(crate) number: u64,
     pub(crate) state: State,
@@ -459,7 +459,7 @@ impl RemoteRequest {
 pub(crate) struct NewRequest {
     pub(crate) slot: u16,
     pub(crate) target: Target,
-    pub(crate) manner: Manner,
+    pub(crate) manner: RequestOptions,
     pub(crate) is_write: bool,
     pub(crate) is_blocking: bool,
     pub(crate) is_silent: bool,
@@ -471,7 +471,7 @@ pub(crate) struct NewRequest {
 impl RemoteBatch {
     /// Fails the writes that wait for replicas, and the writes behind them on the same slots. Returns whether reads
     /// waited behind these writes and can run now.
-    pub(crate) fn give_up_replicas(&mut self) -> bool {
+    pub(crate) fn fail_lacking_replicas(&mut self) -> bool {
         let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_replicas;
         let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
         let mut is_freed = false;
@@ -488,16 +488,16 @@ impl RemoteBatch {
         is_freed
     }
 
-    /// Fails all requests that are neither done nor failed. `why_waiting` chooses the error for a request that was
+    /// Fails all requests that are neither done nor failed. `timeout_failure` chooses the error for a request that was
     /// certainly not executed.
-    pub(crate) fn give_up(&mut self, why_waiting: impl Fn(&RemoteRequest) -> ForwardFailure) {
+    pub(crate) fn give_up(&mut self, timeout_failure: impl Fn(&RemoteRequest) -> ForwardFailure) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
             let failure = match item.state {
                 State::Sent { .. } if item.is_write => ForwardFailure::OutcomeUnknown,
                 State::Sent { .. } => ForwardFailure::Unreachable,
                 State::Waiting if item.may_have_run => ForwardFailure::OutcomeUnknown,
-                State::Waiting => why_waiting(item),
+                State::Waiting => timeout_failure(item),
                 State::Done { .. } | State::Failed(_) => continue,
             };
             self.resolve(index, State::Failed(failure));
@@ -505,7 +505,7 @@ impl RemoteBatch {
     }
 
     /// Fails the reads that were sent to peers at which a script runs for too long.
-    pub(crate) fn give_up_behind_scripts(&mut self, routing: &Routing) {
+    pub(crate) fn fail_reads_at_busy_peers(&mut self, routing: &Routing) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
             if !item.is_write && matches!(item.state, State::Sent { peer, .. } if routing.is_busy(peer)) {
@@ -678,7 +678,7 @@ impl RemoteBatch {
     }
 
     /// Whether [`RemoteBatch::replies`] already equals what [`RemoteBatch::assemble`] would write.
-    pub(crate) fn is_straight(&self) -> bool {
+    pub(crate) fn are_replies_in_order(&self) -> bool {
         let mut end = 0;
         self.local.is_empty()
             && self.gathers.is_empty()

@@ -2,19 +2,19 @@ use std::ops::Range;
 
 use rondache_node::peers::routing::PeerIndex;
 use rondache_protocol::{
-    bus::{forward::Manner, replicate::SlotPosition},
+    bus::{forward::RequestOptions, replicate::SlotPosition},
     command::Merge,
 };
 use rondache_request::failure::ForwardFailure;
 
 use super::*;
-use crate::remote::merge::Gather;
+use crate::remote::merge::SplitCommand;
 
 fn new_request(at: usize) -> NewRequest {
     NewRequest {
         slot: 1,
         target: Target::Owner,
-        manner: Manner::default(),
+        manner: RequestOptions::default(),
         is_write: true,
         is_blocking: false,
         is_silent: false,
@@ -34,7 +34,7 @@ fn counting() -> (RemoteBatch, Routing) {
     let (mut remote, routing) = (RemoteBatch::default(), Routing::default());
     routing.set(5, Route::Peer(PeerIndex(0)), false);
     remote.push(new_request(0), Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
-    remote.gathers.push(Gather { merge: Merge::Sum, parts: 1, places: Vec::new(), is_resp3: false });
+    remote.gathers.push(SplitCommand { merge: Merge::Sum, parts: 1, places: Vec::new(), is_resp3: false });
     remote.begin_covering(&routing);
     remote.items.sort_by_key(|item| item.target != Target::Here);
     cover(&mut remote, 0, 7);
@@ -53,12 +53,12 @@ fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
     for has_died in [false, true] {
         let (mut remote, routing) = counting();
         match has_died {
-            true => remote.leave_out(|peer| peer == PeerIndex(0)),
+            true => remote.drop_dead_targets(|peer| peer == PeerIndex(0)),
             false => done(&mut remote, 1, &[b"$2048\r\n", &[0; 2048][..], b"\r\n:0\r\n"].concat()),
         }
         [5, 6].into_iter().for_each(|slot| routing.set(slot, Route::Peer(PeerIndex(1)), false));
-        assert_eq!((remote.cover_again(&routing), remote.unresolved), (Some(true), 1));
-        assert_eq!((cover(&mut remote, 1, 3), remote.cover_again(&routing)), (1, None));
+        assert_eq!((remote.next_cover_round(&routing), remote.unresolved), (Some(true), 1));
+        assert_eq!((cover(&mut remote, 1, 3), remote.next_cover_round(&routing)), (1, None));
         let mut out = Vec::new();
         remote.assemble(&mut out);
         assert_eq!(out, b":10\r\n");
@@ -69,7 +69,7 @@ fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
 fn count_of_a_node_that_names_no_slots_is_taken_as_it_is() {
     let ((mut remote, routing), mut out) = (counting(), Vec::new());
     done(&mut remote, 1, b":3\r\n");
-    assert_eq!(remote.cover_again(&routing), None);
+    assert_eq!(remote.next_cover_round(&routing), None);
     remote.assemble(&mut out);
     assert_eq!(out, b":10\r\n");
 }
@@ -82,10 +82,10 @@ fn writes_without_enough_replicas_fail_and_later_reads_run() {
     remote.push(new_request(0), None, |_| {});
     remote.push(read, None, |_| {});
     remote.push(NewRequest { slot: 2, ..read }, None, |_| {});
-    assert!(remote.give_up_replicas());
+    assert!(remote.fail_lacking_replicas());
     let refused = Err(ForwardFailure::TooFewReplicas);
     assert_eq!((remote.reply(0), remote.reply(1), remote.unresolved), (refused, refused, 2));
-    assert!(!remote.give_up_replicas());
+    assert!(!remote.fail_lacking_replicas());
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn replies_are_written_in_the_order_of_the_requests() {
     done(&mut remote, 1, b"2");
     let mut out = Vec::new();
     remote.assemble(&mut out);
-    assert_eq!((out.as_slice(), remote.unresolved, remote.is_straight()), (&b"aa12bb3"[..], 0, false));
+    assert_eq!((out.as_slice(), remote.unresolved, remote.are_replies_in_order()), (&b"aa12bb3"[..], 0, false));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn replies_that_arrived_in_order_need_no_reordering() {
     remote.push(new_request(0), None, |_| {});
     done(&mut remote, 0, b"1");
     done(&mut remote, 1, b"22");
-    assert!(remote.is_straight());
+    assert!(remote.are_replies_in_order());
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn gathered(merge: Merge, is_write: bool, parts: &[Part<'_>]) -> String {
     for index in 0..parts.len() {
         remote.push(NewRequest { slot: index as u16, is_write, ..new_request(0) }, Some(0), |_| {});
     }
-    remote.gathers.push(Gather { merge, parts: parts.len(), places: Vec::new(), is_resp3: false });
+    remote.gathers.push(SplitCommand { merge, parts: parts.len(), places: Vec::new(), is_resp3: false });
     for (index, part) in parts.iter().enumerate() {
         match part {
             Ok(reply) => done(&mut remote, index, reply),

@@ -28,7 +28,7 @@ use rondache_request::{
 };
 
 use super::{Kind, NO_SLOT, NewRequest, RemoteBatch, Target};
-use crate::remote::merge::{Gather, is_done, may_have_run};
+use crate::remote::merge::{SplitCommand, is_done, may_have_run};
 
 /// The reply to commands whose stage was not started.
 const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
@@ -104,7 +104,7 @@ struct Part {
 struct Command {
     parts: Vec<Part>,
     /// How to merge the parts, if the command's keys are in several slots.
-    gather: Option<Gather>,
+    gather: Option<SplitCommand>,
     is_write: bool,
 }
 
@@ -188,7 +188,7 @@ impl Units {
                         Vec::new()
                     };
                     let is_resp3 = self.new_request.manner.is_resp3;
-                    gather = Some(Gather { merge: split.merge, parts: parts.len(), places, is_resp3 });
+                    gather = Some(SplitCommand { merge: split.merge, parts: parts.len(), places, is_resp3 });
                 }
                 (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(spec, &args, requests))),
                 // `Slots::Many` cannot occur: a cross-slot command that cannot be split is refused when it is queued.
@@ -325,7 +325,7 @@ fn earliest_stage(spec: &CommandSpec) -> Stage {
 #[cfg(test)]
 mod tests {
     use rondache_commands::handlers::registry;
-    use rondache_protocol::{bus::forward::Manner, command::lookup, slot::slot_of};
+    use rondache_protocol::{bus::forward::RequestOptions, command::lookup, slot::slot_of};
     use rondache_request::args::OwnedArgs;
 
     use super::*;
@@ -338,7 +338,7 @@ mod tests {
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            manner: Manner::default(),
+            manner: RequestOptions::default(),
             is_write: true,
             is_blocking: false,
             is_silent: false,

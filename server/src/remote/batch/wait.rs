@@ -49,7 +49,7 @@ impl WaitFor {
 impl RemoteBatch {
     /// Called when all owners have replied to a WAIT. Returns when to ask them again. `None` if the WAIT is complete,
     /// or this is no WAIT. `is_alone`: there is no other node that could be a replica.
-    pub(crate) fn count_again(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
+    pub(crate) fn next_wait_poll(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
         let Kind::Wait(mut wait) = self.kind else { return None };
         wait.counted = self.gathers.first().map_or(0, |gather| gather.least(self, 0));
         if wait.counted >= wait.wanted || is_alone || wait.is_over(now) {

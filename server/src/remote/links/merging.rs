@@ -19,7 +19,7 @@ use std::ops::Range;
 use hashbrown::HashMap;
 use rondache_node::{peers::routing::PeerIndex, report::stats::WorkerStats};
 use rondache_protocol::{
-    bus::forward::{Manner, Reply, Status},
+    bus::forward::{Reply, RequestOptions, Status},
     resp::value::split_value,
 };
 use rondache_request::encode::header;
@@ -30,7 +30,7 @@ use super::{Link, Links, RemoteBatchKey};
 use crate::remote::batch::{RemoteBatch, State};
 
 /// The size of a link's table of latest reads, which is indexed by slot modulo this.
-const CLASSES: usize = 16;
+const LEADER_BUCKETS: usize = 16;
 /// The longest reply that is shared. Sharing longer ones would bypass the owner's limit on reply bytes per frame.
 const REPLY_LEN_MAX: usize = 64 * 1024;
 
@@ -59,11 +59,11 @@ pub(super) type FrameFollowers = SmallVec<[Followers; 4]>;
 
 /// The latest reads in a link's queue.
 #[derive(Debug, Default)]
-pub(super) struct Leaders([Leader; CLASSES]);
+pub(super) struct Leaders([Leader; LEADER_BUCKETS]);
 
 /// The merged reads that were not counted yet. Their owners have not seen them, so the entry node counts them.
 #[derive(Debug, Default)]
-pub(super) struct Merged {
+pub(super) struct MergedReadStats {
     /// The number of merged reads, by command and by hit or miss.
     calls: HashMap<(u16, bool), u64>,
     /// Samples for hot-key detection. Each read is assigned to a random sample.
@@ -95,7 +95,7 @@ impl Sample {
     }
 }
 
-fn kind_of(manner: &Manner) -> (u8, bool, bool) {
+fn kind_of(manner: &RequestOptions) -> (u8, bool, bool) {
     (manner.db, manner.is_resp3, manner.no_touch)
 }
 
@@ -106,15 +106,15 @@ impl Leaders {
     }
 
     /// Records the latest request for a slot. `request` is empty unless identical reads may share its reply.
-    pub(super) fn note(&mut self, slot: u16, request: Range<usize>, manner: &Manner, place: (u64, usize)) {
-        self.0[usize::from(slot) % CLASSES] = Leader { request, kind: kind_of(manner), place };
+    pub(super) fn note(&mut self, slot: u16, request: Range<usize>, manner: &RequestOptions, place: (u64, usize)) {
+        self.0[usize::from(slot) % LEADER_BUCKETS] = Leader { request, kind: kind_of(manner), place };
     }
 }
 
 impl Link {
     /// Returns the frame id and index of an identical queued read, if that is the latest request for the slot.
-    pub(super) fn find_leader(&self, slot: u16, request: &[u8], manner: &Manner) -> Option<(u64, usize)> {
-        let leader = &self.leaders.0[usize::from(slot) % CLASSES];
+    pub(super) fn find_leader(&self, slot: u16, request: &[u8], manner: &RequestOptions) -> Option<(u64, usize)> {
+        let leader = &self.leaders.0[usize::from(slot) % LEADER_BUCKETS];
         (self.out.get(leader.request.clone()) == Some(request) && leader.kind == kind_of(manner))
             .then_some(leader.place)
     }

@@ -32,7 +32,7 @@ use rondache_system::clock;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-use self::merging::{FrameFollowers, Leaders, Merged};
+use self::merging::{FrameFollowers, Leaders, MergedReadStats};
 use super::{
     LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
     batch::{Kind, RemoteBatch, RemoteRequest, State, Target},
@@ -42,16 +42,16 @@ use super::{
 #[derive(Debug)]
 pub(crate) struct Links {
     origin: u64,
-    next_count: u64,
+    next_write_number: u64,
     /// The low-water mark of write ids: no request with a lower number is retried, except in batches that may block
     /// indefinitely.
-    settled: u64,
+    settled_write_number: u64,
     links: Vec<Link>,
-    places: Vec<BatchCell>,
+    batch_cells: Vec<BatchCell>,
     free: Vec<u32>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are what is reused")]
     spare: Vec<Box<RemoteBatch>>,
-    decided: Decided,
+    decided: SlotDecisions,
     /// Bytes of requests that wait for owners.
     parked_bytes: usize,
     /// Peers whose links need a task.
@@ -67,7 +67,7 @@ pub(crate) struct Links {
     peers_version: u64,
     /// The memory of the links' queues when it was last counted.
     counted_bytes: usize,
-    merged: Merged,
+    merged: MergedReadStats,
 }
 
 impl Links {
@@ -75,13 +75,13 @@ impl Links {
     pub(crate) fn new(origin: u64) -> Self {
         Self {
             origin,
-            next_count: 1,
-            settled: 1,
+            next_write_number: 1,
+            settled_write_number: 1,
             links: Vec::new(),
-            places: Vec::new(),
+            batch_cells: Vec::new(),
             free: Vec::new(),
             spare: Vec::new(),
-            decided: Decided::default(),
+            decided: SlotDecisions::default(),
             parked_bytes: 0,
             to_start: Vec::new(),
             holders: HashMap::new(),
@@ -90,7 +90,7 @@ impl Links {
             earlier_tick: Arc::default(),
             peers_version: u64::MAX,
             counted_bytes: 0,
-            merged: Merged::default(),
+            merged: MergedReadStats::default(),
         }
     }
 
@@ -116,7 +116,7 @@ impl Links {
     pub(crate) fn release(&mut self, client: u64) {
         let payload = client.to_le_bytes();
         for peer in self.holders.remove(&client).unwrap_or_default() {
-            self.tell_holder(peer, kind::RELEASE, &payload);
+            self.send_to_state_holder(peer, kind::RELEASE, &payload);
         }
     }
 
@@ -125,12 +125,12 @@ impl Links {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(u8::from(with_error));
         for peer in self.holders.get(&client).cloned().unwrap_or_default() {
-            self.tell_holder(peer, kind::UNBLOCK, &payload);
+            self.send_to_state_holder(peer, kind::UNBLOCK, &payload);
         }
     }
 
     /// Ends the wait of a client's reads for other clients' loads.
-    pub(crate) fn hurry(&mut self, key: RemoteBatchKey, client: u64) {
+    pub(crate) fn end_load_wait(&mut self, key: RemoteBatchKey, client: u64) {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(0);
         let Some(remote) = self.remote(key) else { return };
@@ -138,13 +138,13 @@ impl Links {
             remote.items.first().filter(|item| item.manner.patience == Patience::Blocks).map(|item| item.state);
         remote.end_read_wait();
         if let Some(State::Sent { peer, .. }) = blocked {
-            self.tell_holder(peer, kind::UNBLOCK, &payload);
+            self.send_to_state_holder(peer, kind::UNBLOCK, &payload);
         }
     }
 
     /// Sends a message about a client to a node that keeps state for it. If there is no connection, nothing is sent,
     /// because that node has already dropped the state.
-    fn tell_holder(&mut self, peer: PeerIndex, kind: u8, payload: &[u8]) {
+    fn send_to_state_holder(&mut self, peer: PeerIndex, kind: u8, payload: &[u8]) {
         let link = self.link(peer);
         if link.state == LinkState::Running {
             put_small_frame(&mut link.out, kind, payload);
@@ -154,7 +154,7 @@ impl Links {
     }
 
     /// Wakes the link's task, or requests its start.
-    fn set_going(&mut self, peer: PeerIndex) {
+    fn wake_or_start(&mut self, peer: PeerIndex) {
         let link = self.link(peer);
         if link.state == LinkState::Running {
             link.wake();
@@ -173,20 +173,20 @@ impl Links {
         }
         link.out.extend_from_slice(frames);
         link.count_queued();
-        self.set_going(peer);
+        self.wake_or_start(peer);
         true
     }
 
     /// Asks a peer to start or to stop reporting changes of its keys. If the request cannot be sent now, the caller has
     /// to repeat it.
     pub(crate) fn follow(&mut self, peer: PeerIndex, wants: bool) {
-        if self.link(peer).follows == wants {
+        if self.link(peer).reports_changes == wants {
             return;
         }
         let mut ask = Vec::new();
         put_small_frame(&mut ask, kind::TRACK, &[u8::from(wants)]);
         if self.send(peer, &ask) {
-            self.link(peer).follows = wants;
+            self.link(peer).reports_changes = wants;
         }
     }
 
@@ -194,7 +194,7 @@ impl Links {
     pub(crate) fn count_memory(&mut self, memory: &Memory) {
         let bytes = self.links.iter().map(|link| link.out.capacity()).sum::<usize>().saturating_sub(QUEUE_BYTES_KEPT);
         if bytes != self.counted_bytes {
-            memory.count_passing(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
+            memory.count_in_flight(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
         }
     }
 
@@ -283,7 +283,7 @@ struct Link {
     wants_room: Vec<RemoteBatchKey>,
     is_dead: bool,
     /// Whether the peer was asked, over the current connection, to report changes of its keys.
-    follows: bool,
+    reports_changes: bool,
     /// When the first frame after the last reply was queued.
     silent_since: Option<Instant>,
 }
@@ -338,7 +338,7 @@ struct BatchCell {
     remote: Option<Box<RemoteBatch>>,
     /// A lower bound for the write id numbers of this batch. `None` if the batch may block indefinitely, so that it
     /// does not keep owners from forgetting later write ids.
-    count_min: Option<u64>,
+    write_number_min: Option<u64>,
 }
 
 /// How many unused [`RemoteBatch`]s are kept for later batches.
@@ -347,7 +347,7 @@ const SPARE_MAX: usize = 64;
 impl Links {
     /// An empty [`RemoteBatch`] for a batch.
     #[inline]
-    pub(crate) fn lend(&mut self) -> Box<RemoteBatch> {
+    pub(crate) fn take_spare_batch(&mut self) -> Box<RemoteBatch> {
         self.spare.pop().unwrap_or_default()
     }
 
@@ -365,29 +365,29 @@ impl Links {
     /// Registers a waiting batch, so that replies find it.
     pub(crate) fn insert(&mut self, remote: Box<RemoteBatch>) -> RemoteBatchKey {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.places.push(BatchCell::default());
-            (self.places.len() - 1) as u32
+            self.batch_cells.push(BatchCell::default());
+            (self.batch_cells.len() - 1) as u32
         });
-        let place = &mut self.places[index as usize];
-        place.count_min = (!remote.may_take_long()).then_some(self.next_count);
+        let place = &mut self.batch_cells[index as usize];
+        place.write_number_min = (!remote.may_take_long()).then_some(self.next_write_number);
         place.remote = Some(remote);
         RemoteBatchKey { index, generation: place.generation }
     }
 
     /// The batch with that key, if it still waits.
     pub(crate) fn remote(&mut self, key: RemoteBatchKey) -> Option<&mut RemoteBatch> {
-        let place = self.places.get_mut(key.index as usize)?;
+        let place = self.batch_cells.get_mut(key.index as usize)?;
         if place.generation == key.generation { place.remote.as_deref_mut() } else { None }
     }
 
     /// Removes a batch. Replies for it are ignored from now on.
     pub(crate) fn remove(&mut self, key: RemoteBatchKey) -> Option<Box<RemoteBatch>> {
-        let place = self.places.get_mut(key.index as usize)?;
+        let place = self.batch_cells.get_mut(key.index as usize)?;
         if place.generation != key.generation {
             return None;
         }
         let mut remote = place.remote.take()?;
-        (place.generation, place.count_min) = (key.next_generation(), None);
+        (place.generation, place.write_number_min) = (key.next_generation(), None);
         self.free.push(key.index);
         // Cleared, so that the bytes are subtracted only once.
         self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
@@ -396,20 +396,20 @@ impl Links {
 
     /// Takes a batch out to work on it. [`Links::put_back`] must follow.
     pub(crate) fn borrow(&mut self, key: RemoteBatchKey) -> Option<Box<RemoteBatch>> {
-        let place = self.places.get_mut(key.index as usize)?;
+        let place = self.batch_cells.get_mut(key.index as usize)?;
         if place.generation == key.generation { place.remote.take() } else { None }
     }
 
     /// Puts a borrowed batch back.
     pub(crate) fn put_back(&mut self, key: RemoteBatchKey, remote: Box<RemoteBatch>) {
-        if let Some(place) = self.places.get_mut(key.index as usize) {
+        if let Some(place) = self.batch_cells.get_mut(key.index as usize) {
             place.remote = Some(remote);
         }
     }
 
     /// How many batches wait.
     pub(crate) fn waiting(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.batch_cells.len() - self.free.len()
     }
 }
 
@@ -431,12 +431,12 @@ pub(crate) enum Decision {
 /// The routing decision for each slot during one dispatch. Few requests of a batch share a slot, so the set answers
 /// most lookups and the list is rarely searched.
 #[derive(Debug, Default)]
-pub(crate) struct Decided {
+pub(crate) struct SlotDecisions {
     slots: SlotSet,
     list: Vec<(u16, Decision)>,
 }
 
-impl Decided {
+impl SlotDecisions {
     /// The decision for a slot.
     pub(crate) fn get(&self, slot: u16) -> Option<Decision> {
         if !self.slots.contains(slot) {
@@ -476,11 +476,17 @@ struct OpenFrame {
 
 impl Links {
     /// Sends the waiting requests to the nodes that their routes name. The indexes of requests for this node's store
-    /// are added to `here`. Requests whose slot has no reachable owner keep waiting, or fail if there will be no
+    /// are added to `local_indexes`. Requests whose slot has no reachable owner keep waiting, or fail if there will be no
     /// failover.
     ///
     /// Requests for one slot never overtake each other: the first that has to wait delays the others.
-    pub(crate) fn dispatch(&mut self, key: RemoteBatchKey, routing: &Routing, now: Instant, here: &mut Vec<usize>) {
+    pub(crate) fn dispatch(
+        &mut self,
+        key: RemoteBatchKey,
+        routing: &Routing,
+        now: Instant,
+        local_indexes: &mut Vec<usize>,
+    ) {
         let Some(mut remote) = self.borrow(key) else { return };
         remote.schedule.retry_at = None;
         // Read the change counter before the routes, so that a concurrent route change is not missed.
@@ -526,7 +532,7 @@ impl Links {
                     if item.number == 0 {
                         item.number = self.reserve_numbers(key, 1);
                     }
-                    here.push(index);
+                    local_indexes.push(index);
                 }
                 Decision::Peer(peer) => {
                     let (item, link) = (&remote.items[index], &mut self.links[usize::from(peer.0)]);
@@ -548,7 +554,7 @@ impl Links {
         }
         self.finish_frames(&mut remote, frames);
         if is_held_up {
-            self.hold_up(&mut remote, now);
+            self.park_batch(&mut remote, now);
         }
         self.put_back(key, remote);
     }
@@ -649,10 +655,10 @@ impl Links {
 
     /// Reserves `len` consecutive write id numbers for a batch, and returns the first.
     fn reserve_numbers(&mut self, key: RemoteBatchKey, len: usize) -> u64 {
-        let counts = self.next_count..self.next_count + len as u64;
-        self.next_count = counts.end;
-        match self.places[key.index as usize].count_min {
-            Some(_) => WriteId::numbered(counts, self.settled),
+        let counts = self.next_write_number..self.next_write_number + len as u64;
+        self.next_write_number = counts.end;
+        match self.batch_cells[key.index as usize].write_number_min {
+            Some(_) => WriteId::numbered(counts, self.settled_write_number),
             None => counts.start,
         }
     }
@@ -688,7 +694,7 @@ impl Links {
             link.count_queued();
             let end = link.queued;
             link.in_flight.insert(id, end);
-            self.set_going(peer);
+            self.wake_or_start(peer);
         }
     }
 }
@@ -709,7 +715,7 @@ pub(crate) enum BadReply {
 
 /// Summary of the replies in a frame.
 #[derive(Clone, Copy, Debug, Default)]
-struct Answered {
+struct ReplySummary {
     has_progress: bool,
     /// A request must be sent to another owner.
     is_refused: bool,
@@ -723,11 +729,11 @@ fn take_items(
     peer: PeerIndex,
     frame: u16,
     now: Instant,
-) -> Result<Option<Answered>, BadReply> {
+) -> Result<Option<ReplySummary>, BadReply> {
     let mut from = remote.replies.len();
     remote.replies.extend_from_slice(reply.bytes());
     let mut items = reply.items();
-    let (mut has_any, mut answered, mut lost) = (false, Answered::default(), Vec::new());
+    let (mut has_any, mut answered, mut lost) = (false, ReplySummary::default(), Vec::new());
     for index in 0..remote.items.len() {
         let item = &mut remote.items[index];
         if !matches!(item.state, State::Sent { frame: of, peer: to } if of == frame && to == peer) {
@@ -745,7 +751,7 @@ fn take_items(
                     remote.end_read_wait();
                 }
             }
-            Status::Pending => remote.put_off(index, now),
+            Status::Pending => remote.mark_pending(index, now),
             Status::Unknown => remote.resolve(index, State::Failed(ForwardFailure::OutcomeUnknown)),
             Status::Unconfirmed => remote.resolve(index, State::Failed(ForwardFailure::Unconfirmed)),
             Status::Lost => {
@@ -795,7 +801,7 @@ impl Links {
         // The client may be gone, or may have got an error at its deadline.
         let Some(remote) = self.remote(key) else { return Ok(()) };
         let Some(answered) = take_items(remote, &reply, peer, frame, now)? else { return Ok(()) };
-        let Answered { has_progress, is_refused, lacks_replicas } = answered;
+        let ReplySummary { has_progress, is_refused, lacks_replicas } = answered;
         if lacks_replicas {
             // Waiting for replicas may take as long as a full copy of the slot. So the batch's bytes are counted as
             // waiting.
@@ -859,7 +865,7 @@ impl Links {
     /// batches. Returns whether the peer had been asked to report changes of its keys.
     pub(crate) fn lose(&mut self, peer: PeerIndex, now: Instant) -> bool {
         let link = self.link(peer);
-        let followed = std::mem::take(&mut link.follows);
+        let followed = std::mem::take(&mut link.reports_changes);
         link.state = LinkState::Down(now + RECONNECT_PAUSE);
         link.out.clear();
         link.leaders.clear();
@@ -907,7 +913,7 @@ impl Links {
     /// Schedules a batch's next attempt after a backoff. Fails its waiting requests instead if too many bytes wait.
     pub(crate) fn pause(&mut self, key: RemoteBatchKey, now: Instant) {
         if let Some(mut remote) = self.borrow(key) {
-            self.hold_up(&mut remote, now);
+            self.park_batch(&mut remote, now);
             self.put_back(key, remote);
         }
     }
@@ -925,7 +931,7 @@ impl Links {
     }
 
     /// Drops a polling command's previous requests, and schedules its next poll for `at`. Returns its batch.
-    pub(crate) fn ask_anew(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
+    pub(crate) fn schedule_next_poll(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
         self.tick_by(at);
         let mut remote = self.borrow(key)?;
         self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
@@ -940,7 +946,7 @@ impl Links {
 
     /// Parks requests that could not be sent, until a route changes or the backoff ends. Fails them instead if that
     /// would exceed `PARKED_BYTES_MAX`.
-    fn hold_up(&mut self, remote: &mut RemoteBatch, now: Instant) {
+    fn park_batch(&mut self, remote: &mut RemoteBatch, now: Instant) {
         // A transaction over several slots grows with each stage.
         let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
         if new_bytes > 0 {
@@ -978,9 +984,10 @@ impl Links {
         self.update_peers(routing);
         let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);
         self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(kept_bytes));
-        self.settled = self.places.iter().filter_map(|place| place.count_min).min().unwrap_or(self.next_count);
+        self.settled_write_number =
+            self.batch_cells.iter().filter_map(|place| place.write_number_min).min().unwrap_or(self.next_write_number);
         self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
-        for remote in self.places.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
+        for remote in self.batch_cells.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
             let is_late = routing.is_late(remote.schedule.deadline, now);
             match remote.schedule.retry_at {
                 Some(at) if at > now => self.next_tick = self.next_tick.min(at),

@@ -1,5 +1,5 @@
 use rondache_node::peers::routing::{Route, Routing};
-use rondache_protocol::bus::forward::{self, Forward, Manner, ReplyEncoder, Status};
+use rondache_protocol::bus::forward::{self, Forward, ReplyEncoder, RequestOptions, Status};
 use rondache_request::failure::ForwardFailure;
 
 use super::{BadReply, RECONNECT_PAUSE, *};
@@ -17,12 +17,12 @@ fn routing() -> Routing {
 }
 
 fn remote(links: &mut Links, slots: &[u16]) -> RemoteBatchKey {
-    let mut remote = links.lend();
+    let mut remote = links.take_spare_batch();
     for slot in slots {
         let new_request = NewRequest {
             slot: *slot,
             target: Target::Owner,
-            manner: Manner::default(),
+            manner: RequestOptions::default(),
             is_write: true,
             is_blocking: false,
             is_silent: false,
@@ -65,9 +65,9 @@ fn states(links: &mut Links, key: RemoteBatchKey) -> Vec<bool> {
 fn requests_for_one_peer_are_sent_in_one_frame() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     let key = remote(&mut links, &[1, 100, 2]);
-    let mut here = Vec::new();
-    links.dispatch(key, &routing, now, &mut here);
-    assert_eq!(here, [1]);
+    let mut local_indexes = Vec::new();
+    links.dispatch(key, &routing, now, &mut local_indexes);
+    assert_eq!(local_indexes, [1]);
     let (id, groups) = take_frame(&mut links);
     assert_eq!(groups, [(1, false, "1;2;".to_owned())]);
     links.take_reply(PEER, &reply(id, &[Status::Done, Status::Done]), now).unwrap();
@@ -151,17 +151,17 @@ fn batches_wait_while_the_queue_is_full() {
 fn requests_fail_at_once_if_no_replica_takes_over_their_slot() {
     let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
     routing.set(1, Route::Down, false);
-    routing.set_refuses(true);
+    routing.set_refuses_writes(true);
     let key = remote(&mut links, &[1, 2, 1, 100]);
-    let mut here = Vec::new();
-    links.dispatch(key, &routing, now, &mut here);
+    let mut local_indexes = Vec::new();
+    links.dispatch(key, &routing, now, &mut local_indexes);
     let (id, groups) = take_frame(&mut links);
     assert_eq!(groups[0].2, "2;");
     links.take_reply(PEER, &reply(id, &[Status::Done]), now).unwrap();
     assert_eq!(states(&mut links, key), [false, true, false, false]);
     let remote = links.remote(key).unwrap();
     assert_eq!((remote.reply(0), remote.reply(2)), (Err(ForwardFailure::Down), Err(ForwardFailure::Down)));
-    assert_eq!(here, [3]);
+    assert_eq!(local_indexes, [3]);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
         links.dispatch(key, &routing, now, &mut Vec::new());
         assert!(links.remote(key).unwrap().has_waiting() && !links.remote(key).unwrap().has_new_route(&routing));
     }
-    routing.set_refuses(true);
+    routing.set_refuses_writes(true);
     for (key, why) in [(sent, ForwardFailure::OutcomeUnknown), (unsent, ForwardFailure::Down)] {
         assert!(links.remote(key).unwrap().has_new_route(&routing));
         links.dispatch(key, &routing, now, &mut Vec::new());
@@ -334,7 +334,7 @@ fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
 }
 
 /// Dispatches a batch for slot 1, in which `r` is a read and `w` a write.
-fn send(links: &mut Links, requests: &str, manner: Manner) -> RemoteBatchKey {
+fn send(links: &mut Links, requests: &str, manner: RequestOptions) -> RemoteBatchKey {
     let key = remote(links, &vec![1; requests.len()]);
     let remote = links.remote(key).unwrap();
     for (item, kind) in remote.items.iter_mut().zip(requests.bytes()) {
@@ -367,7 +367,7 @@ fn answer(links: &mut Links, status: Status, bytes: &[u8]) -> String {
 #[test]
 fn equal_reads_in_the_queue_share_one_reply_also_if_their_leader_is_gone() {
     let mut links = Links::new(1);
-    let [first, second] = ["rr", "rrr"].map(|requests| send(&mut links, requests, Manner::default()));
+    let [first, second] = ["rr", "rrr"].map(|requests| send(&mut links, requests, RequestOptions::default()));
     links.remove(first);
     assert_eq!(answer(&mut links, Status::Done, b"+v\r\n"), "r;");
     let mut out = Vec::new();
@@ -378,17 +378,17 @@ fn equal_reads_in_the_queue_share_one_reply_also_if_their_leader_is_gone() {
 #[test]
 fn read_follows_neither_a_sent_one_nor_one_before_a_write_nor_one_of_another_database() {
     let mut links = Links::new(1);
-    send(&mut links, "r", Manner::default());
+    send(&mut links, "r", RequestOptions::default());
     take_frame(&mut links);
-    send(&mut links, "rwr", Manner::default());
-    send(&mut links, "r", Manner { db: 1, ..Manner::default() });
+    send(&mut links, "rwr", RequestOptions::default());
+    send(&mut links, "r", RequestOptions { db: 1, ..RequestOptions::default() });
     assert_eq!(answer(&mut links, Status::Done, b"+v\r\n"), "r;w;r;r;");
 }
 
 #[test]
 fn write_does_not_overtake_a_follower_whose_leader_is_rejected() {
     let mut links = Links::new(1);
-    let [_, key] = ["r", "rw"].map(|requests| send(&mut links, requests, Manner::default()));
+    let [_, key] = ["r", "rw"].map(|requests| send(&mut links, requests, RequestOptions::default()));
     assert_eq!(answer(&mut links, Status::NotMine, b""), "r;");
     links.dispatch(key, &routing(), Instant::now(), &mut Vec::new());
     assert_eq!(answer(&mut links, Status::Done, b"+v\r\n"), "r;w;");
@@ -398,7 +398,8 @@ fn write_does_not_overtake_a_follower_whose_leader_is_rejected() {
 fn readers_whom_the_shield_knows_share_hits_only() {
     for (reply, is_shared) in [(&b"$1\r\nv\r\n"[..], true), (b"$-1\r\n", false)] {
         let mut links = Links::new(1);
-        let keys = [1, 2, 3].map(|reader| send(&mut links, "r", Manner { reader, ..Manner::default() }));
+        let keys =
+            [1, 2, 3].map(|reader| send(&mut links, "r", RequestOptions { reader, ..RequestOptions::default() }));
         assert_eq!(answer(&mut links, Status::Done, reply), "r;");
         assert_eq!(states(&mut links, keys[2]), [is_shared]);
     }
@@ -407,7 +408,7 @@ fn readers_whom_the_shield_knows_share_hits_only() {
 #[test]
 fn followers_wait_again_if_the_link_breaks() {
     let mut links = Links::new(1);
-    let [_, key] = ["r", "r"].map(|requests| send(&mut links, requests, Manner::default()));
+    let [_, key] = ["r", "r"].map(|requests| send(&mut links, requests, RequestOptions::default()));
     take_frame(&mut links);
     links.lose(PEER, Instant::now());
     assert!(links.remote(key).unwrap().has_waiting());

@@ -54,7 +54,7 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     world.0[0].run(&format!("SET {SLOT_KEY} v PX 1000"));
     world.replicate(slot(), 0, 1);
     let sweep = |node: &TestNode| {
-        let circumstances = Circumstances::at(NOW_MS + 2000);
+        let circumstances = CommandContext::at(NOW_MS + 2000);
         let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, circumstances);
         let mut sweeper = rondache_store::expire::Sweeper::default();
         let mut expired = 0;
@@ -108,7 +108,7 @@ fn a_slot_is_down_where_its_owner_is_dead_and_nothing_is_taken_over() {
     let mut world = World::new(2, 1);
     world.begin(slot());
     let routing = |world: &World| world.0[1].node.cluster.routing.route(slot());
-    world.0[1].node.cluster.routing.set_refuses(true);
+    world.0[1].node.cluster.routing.set_refuses_writes(true);
     assert!(matches!(routing(&world), Route::Peer(_)));
     world.0[1].forward(slot(), 1, None);
     assert_eq!(routing(&world), Route::Down);
@@ -180,6 +180,6 @@ fn order_for_a_locked_shard_waits_and_delays_no_other() {
     assert_eq!(storage.held(locked), None);
     assert_eq!(storage.held(free).map(|held| held.data), Some(Data::Own));
     drop(guard);
-    storage.carry_out_late();
+    storage.retry_deferred();
     assert_eq!(storage.held(locked).map(|held| held.data), Some(Data::Own));
 }

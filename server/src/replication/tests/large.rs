@@ -70,7 +70,7 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     }
     is_fast &= steps.report("digest");
 
-    let circumstances = Circumstances::at(NOW_MS);
+    let circumstances = CommandContext::at(NOW_MS);
     let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
     for _ in 0..100_000 {
         assert!(steps.time(|| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
@@ -129,7 +129,7 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
             (0..rng.u64(..=seed)).for_each(|_| write_to_a_collection(&mut world, &mut rng));
             world.pump_all();
             // A failover at this moment must not show half a list.
-            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, Circumstances::at(NOW_MS));
+            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::at(NOW_MS));
             let key = ks.key(b"{t}list");
             ks.hold_one(key.shard());
             assert!(ks.read_object::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
@@ -144,7 +144,7 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
     let (mut world, mut rng) = (world_with_large_collections(1), fastrand::Rng::with_seed(1));
     let node = world.0[0].node.clone();
     let save = |between: &mut dyn FnMut()| {
-        let mut ks = Keyspace::new(&node.store, &NoObserver, Circumstances::at(NOW_MS));
+        let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::at(NOW_MS));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         let (mut writer, mut records) = (Writer::begin(Vec::new(), Some(Format::Redis)).unwrap(), Records::default());
         while snapshot.step(&mut records).unwrap() {

@@ -162,7 +162,7 @@ async fn an_owner_that_comes_back_keeps_only_the_replicas_that_it_begins_anew() 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_no_row_names_is_none_a_while_after_its_stream_overflowed() {
     let mut world = with_unlisted_replicas().await;
-    world.0[0].replication.streams().iter().for_each(|stream| stream.break_off());
+    world.0[0].replication.streams().iter().for_each(|stream| stream.discard_unacked());
     assert_eq!(world.0[0].events().iter().filter(|event| matches!(event, (_, Event::Lost { .. }))).count(), 2);
     let replica = world.id(1);
     world.0[0].storage.order(slots()[0], Order::Fill(replica));

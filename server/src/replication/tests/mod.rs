@@ -31,7 +31,7 @@ use rondache_protocol::{
     slot::slot_of,
 };
 use rondache_store::{
-    keyspace::{Circumstances, Keyspace, Written},
+    keyspace::{CommandContext, Keyspace, Written},
     observer::NoObserver,
     replicate::testing::{Content, content_of},
 };
@@ -90,7 +90,7 @@ impl TestNode {
     /// Runs a command at this time. Its words are separated by spaces.
     fn run_at(&mut self, now_ms: u64, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = run_on(&self.node, &mut self.session, &mut self.tools, &words, Circumstances::at(now_ms));
+        let reply = run_on(&self.node, &mut self.session, &mut self.tools, &words, CommandContext::at(now_ms));
         show_reply(&reply)
     }
 

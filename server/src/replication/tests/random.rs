@@ -209,7 +209,9 @@ fn discarded_keys_of_a_large_shard_go_with_a_sweep_or_before_the_next_role() {
         assert_eq!(replica.content(slot).len() as u64, FILLERS);
         match becomes_owner {
             true => replica.node.store.control(slot, |control| control.own(2, true, &[], NOW_MS)),
-            false => (0..32).for_each(|turn| replica.mover.care(rondache_protocol::slot::SLOTS, turn * 100, NOW_MS)),
+            false => {
+                (0..32).for_each(|turn| replica.mover.maintain(rondache_protocol::slot::SLOTS, turn * 100, NOW_MS))
+            }
         }
         assert!(replica.content(slot).is_empty());
     }

@@ -56,7 +56,7 @@ fn an_overflow_loses_the_replica_and_it_is_made_anew() {
 #[test]
 fn an_idle_slot_s_replica_is_lost_with_its_stream() {
     let mut world = with_replica();
-    world.0[0].replication.streams().iter().for_each(|stream| stream.break_off());
+    world.0[0].replication.streams().iter().for_each(|stream| stream.discard_unacked());
     assert_eq!(world.0[0].events(), [lost(&world)]);
     world.replicate(slot(), 0, 1);
     world.assert_same(slot(), 0, 1, "after the stream broke");
@@ -122,7 +122,7 @@ fn a_replica_that_differs_is_found_and_made_anew() {
     assert_eq!(world.0[0].events(), []);
     let replica = &mut world.0[1];
     let node = replica.node.clone();
-    let circumstances = Circumstances::at(NOW_MS);
+    let circumstances = CommandContext::at(NOW_MS);
     let mut keyspace = Keyspace::new(&node.store, &NoObserver, circumstances);
     let key = keyspace.key(KEY.as_bytes());
     keyspace.hold_one(key.shard());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rondache_node::state::{unacked, unacked::UnackedWrite};
 use rondache_protocol::bus::identity::WriteId;
-use rondache_store::replicate::recent::{Retention, Retried};
+use rondache_store::replicate::recent::{Retention, RetryStatus};
 use rondache_system::clock;
 
 use super::*;
@@ -21,7 +21,7 @@ impl TestNode {
     fn forwarded(&mut self, number: u64, line: &str) {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let circumstances =
-            Circumstances { write_id: Some(WriteId { origin: 9, number }), ..Circumstances::at(NOW_MS) };
+            CommandContext { write_id: Some(WriteId { origin: 9, number }), ..CommandContext::at(NOW_MS) };
         run_on(&self.node, &mut self.session, &mut self.tools, &words, circumstances);
     }
 
@@ -29,8 +29,8 @@ impl TestNode {
         self.node.settings.load().cluster.retention(clock::boot_ms())
     }
 
-    fn retried(&self, number: u64) -> Retried {
-        let circumstances = Circumstances::at(NOW_MS);
+    fn retried(&self, number: u64) -> RetryStatus {
+        let circumstances = CommandContext::at(NOW_MS);
         let options = rondache_store::keyspace::Options { retention: self.retention(), ..Default::default() };
         let mut keyspace = Keyspace::with_options(&self.node.store, &NoObserver, circumstances, options);
         keyspace.hold_one(usize::from(slot()) % rondache_store::SHARDS);
@@ -80,11 +80,11 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
     world.0[0].forwarded(4, &format!("LPUSH {KEY} wrongtype"));
     world.pump_all();
     for node in &world.0 {
-        let reply = |number: u64| Retried::Done(format!(":{number}\r\n").into_bytes());
+        let reply = |number: u64| RetryStatus::Done(format!(":{number}\r\n").into_bytes());
         for number in 1..4 {
             assert_eq!(node.retried(number), reply(number));
         }
-        assert_eq!(node.retried(4), Retried::NotExecuted, "what failed may be tried again");
+        assert_eq!(node.retried(4), RetryStatus::NotExecuted, "what failed may be tried again");
     }
 }
 
@@ -99,7 +99,7 @@ fn a_transaction_is_remembered_with_its_whole_reply() {
     world.0[0].forwarded(1, "EXEC");
     world.pump_all();
     for node in &world.0 {
-        assert_eq!(node.retried(1), Retried::Done(b"*2\r\n:1\r\n:2\r\n".to_vec()));
+        assert_eq!(node.retried(1), RetryStatus::Done(b"*2\r\n:1\r\n:2\r\n".to_vec()));
     }
 }
 
@@ -228,8 +228,8 @@ fn former_owner_forgets_its_writes_when_it_becomes_a_replica_again() {
     world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Empty, replicas: Vec::new() });
     world.0[1].forwarded(2, &format!("INCR {KEY}"));
     world.replicate(slot(), 1, 0);
-    assert_eq!(world.0[0].retried(1), Retried::NotExecuted);
-    assert_eq!(world.0[0].retried(2), Retried::Done(b":1\r\n".to_vec()));
+    assert_eq!(world.0[0].retried(1), RetryStatus::NotExecuted);
+    assert_eq!(world.0[0].retried(2), RetryStatus::Done(b":1\r\n".to_vec()));
 }
 
 #[test]

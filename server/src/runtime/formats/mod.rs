@@ -34,7 +34,9 @@ use rondache_protocol::{
     bus::{
         changes::{Change, History, Kind},
         codec,
-        forward::{self, ChannelKind, ForwardEncoder, Invalidation, Manner, Patience, Publish, ReplyEncoder, Status},
+        forward::{
+            self, ChannelKind, ForwardEncoder, Invalidation, Patience, Publish, ReplyEncoder, RequestOptions, Status,
+        },
         frame,
         hello::{self, VERSIONS},
         identity::{Identity, NodeId, WriteId},
@@ -197,7 +199,7 @@ fn add_remote_requests(lines: &mut Lines) {
             let [is_resp3, no_touch, is_retry, is_unit, is_watched, reads_replica, is_noloop, is_tracked] =
                 std::array::from_fn(|flag| flag as u64 == number);
             let (db, age_ms, client, reader, patience, user) = (3, 4, number % 2, 5, Patience::Retries, number % 3);
-            let manner = Manner {
+            let manner = RequestOptions {
                 db,
                 is_resp3,
                 no_touch,
@@ -269,7 +271,7 @@ fn present(stored: &Lines) -> Lines {
     add_file::<saved_catalog::Content>(lines, stored, ".catalog");
     add_file::<LastRun>(lines, stored, ".run");
     add_file::<Header>(lines, stored, ".rdb");
-    lines.insert("file heads".to_owned(), format!("{} {HEADER_FIELD}", saved::head_of("{}")));
+    lines.insert("file heads".to_owned(), format!("{} {HEADER_FIELD}", saved::header_line("{}")));
     add_bytes(lines, "frame kinds", |out| out.extend([CONTROL_KIND, QUESTION_KIND, KIND_RECORDS, KIND_ACKS]));
     add_bytes(lines, "frame", |out| frame::encode(out, 1, 2, b"payload", 100).unwrap());
     let mut sealer = Sealer::new(&DatagramKey::new([1; 32]), Identity { generation: 2, id: NodeId(3) });
@@ -297,7 +299,7 @@ fn present(stored: &Lines) -> Lines {
     for spec in command::all().filter(|spec| spec.flags.contains(Flags::WRITE)) {
         lines.insert(format!("write {}", spec.name), spec.arity.to_string());
     }
-    for parameter in parameters::all().filter(|parameter| parameter.is_of_cluster && parameter.since <= VERSIONS.1) {
+    for parameter in parameters::all().filter(|parameter| parameter.is_cluster_wide && parameter.since <= VERSIONS.1) {
         lines.insert(format!("setting {}", parameter.name), parameter.since.to_string());
     }
     std::mem::take(lines)

@@ -26,7 +26,7 @@ use rondache_node::{
         bus::control::Control,
         catalog::Catalog,
         problems,
-        routing::{Peer, read_routes::ChosenBy},
+        routing::{Peer, read_routes::ReadRouteInputs},
         shared_catalog::Outbox,
         thread::net::{Joined, JoinedAs},
         version,
@@ -38,11 +38,11 @@ use rondache_store::DATABASES;
 use rondache_system::clock;
 
 use super::{
-    departure::Departure, losses::Counted, reports::Reports, restart::Restart, stop::Stop, whole_sizes::WholeSizes,
+    departure::Departure, losses::LossCounts, reports::Reports, restart::Restart, stop::Stop, whole_sizes::WholeSizes,
 };
 use crate::{
     replication::{Replication, storage::NodeStorage},
-    runtime::snapshots::files::Remains,
+    runtime::snapshots::files::LastRunFiles,
 };
 
 /// Time between two of the coordinator's ticks.
@@ -88,11 +88,11 @@ pub(crate) struct Coordination {
     pub(super) stop: Stop,
     /// This node's directory id and generation. Needed until the view contains this node.
     run: Option<Run>,
-    pub(super) counted: Counted,
+    pub(super) counted: LossCounts,
     whole_sizes: WholeSizes,
     pub(super) reports: Reports,
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
-    reads_chosen_by: ChosenBy,
+    reads_chosen_by: ReadRouteInputs,
     pub(super) storage: NodeStorage,
     /// The actions that the caller has yet to carry out. Bound: the outputs of one batch of inputs.
     pub(super) outputs: Vec<Output>,
@@ -113,7 +113,7 @@ impl Coordination {
     pub(crate) fn new(
         replication: Arc<Replication>,
         (slots, placer): (u16, Box<dyn Placer>),
-        remains: Remains,
+        remains: LastRunFiles,
         me: &MemberInfo,
         joined: Option<(Joined, Arc<View>)>,
     ) -> Self {
@@ -131,10 +131,10 @@ impl Coordination {
             restart: Restart::new(&node, remains),
             stop: Stop::default(),
             run: Run::of(me),
-            counted: Counted::default(),
+            counted: LossCounts::default(),
             whole_sizes: WholeSizes::default(),
             reports: Reports::default(),
-            reads_chosen_by: ChosenBy::default(),
+            reads_chosen_by: ReadRouteInputs::default(),
             storage: NodeStorage::new(replication.clone()),
             node,
             replication,
@@ -189,9 +189,9 @@ impl Coordination {
     /// Ends a batch of inputs: retries deferred orders, and publishes new routes. Returns the actions that the caller
     /// must carry out.
     pub(crate) fn finish_batch(&mut self) -> Vec<Output> {
-        self.storage.carry_out_late();
+        self.storage.retry_deferred();
         self.storage.publish_routes();
-        if self.coordinator.has_urgent_news() {
+        if self.coordinator.needs_flush() {
             // Requests wait for this message, so it is sent before the next tick.
             self.drive(Coordinator::flush);
         }
@@ -203,7 +203,7 @@ impl Coordination {
 
     fn has_work(&self) -> bool {
         self.coordinator.has_work()
-            || !self.storage.is_current()
+            || !self.storage.has_no_deferred_orders()
             || !self.restart.is_over()
             || self.node.cluster.control.is_leaving()
             || !self.node.cluster.catalog.read(Catalog::is_known)
@@ -244,7 +244,7 @@ impl Coordination {
             return;
         }
         self.node.stay_awake();
-        take_in(&view, &self.replication);
+        update_peers_from_view(&view, &self.replication);
         self.node.cluster.catalog.see(&view);
         self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| Run::of(&me.info));
         if let Some((_, me, members)) = &mut *self.node.cluster.control.membership.lock() {
@@ -259,7 +259,7 @@ impl Coordination {
         self.audit(&before, &view);
         log_members(&before, &view, self.node.cluster.identity);
         self.drive(|coordinator, io| coordinator.view_changed(io, view));
-        self.tell_workers();
+        self.publish_write_conditions();
         self.record_run();
     }
 
@@ -280,8 +280,8 @@ impl Coordination {
     }
 
     /// Publishes for the workers whether `partition-policy` allows writes, and whether writes can wait for replicas.
-    fn tell_workers(&self) {
-        self.node.cluster.routing.set_refuses(!self.coordinator.may_write());
+    fn publish_write_conditions(&self) {
+        self.node.cluster.routing.set_refuses_writes(!self.coordinator.may_write());
         self.node.cluster.awaited.set_possible(self.coordinator.replicas_possible());
     }
 
@@ -350,7 +350,7 @@ impl Coordination {
         let differing = self.node.cluster.catalog.agree(&self.view, &self.node.settings);
         if !differing.is_empty() {
             self.node.cluster.problems.raise(
-                problems::PRESENT,
+                problems::SHOW_ONGOING_FOR,
                 format!("this node's configuration differs from that of other members in: {differing}"),
                 "the cluster's values apply until all members are alive and have the same: reload or restart the others with it, or use CONFIG \
                  SET, ACL SETUSER or SHIELD SET",
@@ -405,7 +405,7 @@ impl Coordination {
         // A node that found no cluster at its seeds may have missed one. Keep all its changes, which a later merge
         // would need.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
-        self.storage.tend_changes(self.coordinator.is_calm() && !may_merge);
+        self.storage.maintain_change_lists(self.coordinator.is_stable() && !may_merge);
         if self.ticks.is_multiple_of(STREAMS_TICKS) {
             self.replication.tick();
         }
@@ -423,12 +423,12 @@ impl Coordination {
             self.outputs.push(Output::Send(Vec::from_iter(peer), Control::Catalog(catalog.question())));
             self.follow_catalog(&self.node.settings.load());
         }
-        self.tell_workers();
+        self.publish_write_conditions();
         if self.ticks.is_multiple_of(READS_TICKS) {
             self.choose_reads();
             self.report_losses(false);
         }
-        if !self.coordinator.is_thawing() && self.storage.is_current() {
+        if !self.coordinator.is_thawing() && self.storage.has_no_deferred_orders() {
             if !self.node.cluster.guard.may_run(clock::boot_ms()) && !self.stop.is_final() {
                 tracing::warn!("the node was frozen; it has checked its slots and continues");
             }
@@ -486,7 +486,7 @@ fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
 
 /// Updates the routing's peers from a view, and closes the streams of dead peers. With a second live member, also
 /// switches the node to cluster mode, and arms the guard against freezes.
-fn take_in(view: &View, replication: &Replication) {
+fn update_peers_from_view(view: &View, replication: &Replication) {
     let node = &replication.node;
     let routing = &node.cluster.routing;
     let known = routing.peers();

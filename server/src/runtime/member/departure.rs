@@ -16,15 +16,15 @@ use rondache_cluster::{
     restart::{RestartMessage, Run},
 };
 use rondache_config::sizes::human_size;
-use rondache_node::state::snapshots::Parting;
+use rondache_node::state::snapshots::ClusterExit;
 use rondache_system::clock;
 
 use super::coordination::{Coordination, Output};
 
 /// A leave gives up if no slot and no byte has moved for this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The load balancer is assumed to have noticed the leave once no client has connected for this long.
-const QUIET: Duration = Duration::from_secs(2);
+const NO_NEW_CLIENTS_FOR: Duration = Duration::from_secs(2);
 /// A load balancer that polls `/readyz` must also have seen this many failed checks. That is the default of HAProxy and
 /// Kubernetes.
 const CHECKS_TO_NOTICE: u64 = 3;
@@ -33,9 +33,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// A count, and when it last changed.
 #[derive(Debug)]
-struct Watched<T>(T, Instant);
+struct WatchedCount<T>(T, Instant);
 
-impl<T: PartialEq> Watched<T> {
+impl<T: PartialEq> WatchedCount<T> {
     fn unchanged_for(&mut self, count: T) -> Duration {
         if self.0 != count {
             *self = Self(count, clock::instant());
@@ -49,9 +49,9 @@ impl<T: PartialEq> Watched<T> {
 pub(super) struct Departure {
     began: Instant,
     /// The number of slots that need this node, and the bytes that members have sent to new replicas.
-    progress: Watched<(usize, u64)>,
+    progress: WatchedCount<(usize, u64)>,
     /// The number of accepted connections, and of failed `/readyz` checks up to `CHECKS_TO_NOTICE`.
-    visits: Watched<(u64, u64)>,
+    visits: WatchedCount<(u64, u64)>,
 }
 
 impl Coordination {
@@ -78,7 +78,8 @@ impl Coordination {
                 human_size(bytes)
             );
         }
-        self.departure = Some(Departure { began, progress: Watched((held, 0), began), visits: Watched((0, 0), began) });
+        self.departure =
+            Some(Departure { began, progress: WatchedCount((held, 0), began), visits: WatchedCount((0, 0), began) });
         self.outputs.push(Output::Change(Box::new(|me| me.is_leaving = true)));
         if !stops_all {
             self.drive(|coordinator, io| coordinator.leave(io));
@@ -96,10 +97,11 @@ impl Coordination {
             self.view.live().filter(|member| stays(member)).map(|member| Run::of(&member.info)).collect();
         // A member that is frozen or cut off may come back, and needs this node's changes then.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
-        let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > PATIENCE;
-        let checks = self.node.cluster.control.checks_refused.load(Relaxed).min(CHECKS_TO_NOTICE);
+        let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
+        let checks = self.node.cluster.control.readyz_refusals.load(Relaxed).min(CHECKS_TO_NOTICE);
         let visits = (self.node.stats.connections.load(Relaxed), checks);
-        let is_quiet = departure.visits.unchanged_for(visits) >= QUIET && [0, CHECKS_TO_NOTICE].contains(&checks);
+        let is_quiet =
+            departure.visits.unchanged_for(visits) >= NO_NEW_CLIENTS_FOR && [0, CHECKS_TO_NOTICE].contains(&checks);
         let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_MAX };
         let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
         let is_last = stayed.is_empty() && (!misses_members || is_done && self.view.has_quorum());
@@ -111,15 +113,15 @@ impl Coordination {
             if stops_all {
                 self.broadcast(RestartMessage::Stop);
             }
-            return self.stop.call_off();
+            return self.stop.cancel_stop();
         } else if held == 0 {
-            self.node.snapshots.state.lock().parting = Some(Parting::Left(stayed.into_iter().flatten().collect()));
+            self.node.snapshots.state.lock().parting = Some(ClusterExit::Left(stayed.into_iter().flatten().collect()));
         } else {
             let table = self.coordinator.table();
             let is_lost = |slot: &u16| table.owner(*slot) == Some(me) && table.replicas(*slot).next().is_none();
             let lost = (0..table.slots()).filter(is_lost).count();
             let loss = format!(
-                "the leave gave up, because nothing moved for {PATIENCE:?}: the keys of {lost} slots are lost, and {} more \
+                "the leave gave up, because nothing moved for {STALL_TIMEOUT:?}: the keys of {lost} slots are lost, and {} more \
                  slots lose a replica. The other nodes may be full or unreachable",
                 held - lost
             );

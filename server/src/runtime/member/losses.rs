@@ -9,7 +9,7 @@ use super::coordination::Coordination;
 
 /// The loss counters at the last check, and at the last report.
 #[derive(Debug, Default)]
-pub(super) struct Counted {
+pub(super) struct LossCounts {
     seen: [u64; 6],
     reported: [u64; 6],
 }

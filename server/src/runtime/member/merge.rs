@@ -20,7 +20,7 @@ use rondache_node::{
     peers::{
         bus::{
             control::{Answer, Control, Introduction, Outdated, Question},
-            credentials::{Admits, Credentials},
+            credentials::{AddressCheck, Credentials},
             dial::ask,
         },
         problems, saved,
@@ -40,7 +40,7 @@ use tokio::{
 /// The pause that lets a message reach the other members. Also the pause between two rounds of sending changes.
 const PAUSE: Duration = Duration::from_millis(200);
 /// A node gives up if the other cluster accepts none of its changes for this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of slots per message, and the approximate maximum number of changes.
 const SLOTS_AT_ONCE: usize = 256;
 const CHANGES_AT_ONCE: usize = 50_000;
@@ -58,7 +58,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
                 }
             }
             Merge::Yield(winner) if !node.settings.load().cluster.is_saved => node.cluster.problems.raise(
-                problems::RECENT,
+                problems::SHOW_EVENT_FOR,
                 format!("this node's cluster has to merge into {}", winner.facts.id),
                 "restart the service that embeds this node",
             ),
@@ -102,7 +102,7 @@ fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
 ///
 /// # Errors
 /// The file in which the node saves its cluster cannot be replaced.
-pub(super) fn finish(node: &Node, winner: &Introduction, admits: Admits) -> io::Result<()> {
+pub(super) fn finish(node: &Node, winner: &Introduction, admits: AddressCheck) -> io::Result<()> {
     let settings = node.settings.load();
     let credentials = Credentials::new(node.cluster.identity, &settings.cluster.name, &settings.cluster.secret, admits);
     let changes_of =
@@ -136,7 +136,7 @@ pub(super) fn finish(node: &Node, winner: &Introduction, admits: Admits) -> io::
 /// Sends the changes to each member in turn, and removes from `left` the slots that the member owns. Each round
 /// refreshes the member list, because nodes that merged earlier join meanwhile and get slots.
 async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Introduction, credentials: &Credentials) {
-    let mut deadline = Instant::now() + PATIENCE;
+    let mut deadline = Instant::now() + STALL_TIMEOUT;
     let mut members = winner.members.clone();
     while !left.is_empty() && Instant::now() < deadline {
         for member in members.clone() {
@@ -160,7 +160,7 @@ async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Intro
                 left.retain(|(slot, _)| !done.contains(slot));
                 at = end.saturating_sub(len - left.len());
                 if left.len() < len {
-                    deadline = Instant::now() + PATIENCE;
+                    deadline = Instant::now() + STALL_TIMEOUT;
                 }
             }
         }

@@ -39,18 +39,18 @@ use std::{io, sync::Arc, thread, time::Duration};
 use rondache_cluster::{
     coordinator::placement::BalancedPlacer,
     member::{Capacity, MemberInfo, WEIGHT_ONE},
-    membership::Tuning,
+    membership::GossipSettings,
 };
 use rondache_config::cluster::ClusterSettings;
 use rondache_node::{
     Node,
     peers::{
-        bus::{credentials::Admits, listener::OnRefusal},
+        bus::{credentials::AddressCheck, listener::OnRefusal},
         own_addrs, saved,
-        saved::SavedAt,
+        saved::ClusterFile,
         status::RELEASE,
         thread as cluster_thread,
-        thread::{Options, Sockets, joining::Search, net::ClusterNet, seeds::Seed},
+        thread::{Options, Sockets, joining::ClusterSearch, net::ClusterNet, seeds::Seed},
     },
     report::audit::Event,
 };
@@ -61,7 +61,7 @@ use crate::{
     net::worker::Workers,
     remote::socket::BusDial,
     replication::{Replication, mover::Mover},
-    runtime::snapshots::files::Remains,
+    runtime::snapshots::files::LastRunFiles,
 };
 
 /// The info that this node gossips about itself.
@@ -88,7 +88,7 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
 }
 
 /// Which nodes may be members, by the current settings.
-fn admits(node: &Arc<Node>) -> Admits {
+fn admits(node: &Arc<Node>) -> AddressCheck {
     let node = node.clone();
     Arc::new(move |addr| node.settings.load().admits_node(addr))
 }
@@ -113,14 +113,14 @@ fn on_refusal(node: &Node) -> OnRefusal {
     Arc::new(move |from, reason| audit.add(&Event::MemberRefused { address: from.to_string(), reason }))
 }
 
-fn tuning(settings: &ClusterSettings) -> Tuning {
+fn tuning(settings: &ClusterSettings) -> GossipSettings {
     let forget_after = match settings.forget_after_ms {
         // 0 means never. A year is longer than a node runs.
         0 => Duration::from_secs(365 * 24 * 3600),
         ms => Duration::from_millis(ms),
     };
     let ms = Duration::from_millis;
-    Tuning { forget_after, probe_period: ms(settings.probe_interval_ms), suspicion: ms(settings.suspicion_ms) }
+    GossipSettings { forget_after, probe_period: ms(settings.probe_interval_ms), suspicion: ms(settings.suspicion_ms) }
 }
 
 /// Starts the threads that connect the node with its cluster. They end when the node shuts down. When this returns, a
@@ -133,7 +133,7 @@ pub(crate) fn start(
     workers: &Workers,
     sockets: Sockets,
     seeds: Vec<Seed>,
-    (file, remains): (Option<SavedAt>, Remains),
+    (file, remains): (Option<ClusterFile>, LastRunFiles),
 ) -> io::Result<Vec<thread::JoinHandle<()>>> {
     let settings = node.settings.load();
     let stream_count = u16::try_from(settings.threads).unwrap_or(u16::MAX);
@@ -146,7 +146,7 @@ pub(crate) fn start(
         me: me.clone(),
         cluster_name: settings.cluster.name.clone(),
         secret: settings.cluster.secret.clone(),
-        search: Search { seeds, saved, nodes_expected, whole_databases },
+        search: ClusterSearch { seeds, saved, nodes_expected, whole_databases },
         tuning: tuning(&settings.cluster),
         sockets,
         admits: admits(node),
@@ -161,7 +161,7 @@ pub(crate) fn start(
     node.survey.set_links(started.net.links.clone());
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
-    if let Some(SavedAt { path, before }) = file {
+    if let Some(ClusterFile { path, before }) = file {
         let name = settings.cluster.name.clone();
         started.runtime.spawn(saved::keep(started.net.clone(), me.clone(), name, path, before));
     }

@@ -42,17 +42,17 @@ fn own_report(node: &Node, replication: &Replication) -> Report {
 pub(super) struct Reports {
     /// Each report, and by how many ms the member's clock was ahead of this node's when it arrived.
     latest: HashMap<Identity, (Report, i64)>,
-    made: Option<Instant>,
+    built_at: Option<Instant>,
 }
 
 impl Reports {
     /// Builds and stores this node's own report, if one is due. Also drops the reports of dead members then.
     pub(super) fn due(&mut self, node: &Node, replication: &Replication, view: &View) -> Option<Report> {
         let interval = INTERVAL.mul_f64((view.live().count() as f64 / EAGER_MEMBERS_MAX as f64).sqrt().max(1.0));
-        if self.made.is_some_and(|made| made.elapsed() < interval) {
+        if self.built_at.is_some_and(|built_at| built_at.elapsed() < interval) {
             return None;
         }
-        self.made = Some(Instant::now());
+        self.built_at = Some(Instant::now());
         for (_, (report, _)) in self.latest.extract_if(|identity, _| !view.is_alive(identity)) {
             if report.has_dropped_changes {
                 node.store.changes().note_dropped_remotely();

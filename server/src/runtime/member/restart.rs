@@ -12,7 +12,7 @@ use std::{
 use rondache_cluster::{
     coordinator::Founding,
     proof::{Doubt, Facts, File, Verdict, prove},
-    restart::{Offer, RestartMessage, Run, SlotBits, Sources},
+    restart::{Offer, RestartMessage, RestoreSources, Run, SlotBits},
     storage::{Order, Storage},
 };
 use rondache_node::{
@@ -35,7 +35,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::coordination::{Coordination, Output, TICK};
 use crate::runtime::snapshots::{
     files,
-    files::{Found, LastRun, Remains, Usage},
+    files::{FoundSnapshot, LastRun, LastRunFiles, LoadScope},
     loading,
     loading::LoadError,
 };
@@ -44,25 +44,25 @@ use crate::runtime::snapshots::{
 const OFFER_EVERY: Duration = Duration::from_millis(200);
 /// How long a node waits for former members if it knows of no snapshot, because they may have started at the same time.
 /// Also the delay before it reports a longer wait, and before it sends `Opened`.
-const GLANCE: Duration = Duration::from_secs(1);
+const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
 /// How long to keep waiting for slots with outdated keys. A slot may move here before its previous owner has deleted
 /// those keys.
-const MOVING_MAX: Duration = Duration::from_secs(10);
+const OUTDATED_SLOT_WAIT: Duration = Duration::from_secs(10);
 
 const IMPORT: &str = "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
 
 /// The state of a restart.
 #[derive(Debug)]
 pub(super) struct Restart {
-    remains: Remains,
+    remains: LastRunFiles,
     /// Whether this node has made a new cluster.
-    is_first: bool,
+    is_founder: bool,
     /// The snapshot offers of the live members, including this node.
     offers: BTreeMap<Identity, Offer>,
     offered: Option<Instant>,
     /// When the last new offer came.
-    arrived: Instant,
+    last_offer_at: Instant,
     /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
@@ -87,16 +87,16 @@ enum Phase {
 }
 
 impl Restart {
-    pub(super) fn new(node: &Node, remains: Remains) -> Self {
+    pub(super) fn new(node: &Node, remains: LastRunFiles) -> Self {
         node.snapshots.is_restarting.store(true, Relaxed);
         node.snapshots.is_loading.store(remains.is_alone && remains.snapshot.is_some(), Relaxed);
         node.snapshots.state.lock().run_at_start = LastRun::on_disk(&node.settings.load());
         Self {
             remains,
-            is_first: false,
+            is_founder: false,
             offers: BTreeMap::new(),
             offered: None,
-            arrived: clock::instant(),
+            last_offer_at: clock::instant(),
             loading: None,
             phase: Phase::Vacant,
             loaded: None,
@@ -125,7 +125,7 @@ impl Coordination {
     /// Begins the restart, once the node has joined or started a cluster.
     pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs) {
         let restart = &mut self.restart;
-        (restart.is_first, restart.arrived) = (role == JoinedAs::Founder, clock::instant());
+        (restart.is_founder, restart.last_offer_at) = (role == JoinedAs::Founder, clock::instant());
         if restart.remains.cluster.is_some_and(|before| before != cluster) {
             restart.remains.offer = Offer::default();
         }
@@ -151,7 +151,7 @@ impl Coordination {
     pub(super) fn on_offer(&mut self, from: Identity, offer: Offer) {
         self.check_late_run(&offer);
         if self.restart.phase == Phase::Vacant && self.restart.offers.insert(from, offer).is_none() {
-            self.restart.arrived = clock::instant();
+            self.restart.last_offer_at = clock::instant();
         }
     }
 
@@ -212,13 +212,13 @@ impl Coordination {
             Phase::Vacant if self.coordinator.table().is_complete() => self.open(),
             Phase::Vacant => {
                 restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
-                let has_waited = self.has_waited();
-                self.judge_snapshot(!has_waited);
-                if has_waited {
+                let is_member_wait_over = self.is_member_wait_over();
+                self.judge_snapshot(!is_member_wait_over);
+                if is_member_wait_over {
                     self.claim_share();
                 }
             }
-            Phase::Opened(at) if clock::since(at) >= GLANCE => {
+            Phase::Opened(at) if clock::since(at) >= BRIEF_MEMBER_WAIT => {
                 restart.phase = Phase::Over;
                 self.broadcast(RestartMessage::Opened(Box::new(self.restart.remains.offer.clone())));
             }
@@ -228,22 +228,22 @@ impl Coordination {
 
     /// Whether all members that may know of snapshots have joined, or the wait for them has timed out. Also updates
     /// `awaits_members`, and reports a long wait as a problem.
-    fn has_waited(&self) -> bool {
+    fn is_member_wait_over(&self) -> bool {
         let (restart, node) = (&self.restart, &self.node);
         let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
         if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_known) {
             return false;
         }
-        let awaited = Sources::of(&restart.offers).missing(&self.view);
+        let awaited = RestoreSources::of(&restart.offers).missing(&self.view);
         let patience = match (self.view.counted() == self.view.live().count(), awaited.is_empty()) {
             (true, true) => Duration::ZERO,
-            (_, true) => GLANCE,
+            (_, true) => BRIEF_MEMBER_WAIT,
             (_, false) => Duration::from_millis(node.settings.load().snapshots.restore_wait_ms),
         };
-        let waited = clock::since(restart.arrived);
+        let waited = clock::since(restart.last_offer_at);
         let awaits_members = waited < patience && !awaited.is_empty();
         node.snapshots.awaits_members.store(awaits_members, Relaxed);
-        if awaits_members && waited >= GLANCE {
+        if awaits_members && waited >= BRIEF_MEMBER_WAIT {
             node.cluster.problems.raise(
                 OFFER_EVERY,
                 format!("requests wait for {} more nodes, which may have keys from before the restart", awaited.len()),
@@ -257,7 +257,7 @@ impl Coordination {
     /// of the slots that are in no snapshot.
     fn claim_share(&mut self) {
         let (me, table, sources) =
-            (self.node.cluster.identity, self.coordinator.table(), Sources::of(&self.restart.offers));
+            (self.node.cluster.identity, self.coordinator.table(), RestoreSources::of(&self.restart.offers));
         let remains = &mut self.restart.remains;
         let has_all = remains.has_dump();
         let share = |has_keys: bool| {
@@ -268,7 +268,7 @@ impl Coordination {
         let Some(found) = remains.snapshot.take_if(|_| filled.iter().next().is_some()) else {
             return self.claim(&SlotBits::of(|slot| filled.contains(slot) || empty.contains(slot)), false);
         };
-        self.restart.loaded = (found.usage() == Usage::Once).then(|| found.file.clone());
+        self.restart.loaded = (found.usage() == LoadScope::Once).then(|| found.file.clone());
         self.node.snapshots.is_loading.store(true, Relaxed);
         let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
         self.outputs.push(Output::Job(Box::new(move || _ = done.send(load(&node, &found, &slots)))));
@@ -294,8 +294,8 @@ impl Coordination {
         for refusal in remains.refusals.drain(..) {
             problems.raise_loss(Loss::RefusedSnapshots, 1, &refusal, IMPORT);
         }
-        let was_keeping_keys =
-            !self.restart.is_first && (!remains.is_alone || files::stop_path(&self.node.settings.load()).is_some());
+        let was_keeping_keys = !self.restart.is_founder
+            && (!remains.is_alone || files::stop_snapshot_path(&self.node.settings.load()).is_some());
         if count > 0 {
             self.begin_serving();
         }
@@ -311,11 +311,11 @@ impl Coordination {
             );
         }
         let founding = match has_keys {
-            _ if self.restart.is_first => Founding::First,
+            _ if self.restart.is_founder => Founding::First,
             true => Founding::Restored,
             false => Founding::Again,
         };
-        self.drive(|coordinator, io| coordinator.found_vacant(io, slots.iter(), founding));
+        self.drive(|coordinator, io| coordinator.claim_vacant(io, slots.iter(), founding));
     }
 
     /// Completes the restart and begins to serve. Called once every slot has an owner.
@@ -326,11 +326,11 @@ impl Coordination {
         self.judge_snapshot(false);
         // Do not count a refused snapshot as a loss here: other members have its keys, or have reported the loss.
         for refusal in self.restart.remains.refusals.drain(..) {
-            self.node.cluster.problems.raise(problems::RECENT, refusal, IMPORT);
+            self.node.cluster.problems.raise(problems::SHOW_EVENT_FOR, refusal, IMPORT);
         }
         self.begin_serving();
         if self.node.snapshots.is_loading.swap(false, Relaxed) {
-            logging::say_ready(&self.node.settings.load());
+            logging::log_ready(&self.node.settings.load());
         }
     }
 
@@ -356,7 +356,7 @@ impl Coordination {
             match (LastRun { cluster, run, is_cut_off, ended: None }).write(&node.settings.load()) {
                 Ok(()) => *recorded = Some((run, is_cut_off)),
                 Err(failure) => node.cluster.problems.raise(
-                    problems::PRESENT,
+                    problems::SHOW_ONGOING_FOR,
                     failure,
                     "a restart of all nodes may use outdated keys: make room in 'dir', or let this node write there",
                 ),
@@ -375,7 +375,7 @@ impl Coordination {
         let node = self.node.clone();
         let remove = move || {
             let _no_save = node.snapshots.saving.lock();
-            files::remove_stop(&node.settings.load())
+            files::remove_stop_snapshot(&node.settings.load())
                 .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
         };
         if self.restart.recorded.try_lock().is_ok_and(|recorded| recorded.is_some()) {
@@ -418,15 +418,15 @@ impl Coordination {
         if self.restart.phase == Phase::Vacant {
             *active = now;
         }
-        self.restart.outdated.take_if(|(_, active)| now - *active >= MOVING_MAX);
+        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_SLOT_WAIT);
     }
 }
 
 /// Loads `slots` from the snapshot, and returns whether that succeeded. A node that is alone exits if its `dump.rdb`
 /// cannot be loaded, or if it would have to drop keys that its policy keeps.
-fn load(node: &Arc<Node>, found: &Found, slots: &SlotBits) -> bool {
+fn load(node: &Arc<Node>, found: &FoundSnapshot, slots: &SlotBits) -> bool {
     let Err(error) = loading::load(node, found, slots) else {
-        if found.usage() == Usage::InPart {
+        if found.usage() == LoadScope::InPart {
             let whole = (0..DATABASES).filter_map(|db| node.store.database(db).whole_slot());
             let (whole, all) = (whole.filter(|slot| slots.contains(*slot)).count(), slots.iter().count());
             let what = format!(
@@ -442,12 +442,12 @@ fn load(node: &Arc<Node>, found: &Found, slots: &SlotBits) -> bool {
     let failure = format!("cannot load {}: {error}", found.path.display());
     if node.shutdown.is_cancelled() {
         tracing::info!("{} stays for the next start", found.path.display());
-    } else if found.usage() == Usage::Alone || matches!(error, LoadError::Memory(_)) {
+    } else if found.usage() == LoadScope::Alone || matches!(error, LoadError::Memory(_)) {
         node.cluster.control.loss.get_or_init(|| failure);
         node.shutdown.cancel();
     } else {
         node.cluster.problems.raise_loss(Loss::RefusedSnapshots, 1, &failure, "its slots begin empty; check the disk");
-        files::set_stop_aside(&node.settings.load());
+        files::set_stop_snapshot_aside(&node.settings.load());
     }
     false
 }

@@ -11,8 +11,8 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     peers::{
-        catalog::{Change, Configured, Kind, Remembered, configured_in, put_user, version_in},
-        saved::{SavedAt, catalog_path},
+        catalog::{Change, Configured, Kind, SavedCatalog, configured_in, put_user, version_in},
+        saved::{ClusterFile, catalog_path},
         version,
     },
 };
@@ -40,7 +40,7 @@ struct Head {
 pub(crate) struct CatalogFile {
     path: String,
     written: Option<Content>,
-    remembered: Option<Remembered>,
+    remembered: Option<SavedCatalog>,
 }
 
 /// Reads the catalog file. `None`: there is none. `versions` is the range of cluster versions that this program
@@ -66,7 +66,7 @@ impl CatalogFile {
     ///
     /// # Errors
     /// The file cannot be read. The node must not start then, because the file may contain its only password.
-    pub(crate) fn open(saved: &SavedAt, settings: &Settings) -> Result<Self, String> {
+    pub(crate) fn open(saved: &ClusterFile, settings: &Settings) -> Result<Self, String> {
         let path = catalog_path(&saved.path).to_string_lossy().into_owned();
         let Some(cluster) = &saved.before else {
             // Without a saved cluster, any catalog file is left over from another cluster.
@@ -79,7 +79,7 @@ impl CatalogFile {
         let before = written.as_ref().map_or(&now, |content| &content.configured);
         let edited = before.iter().chain(&now).filter(|named| before.contains(named) != now.contains(named));
         let edited = edited.map(|(item, _)| item.clone()).collect();
-        Ok(Self { path, written, remembered: Some(Remembered { cluster: cluster.facts.id, changes, edited }) })
+        Ok(Self { path, written, remembered: Some(SavedCatalog { cluster: cluster.facts.id, changes, edited }) })
     }
 
     /// Gives the saved catalog to a node that does not serve yet. If the configuration restricts no user, the saved

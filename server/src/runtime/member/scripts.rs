@@ -31,7 +31,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
         tokio::select! {
             kills = node.cluster.control.take_kills() => kills.into_iter().map(Control::Kill).for_each(tell_others),
             Some((from, message)) = messages.recv() => match message {
-                Control::Kill(kind) => node.scripts.busy.kill_ahead(kind),
+                Control::Kill(kind) => node.scripts.busy.kill_before_command(kind),
                 _ => if busy_until.insert(from, Instant::now() + BUSY_FOR).is_none() {
                     let address = net.view().members.get(&from.id).map(|member| field::display(member.info.addrs.client));
                     tracing::warn!(address, "a member is busy running a script; SCRIPT KILL or FUNCTION KILL ends it");

@@ -34,17 +34,17 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Builds the status periodically, and keeps state between updates.
 #[derive(Debug, Default)]
-pub(super) struct Statuses {
-    made: Option<Instant>,
+pub(super) struct StatusPublisher {
+    built_at: Option<Instant>,
     /// The digest of the table, version of the view and number of the placement that the last status shows.
-    shows: (u64, u64, u64),
-    slots: Slots,
+    shown_versions: (u64, u64, u64),
+    slots: SlotSummary,
     has_been_warm: bool,
     /// The master that was last reported to clients of the sentinel port.
     master: Option<SocketAddr>,
-    rebalancing: Option<Begun>,
+    rebalancing: Option<RebalanceStart>,
     /// When each member was first seen (Unix time in ms).
-    met_ms: HashMap<Identity, u64>,
+    first_seen_ms: HashMap<Identity, u64>,
     /// The number of slots without an owner at the last status. `orphans_logged` is the last number that two updates in
     /// a row have seen.
     orphans_seen: usize,
@@ -53,7 +53,7 @@ pub(super) struct Statuses {
 
 /// A running rebalancing.
 #[derive(Clone, Copy, Debug)]
-struct Begun {
+struct RebalanceStart {
     at: Instant,
     slots: u32,
     placement: u64,
@@ -61,10 +61,10 @@ struct Begun {
 
 /// The result of a walk over all slots.
 #[derive(Debug, Default)]
-struct Slots {
+struct SlotSummary {
     ranges: Vec<SlotRange>,
     /// The slot counts of each member, in the order of the view.
-    shares: Vec<Share>,
+    shares: Vec<SlotCounts>,
     epoch_max: u64,
     /// Slots whose owner or replicas are not the planned ones.
     left: u32,
@@ -75,13 +75,13 @@ struct Slots {
 
 /// The slot counts of one member.
 #[derive(Clone, Copy, Debug, Default)]
-struct Share {
+struct SlotCounts {
     owned: u32,
     planned: u32,
     copied: u32,
 }
 
-impl Statuses {
+impl StatusPublisher {
     /// Publishes a new status if one is due. Also gives the store the number of owners, and sends `+switch-master` to
     /// the clients of the sentinel port if their master has changed.
     pub(super) fn publish(
@@ -92,18 +92,19 @@ impl Statuses {
         (replication, reports): (&Replication, &Reports),
         cluster_id: String,
     ) {
-        let age = self.made.map_or(INTERVAL_MAX, |made| made.elapsed());
+        let age = self.built_at.map_or(INTERVAL_MAX, |built_at| built_at.elapsed());
         if age < INTERVAL_MIN {
             return;
         }
-        let shows = (coordinator.table().digest(), view.version, coordinator.placement().map_or(0, Placement::number));
-        if shows == self.shows && age < INTERVAL_MAX {
+        let shown_versions =
+            (coordinator.table().digest(), view.version, coordinator.placement().map_or(0, Placement::number));
+        if shown_versions == self.shown_versions && age < INTERVAL_MAX {
             return;
         }
-        let is_known = shows == self.shows && self.slots.are_settled;
-        (self.shows, self.made) = (shows, Some(Instant::now()));
+        let is_known = shown_versions == self.shown_versions && self.slots.are_settled;
+        (self.shown_versions, self.built_at) = (shown_versions, Some(Instant::now()));
         if !is_known {
-            self.slots = Slots::walk(view, coordinator);
+            self.slots = SlotSummary::walk(view, coordinator);
         }
         self.log_orphans();
         let status = self.make(node, view, (replication, reports), cluster_id);
@@ -151,12 +152,12 @@ impl Statuses {
         let progress = self.slots.progress;
         let rebalancing = self.rebalancing(node, progress.copying, progress.owned + progress.copied);
         let places = places(view);
-        self.met_ms.retain(|identity, _| places.contains_key(identity));
+        self.first_seen_ms.retain(|identity, _| places.contains_key(identity));
         let live: Vec<_> = view.live().map(|member| &member.info).collect();
         let weights: HashMap<_, _> = live.iter().map(|info| info.identity).zip(memory::weights(&live)).collect();
         let mut members: Vec<MemberStatus> = Vec::new();
         for ((member, standing), share) in view.standings().zip(&self.slots.shares) {
-            self.met_ms.entry(member.info.identity).or_insert(now_ms);
+            self.first_seen_ms.entry(member.info.identity).or_insert(now_ms);
             let mut shown = MemberStatus {
                 id: member.info.identity.id.to_string(),
                 generation: member.info.identity.generation,
@@ -218,8 +219,8 @@ impl Statuses {
             }
             return Rebalancing::default();
         }
-        let placement = self.shows.2;
-        let begun = self.rebalancing.get_or_insert(Begun { at: Instant::now(), slots: slots_left, placement });
+        let placement = self.shown_versions.2;
+        let begun = self.rebalancing.get_or_insert(RebalanceStart { at: Instant::now(), slots: slots_left, placement });
         // Restart the count with each new placement: while the old one was outdated, all slots counted as still to
         // move.
         let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
@@ -248,17 +249,17 @@ impl Statuses {
         let link = |identity: Identity| LinkStatus {
             node: identity.id.to_string(),
             is_outgoing: true,
-            since_ms: self.met_ms.get(&identity).copied().unwrap_or(now_ms),
+            since_ms: self.first_seen_ms.get(&identity).copied().unwrap_or(now_ms),
             waiting_bytes: waiting.get(&identity).copied().unwrap_or(0),
         };
         others.map(link).collect()
     }
 }
 
-impl Slots {
+impl SlotSummary {
     fn walk(view: &View, coordinator: &Coordinator) -> Self {
         let places = places(view);
-        let mut shares = vec![Share::default(); places.len()];
+        let mut shares = vec![SlotCounts::default(); places.len()];
         let ranges = ranges(coordinator, &places, &mut shares);
         let left = slots_left(coordinator, view);
         let progress = coordinator.progress();
@@ -279,7 +280,7 @@ fn places(view: &View) -> HashMap<Identity, u16> {
 }
 
 /// Which members own and replicate each range of slots. Also counts the slots of each member.
-fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &mut [Share]) -> Vec<SlotRange> {
+fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &mut [SlotCounts]) -> Vec<SlotRange> {
     let survey = coordinator.survey();
     let places: Vec<Option<u16>> = survey.nodes().iter().map(|node| places.get(node).copied()).collect();
     let place_of = |node: u32| places.get(node as usize).copied().flatten();
@@ -333,7 +334,7 @@ fn has_successor(view: &View, member: &Member) -> bool {
 }
 
 /// The member's state for the status. `is_replaced`: another member has taken the place of this dead one.
-fn state(member: &Member, is_replaced: bool, share: Share) -> MemberState {
+fn state(member: &Member, is_replaced: bool, share: SlotCounts) -> MemberState {
     let is_leaving = member.info.is_leaving;
     match member.health {
         Health::Dead | Health::Ended if (is_leaving || is_replaced) && share.owned == 0 => MemberState::Left,
@@ -351,7 +352,7 @@ mod tests {
 
     use super::*;
 
-    const OWNER: Share = Share { owned: 1, planned: 0, copied: 0 };
+    const OWNER: SlotCounts = SlotCounts { owned: 1, planned: 0, copied: 0 };
 
     fn dead(is_leaving: bool) -> Member {
         Member { info: MemberInfo { is_leaving, ..info(1, 1) }, health: Health::Dead }
@@ -359,14 +360,14 @@ mod tests {
 
     #[test]
     fn member_that_handed_over_all_slots_before_it_ended_has_left() {
-        assert_eq!(state(&dead(true), false, Share::default()), MemberState::Left);
+        assert_eq!(state(&dead(true), false, SlotCounts::default()), MemberState::Left);
         assert_eq!(state(&dead(true), false, OWNER), MemberState::Dead);
-        assert_eq!(state(&dead(false), false, Share::default()), MemberState::Dead);
+        assert_eq!(state(&dead(false), false, SlotCounts::default()), MemberState::Dead);
     }
 
     #[test]
     fn replaced_dead_member_is_shown_as_dead_while_it_owns_slots() {
         assert_eq!(state(&dead(false), true, OWNER), MemberState::Dead);
-        assert_eq!(state(&dead(false), true, Share::default()), MemberState::Left);
+        assert_eq!(state(&dead(false), true, SlotCounts::default()), MemberState::Left);
     }
 }

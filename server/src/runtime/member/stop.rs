@@ -17,7 +17,7 @@ use rondache_cluster::{
     restart::{RestartMessage, Run},
     storage::{Data, Order, Storage},
 };
-use rondache_node::state::snapshots::{Parting, Stopped};
+use rondache_node::state::snapshots::{ClusterExit, Stopped};
 use rondache_protocol::{
     bus::{identity::Identity, replicate::SlotPosition},
     slot::SLOTS,
@@ -27,9 +27,9 @@ use rondache_system::clock;
 use super::coordination::Coordination;
 
 /// How long a node waits for the others in each step.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the current step's message is repeated.
-const REPEAT: Duration = Duration::from_millis(500);
+const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the node stays after parking, so that its last message is sent.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -46,7 +46,7 @@ pub(super) struct Stop {
     /// without this node before.
     ended: Option<Vec<Run>>,
     /// The members that are ready, and whether each has parked.
-    heard: BTreeMap<Identity, (Option<Run>, bool)>,
+    ready_members: BTreeMap<Identity, (Option<Run>, bool)>,
     /// The final replication positions of the other members' slots.
     positions: BTreeMap<u16, SlotPosition>,
 }
@@ -66,7 +66,7 @@ impl Stop {
     }
 
     /// Cancels the stop, because a member that can take slots has appeared.
-    pub(super) fn call_off(&mut self) {
+    pub(super) fn cancel_stop(&mut self) {
         self.step = None;
     }
 }
@@ -76,7 +76,7 @@ impl Coordination {
     /// yet.
     pub(super) fn on_stopping(&mut self, from: Identity, positions: Option<Vec<(u16, SlotPosition)>>) {
         let run = self.view.get(&from).and_then(|member| Run::of(&member.info));
-        self.stop.heard.entry(from).or_insert((run, false)).1 |= positions.is_some();
+        self.stop.ready_members.entry(from).or_insert((run, false)).1 |= positions.is_some();
         for (slot, at) in positions.into_iter().flatten().filter(|(slot, _)| *slot < SLOTS) {
             let known = self.stop.positions.entry(slot).or_insert(at);
             *known = if at.epoch > known.epoch { at } else { *known };
@@ -88,18 +88,19 @@ impl Coordination {
         let (me, now) = (self.node.cluster.identity, clock::instant());
         let (step, began) = *self.stop.step.get_or_insert((Step::Settling, now));
         let others = || self.view.live().map(|member| member.info.identity).filter(|node| *node != me);
-        let have_parked = others().all(|node| self.stop.heard.get(&node).is_some_and(|(_, is_parked)| *is_parked));
+        let have_parked =
+            others().all(|node| self.stop.ready_members.get(&node).is_some_and(|(_, is_parked)| *is_parked));
         let (is_done, next) = match step {
             Step::Settling => (!self.coordinator.is_handing_off(), Some(Step::Ready)),
-            Step::Ready => (others().all(|node| self.stop.heard.contains_key(&node)), Some(Step::Draining)),
+            Step::Ready => (others().all(|node| self.stop.ready_members.contains_key(&node)), Some(Step::Draining)),
             Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
             Step::Parked => (have_parked && clock::since(began) >= PAUSE, None),
         };
-        if self.stop.sent.is_none_or(|at| clock::since(at) >= REPEAT) && self.send_step(step) {
+        if self.stop.sent.is_none_or(|at| clock::since(at) >= RESEND_INTERVAL) && self.send_step(step) {
             self.stop.sent = Some(now);
         }
         // In the last step wait three timeouts: another node may spend one on each earlier step.
-        if !is_done && clock::since(began) < PATIENCE * if step == Step::Parked { 3 } else { 1 } {
+        if !is_done && clock::since(began) < STEP_TIMEOUT * if step == Step::Parked { 3 } else { 1 } {
             return false;
         }
         let Some(next) = next else {
@@ -144,15 +145,16 @@ impl Coordination {
         }
         self.node.cluster.routing.close();
         let me = self.view.get(&self.node.cluster.identity).and_then(|me| Run::of(&me.info));
-        let Stop { heard, ended, positions, .. } = &self.stop;
-        let runs =
-            |parked: bool| heard.values().filter_map(move |(run, is_parked)| run.filter(|_| *is_parked == parked));
+        let Stop { ready_members, ended, positions, .. } = &self.stop;
+        let runs = |parked: bool| {
+            ready_members.values().filter_map(move |(run, is_parked)| run.filter(|_| *is_parked == parked))
+        };
         let stopped = Stopped {
             members: runs(true).chain(me).collect(),
             absent: runs(false).chain(ended.iter().flatten().copied()).collect(),
             is_minority: ended.is_some(),
             positions: positions.clone(),
         };
-        self.node.snapshots.state.lock().parting = Some(Parting::Stopped(stopped));
+        self.node.snapshots.state.lock().parting = Some(ClusterExit::Stopped(stopped));
     }
 }

@@ -22,12 +22,12 @@ use crate::{
 };
 
 /// How many connections of other nodes this node relays at once.
-const PASSED_ON_MAX: usize = 256;
+const RELAYED_MAX: usize = 256;
 
 /// Passes the streams that arrive at the bus port to the workers.
 pub(super) fn on_stream(replication: &Arc<Replication>, workers: &Workers) -> OnStream {
     let (replication, workers) = (replication.clone(), workers.clone());
-    let passed_on = Arc::new(Semaphore::new(PASSED_ON_MAX));
+    let passed_on = Arc::new(Semaphore::new(RELAYED_MAX));
     Arc::new(move |peer: Peer, stream: DetachedStream, credentials: &Arc<Credentials>| match peer.purpose {
         Purpose::Replicate { stream: number, session, .. } => {
             let receiving = receive(replication.clone(), peer.identity, (number, session), stream);
@@ -38,7 +38,7 @@ pub(super) fn on_stream(replication: &Arc<Replication>, workers: &Workers) -> On
             let Ok(permit) = passed_on.clone().try_acquire_owned() else {
                 return tracing::debug!(peer = ?peer.identity, "this node passes on too many connections already");
             };
-            let passing_on = pass_on(replication.clone(), stream, to, credentials.clone());
+            let passing_on = relay_connection(replication.clone(), stream, to, credentials.clone());
             let workers = workers.clone();
             let with_permit = async move {
                 passing_on.await;
@@ -55,11 +55,16 @@ pub(super) fn on_stream(replication: &Arc<Replication>, workers: &Workers) -> On
 }
 
 /// Relays a connection to the member `to`, which the dialing node cannot reach directly.
-async fn pass_on(replication: Arc<Replication>, stream: DetachedStream, to: Identity, credentials: Arc<Credentials>) {
+async fn relay_connection(
+    replication: Arc<Replication>,
+    stream: DetachedStream,
+    to: Identity,
+    credentials: Arc<Credentials>,
+) {
     let (routing, shutdown) = (&replication.node.cluster.routing, replication.node.shutdown.clone());
     let member = routing.index_of(&to).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead);
     let Some(member) = member else { return };
-    let passing_on = async { relay::pass_on(stream.attach_bare()?, member.addrs.bus, &credentials).await };
+    let passing_on = async { relay::relay_connection(stream.attach_bare()?, member.addrs.bus, &credentials).await };
     tokio::select! {
         ended = passing_on => if let Err(error) = ended {
             tracing::debug!(?to, %error, "a connection that was passed on ended");
@@ -115,7 +120,7 @@ async fn connect(
         session: outgoing.session,
         first: 0,
     };
-    let others = routing.bus_addrs_but(&outgoing.to);
+    let others = routing.bus_addrs_except(&outgoing.to);
     let dialled = relay::dial_member(peer.addrs.bus, &credentials, purpose, outgoing.to, others);
     dialled.await.map(|(stream, _)| stream)
 }

@@ -14,12 +14,12 @@ use tokio::{sync::mpsc, time::sleep};
 
 use super::{
     coordination::{BEAT_TICKS, Coordination, Output, TICK},
-    status::Statuses,
+    status::StatusPublisher,
 };
 use crate::runtime::limits;
 
 /// The largest number of messages or events that are handled in a row before other work.
-const TAKEN_AT_ONCE: usize = 64;
+const INPUTS_PER_TURN: usize = 64;
 
 impl Coordination {
     /// Waits until the node has joined a cluster. Then passes views, messages, storage events and ticks to the
@@ -30,7 +30,7 @@ impl Coordination {
         mut control: mpsc::Receiver<(Identity, Control)>,
         mut events: mpsc::UnboundedReceiver<(u16, Event)>,
     ) {
-        let (node, mut statuses) = (self.node.clone(), Statuses::default());
+        let (node, mut statuses) = (self.node.clone(), StatusPublisher::default());
         if !self.has_entered {
             let joined = tokio::select! {
                 () = node.shutdown.cancelled() => return,
@@ -52,12 +52,12 @@ impl Coordination {
                 Ok(()) = net.view.changed() => self.view_changed(net.view()),
                 Some(first) = events.recv() => {
                     let batch = [first].into_iter().chain(from_fn(|| events.try_recv().ok()));
-                    batch.take(TAKEN_AT_ONCE).for_each(|event| self.storage_event(event));
+                    batch.take(INPUTS_PER_TURN).for_each(|event| self.storage_event(event));
                 }
                 Some(first) = control.recv() => {
                     let batch = [first].into_iter().chain(from_fn(|| control.try_recv().ok()));
                     let mut sent = clock::instant();
-                    for (from, message) in batch.take(TAKEN_AT_ONCE) {
+                    for (from, message) in batch.take(INPUTS_PER_TURN) {
                         self.message(from, message);
                         // Send the replies so far during a long batch, because one message can cover up to a thousand
                         // slots.
@@ -68,7 +68,7 @@ impl Coordination {
                     }
                 }
                 () = node.cluster.control.changed() => self.handle_control_requests(),
-                () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_news()),
+                () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_outgoing()),
                 () = tick.tick() => {
                     self.tick();
                     self.publish(&mut statuses, &net);
@@ -94,7 +94,7 @@ impl Coordination {
     }
 
     /// Checks the resource limits, sends the report to the other members, and publishes the status, each if it is due.
-    pub(super) fn publish(&mut self, statuses: &mut Statuses, net: &ClusterNet) {
+    pub(super) fn publish(&mut self, statuses: &mut StatusPublisher, net: &ClusterNet) {
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             limits::raise_problems(&self.node, self.view.live().count());
         }
@@ -121,7 +121,7 @@ pub(super) async fn beat(node: Arc<Node>) {
     let period = Duration::from_millis(BEAT_INTERVAL_MS);
     let mut ticks = node.activity.ticks(period);
     loop {
-        stalls.stand_still_while_stalled(&node);
+        stalls.block_while_stalled(&node);
         node.beat_guard();
         // The guard of a single node is off. A new member wakes the node before the guard is turned on.
         if node.activity.is_idle() && !node.cluster.routing.is_clustered() {

@@ -8,7 +8,7 @@ use rondache_store::{DATABASES, SHARDS};
 /// A size is announced again when it has changed by `maxmemory` divided by this. Each announcement may move slots.
 const STEP_SHARE: u64 = 12;
 /// How long the measurement waits for shards that commands have locked.
-const LOCK_PATIENCE: Duration = Duration::from_millis(2);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Size {
@@ -26,7 +26,7 @@ impl WholeSizes {
     /// Updates the size estimates. Call it about once a second.
     pub(super) fn measure(&mut self, node: &Node) {
         let step = node.settings.load().maxmemory_bytes / STEP_SHARE;
-        let (deadline, mut rng) = (Instant::now() + LOCK_PATIENCE, fastrand::Rng::new());
+        let (deadline, mut rng) = (Instant::now() + LOCK_TIMEOUT, fastrand::Rng::new());
         for (db, size) in self.0.iter_mut().enumerate().filter(|_| step > 0) {
             let Some(slot) = node.store.database(db).whole_slot() else { continue };
             let Some(shard) = node.store.lock_until(usize::from(slot) % SHARDS, deadline) else { continue };

@@ -22,7 +22,7 @@ use rondache_cluster::{
 use rondache_config::settings::Settings;
 use rondache_node::peers::{
     saved,
-    saved::{SavedAt, SavedCluster, SavedMember},
+    saved::{ClusterFile, SavedCluster, SavedMember},
 };
 use rondache_protocol::bus::identity::ClusterId;
 use rondache_system::{clock, disk};
@@ -85,14 +85,14 @@ fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
 }
 
 /// The path for the snapshot of a planned stop. `None`: the node writes none.
-pub(crate) fn stop_path(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn stop_snapshot_path(settings: &Settings) -> Option<PathBuf> {
     let is_refused = settings.snapshots.points.is_empty() && settings.cluster.configured.contains(&"save");
     own_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
 }
 
 /// Locks `dir`, and first takes over the files that another node has left there, unless a node is running there. The
 /// caller holds the returned shared lock while the node runs. `None`: the node keeps no files, or got no lock.
-pub(crate) fn move_in(settings: &Settings) -> Option<File> {
+pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
     let (own, dir) = (own_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
     if !own.exists()
@@ -140,7 +140,7 @@ fn adopt(settings: &Settings, own: &Path) -> io::Result<()> {
 
 /// The keys of a snapshot that are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Usage {
+pub(crate) enum LoadScope {
     /// All keys and functions, as in Redis. If loading fails, the node exits.
     Alone,
     /// The keys of the slots that this node claims. The file is deleted before they are served.
@@ -152,40 +152,40 @@ pub(crate) enum Usage {
 
 /// A snapshot that a start may use.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct FoundSnapshot {
     pub(crate) path: PathBuf,
     pub(crate) file: proof::File,
 }
 
-impl Found {
-    pub(crate) fn usage(&self) -> Usage {
+impl FoundSnapshot {
+    pub(crate) fn usage(&self) -> LoadScope {
         self.file
             .header
             .as_ref()
-            .map_or(Usage::Alone, |header| if header.is_of_stop { Usage::Once } else { Usage::InPart })
+            .map_or(LoadScope::Alone, |header| if header.is_of_stop { LoadScope::Once } else { LoadScope::InPart })
     }
 }
 
 /// The snapshot and the record of the last run, read from `dir` at the start.
 #[derive(Debug, Default)]
-pub(crate) struct Remains {
+pub(crate) struct LastRunFiles {
     /// Whether the node has neither seeds nor former members.
     pub(crate) is_alone: bool,
     /// The cluster to which the files belong.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) offer: Offer,
-    pub(crate) snapshot: Option<Found>,
+    pub(crate) snapshot: Option<FoundSnapshot>,
     /// Why snapshots cannot be used.
     pub(crate) refusals: Vec<String>,
 }
 
-impl Remains {
+impl LastRunFiles {
     /// Reads the `.run` file and the snapshots' headers, and chooses the snapshot to load. Sets an unusable shutdown
     /// snapshot aside. In `saved`, clears `is_leaving` of the members that are expected back.
     ///
     /// # Errors
     /// The node is alone, and cannot use its `dump.rdb`. It must not start then, because it would replace the file.
-    pub(crate) fn find(settings: &Settings, saved: Option<&mut SavedAt>) -> Result<Self, String> {
+    pub(crate) fn find(settings: &Settings, saved: Option<&mut ClusterFile>) -> Result<Self, String> {
         let before = saved.and_then(|saved| saved.before.as_mut());
         let is_alone =
             settings.cluster.join.is_empty() && before.as_ref().is_none_or(|before| before.members.is_empty());
@@ -267,14 +267,14 @@ impl Remains {
             awaits_members: false,
         }) {
             // The operator has brought a newer `dump.rdb`, so nothing is lost.
-            Verdict::Flush(proof::Doubt::NewerFile) if !is_dump => set_stop_aside(settings),
+            Verdict::Flush(proof::Doubt::NewerFile) if !is_dump => set_stop_snapshot_aside(settings),
             Verdict::Flush(doubt) => self.refuse(settings, path, &doubt),
             verdict => {
                 file.header
                     .iter_mut()
                     .for_each(|header| header.is_of_stop = verdict == Verdict::Serve(Proof::Restored));
                 (self.offer.snapshot, self.snapshot) =
-                    (file.header.clone(), Some(Found { path: path.to_owned(), file }));
+                    (file.header.clone(), Some(FoundSnapshot { path: path.to_owned(), file }));
             }
         }
         Ok(())
@@ -283,12 +283,12 @@ impl Remains {
     /// Records why the snapshot at `path` is not used. Also renames the shutdown snapshot, if any, to `*.unused.rdb`.
     pub(crate) fn refuse(&mut self, settings: &Settings, path: &Path, reason: &dyn Display) {
         self.refusals.push(format!("{} is not loaded: {reason}", path.display()));
-        set_stop_aside(settings);
+        set_stop_snapshot_aside(settings);
     }
 
     /// Whether the snapshot is the `dump.rdb` of a node that is alone, and still has to be loaded.
     pub(crate) fn has_dump(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|found| found.usage() == Usage::Alone)
+        self.snapshot.as_ref().is_some_and(|found| found.usage() == LoadScope::Alone)
     }
 }
 
@@ -297,12 +297,12 @@ fn is_fresh(settings: &Settings, saved_ms: u64) -> bool {
 }
 
 /// Deletes the snapshot of the last stop, so that no later start uses it.
-pub(crate) fn remove_stop(settings: &Settings) -> io::Result<()> {
+pub(crate) fn remove_stop_snapshot(settings: &Settings) -> io::Result<()> {
     own_path(settings, "rdb").map_or(Ok(()), |path| disk::remove(&path))
 }
 
 /// Renames an unusable shutdown snapshot to `*.unused.rdb`, and replaces any earlier file of that name.
-pub(crate) fn set_stop_aside(settings: &Settings) {
+pub(crate) fn set_stop_snapshot_aside(settings: &Settings) {
     let Some(path) = own_path(settings, "rdb") else { return };
     let aside = path.with_extension(UNUSED);
     if disk::rename(&path, &aside).is_ok() {

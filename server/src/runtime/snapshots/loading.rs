@@ -18,7 +18,7 @@ use rondache_protocol::slot::SLOTS;
 use rondache_store::{
     DATABASES, SHARDS,
     entry::Marks,
-    keyspace::{Circumstances, ExpiryRole, Keyspace, Options, Ttl},
+    keyspace::{CommandContext, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
     rdb::{
         Restored,
@@ -35,11 +35,11 @@ use rondache_system::{
 
 use super::{
     HEADER_FIELD,
-    files::{self, Found, Usage},
+    files::{self, FoundSnapshot, LoadScope},
 };
 
 /// The time between two lines of progress in the log.
-const MENTION_EVERY: Duration = Duration::from_secs(2);
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// The memory is measured after this many keys, and before each long string.
 const KEYS_PER_CHECK: u64 = 64;
 const LONG_STRING_LEN: usize = 4096;
@@ -48,7 +48,7 @@ const LONG_STRING_LEN: usize = 4096;
 const BYTES_PER_KEY_MIN: u64 = 8;
 /// The TTL given to a loaded value that the shield protects and that has none. Only a value with a TTL can become due
 /// for reloading.
-const DUE_LIFE_MS: u64 = 3_600_000;
+const SHIELDED_TTL_MS: u64 = 3_600_000;
 
 /// Why a snapshot cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -91,13 +91,13 @@ pub(super) fn read_header(path: &Path) -> Result<Option<Header>, LoadError> {
 
 /// Loads the keys of some slots. Skips a slot as soon as this node has any role in it. After an error the caller must drop
 /// the keys that were loaded.
-pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), LoadError> {
+pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Result<(), LoadError> {
     let (settings, path, began) = (node.settings.load(), found.path.display(), Instant::now());
     let (file, Metadata { len, modified_us }) = (disk::open(&found.path)?, disk::metadata(&found.path)?);
     let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
     node.snapshots.bytes_total.store(len, Relaxed);
-    let circumstances = Circumstances { role: ExpiryRole::Replica, ..Circumstances::at(clock::unix_ms()) };
+    let circumstances = CommandContext { role: ExpiryRole::Replica, ..CommandContext::at(clock::unix_ms()) };
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
     let ks = Keyspace::with_options(&node.store, &NoObserver, circumstances, options);
     let room = if node.memory.is_limited() { len.min(settings.maxmemory_bytes / 8) } else { len };
@@ -112,10 +112,10 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
         is_compression_helpful: true,
         counts: Counts::default(),
     };
-    let mut source = Source { file, node, path: &found.path, mentioned: began };
+    let mut source = Source { file, node, path: &found.path, logged_at: began };
     file::read(&mut source, &settings.encoding, |record| loader.take(record))?;
     (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink());
-    node.memory.note_unpacked(&node.store);
+    node.memory.note_uncompressed_copies(&node.store);
     let Counts { loaded, expired, left_out, libraries } = loader.counts;
     for text in &libraries {
         let names = load_libraries(node, &[text], None, true).map_err(|error| LoadError::Library(error.to_string()))?;
@@ -128,8 +128,8 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
             &format!("{left_out} keys of {path} were left out, because maxmemory was reached"),
             "raise maxmemory, or start more nodes",
         );
-        if keeps_keys(&settings) {
-            files::set_stop_aside(&settings);
+        if policy_keeps_keys(&settings) {
+            files::set_stop_snapshot_aside(&settings);
         }
     }
     let state = &mut *node.snapshots.state.lock();
@@ -139,7 +139,7 @@ pub(crate) fn load(node: &Node, found: &Found, slots: &SlotBits) -> Result<(), L
 }
 
 /// Whether `maxmemory-policy` forbids evicting some or all keys.
-fn keeps_keys(settings: &Settings) -> bool {
+fn policy_keeps_keys(settings: &Settings) -> bool {
     !settings.maxmemory_policy.name().starts_with("allkeys")
 }
 
@@ -148,7 +148,7 @@ struct Source<'a> {
     file: Box<dyn Read>,
     node: &'a Node,
     path: &'a Path,
-    mentioned: Instant,
+    logged_at: Instant,
 }
 
 impl Read for Source<'_> {
@@ -158,8 +158,8 @@ impl Read for Source<'_> {
         }
         let (len, snapshots) = (self.file.read(buf)?, &self.node.snapshots);
         let loaded = snapshots.bytes_loaded.fetch_add(len as u64, Relaxed);
-        if self.mentioned.elapsed() >= MENTION_EVERY {
-            self.mentioned = Instant::now();
+        if self.logged_at.elapsed() >= LOG_INTERVAL {
+            self.logged_at = Instant::now();
             let percent = loaded * 100 / snapshots.bytes_total.load(Relaxed).max(1);
             tracing::info!("loading {}: {percent} %", self.path.display());
         }
@@ -181,7 +181,7 @@ struct Loader<'a> {
     node: &'a Node,
     settings: &'a Settings,
     ks: Keyspace<'a>,
-    found: &'a Found,
+    found: &'a FoundSnapshot,
     slots: &'a SlotBits,
     /// The marks for the next key in the file.
     marks: Marks,
@@ -198,11 +198,13 @@ impl Loader<'_> {
             Record::Key { db, key, .. } if db >= DATABASES => return Err(LoadError::Database { key: shown(key), db }),
             Record::Key { db, key, deadline_ms, value } => return self.put(db, key, deadline_ms, value),
             Record::Aux { name, value } if name == MARKS_FIELD.as_bytes() => self.marks = marks_of(value),
-            Record::Size { db, keys } if db < DATABASES && self.found.usage() != Usage::InPart => {
+            Record::Size { db, keys } if db < DATABASES && self.found.usage() != LoadScope::InPart => {
                 self.reserve(db, keys)
             }
             // A member gets its functions from the catalog.
-            Record::Library(text) if self.found.usage() == Usage::Alone => self.counts.libraries.push(text.to_vec()),
+            Record::Library(text) if self.found.usage() == LoadScope::Alone => {
+                self.counts.libraries.push(text.to_vec())
+            }
             Record::Module { name, key: Some(key) } => return Err(LoadError::Module { key: shown(key), name }),
             Record::Module { name, key: None } => {
                 tracing::warn!("{}: the module's data of the type '{name}' is left out", self.found.path.display());
@@ -230,7 +232,8 @@ impl Loader<'_> {
         let key = self.ks.key(name);
         let is_named =
             || self.settings.snapshots.restore_prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
-        let is_wanted = self.found.usage() != Usage::InPart || self.ks.database().whole_slot().is_some() || is_named();
+        let is_wanted =
+            self.found.usage() != LoadScope::InPart || self.ks.database().whole_slot().is_some() || is_named();
         if !self.slots.contains(key.slot) || !is_wanted {
             return Ok(());
         }
@@ -250,7 +253,7 @@ impl Loader<'_> {
         // first reader reloads them from the origin.
         let may_be_due = matches!(value, Restored::String(_)) && !marks.contains(Marks::NEVER_DUE);
         if may_be_due && self.settings.shield.protecting(name).is_some() {
-            (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + DUE_LIFE_MS)));
+            (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_TTL_MS)));
         }
         self.ks.hold_one(key.shard());
         if self.ks.shard_mut(key.shard()).role(key.slot) == Role::Nothing {
@@ -272,15 +275,15 @@ impl Loader<'_> {
             return Ok(true);
         }
         memory.publish();
-        while self.node.store.age_newcomers() {}
+        while self.node.store.trim_small_queue() {}
         // Wait for compression: the file has uncompressed values, and may be several times as large as the memory.
-        if self.is_compression_helpful || memory.compaction.may_gain.load(Relaxed) {
+        if self.is_compression_helpful || memory.compaction.may_free_memory.load(Relaxed) {
             self.is_compression_helpful = memory.await_compression();
         }
-        match !keeps_keys(self.settings) {
+        match !policy_keeps_keys(self.settings) {
             true => Ok(!memory.exceeds_limit_by(64)),
             false if !memory.exceeds_limit_by(8) => Ok(true),
-            false if self.found.usage() == Usage::Alone || !self.node.cluster.routing.is_clustered() => {
+            false if self.found.usage() == LoadScope::Alone || !self.node.cluster.routing.is_clustered() => {
                 Err(LoadError::Memory(shown(key)))
             }
             false => Ok(false),

@@ -14,7 +14,7 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     peers::{problems, saved},
-    state::snapshots::{Parting, Stopped},
+    state::snapshots::{ClusterExit, Stopped},
 };
 use rondache_protocol::bus::identity::ClusterId;
 use rondache_request::REDIS_VERSION;
@@ -46,7 +46,7 @@ const WRITE_LEN: usize = 128 * 1024;
 /// The file is synced after this many bytes. Dirty pages count against a container's memory limit.
 const SYNC_LEN: usize = 32 * 1024 * 1024;
 /// The time between two lines of progress in the log.
-const MENTION_EVERY: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Saves when a command has asked for it, or a save point is reached. Runs until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -54,7 +54,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let _ = fs::remove_file(temporary_path(&node.settings.load()));
     let mut ticks = node.activity.ticks(TICK);
     loop {
-        if begins_now(&node) {
+        if is_save_due(&node) {
             let node = node.clone();
             // The only possible error is a panic, which is already logged.
             let _ = tokio::task::spawn_blocking(move || save_dump(&node, false)).await;
@@ -67,7 +67,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Whether a save is requested or due, and allowed. Also reports the last failure as a problem.
-fn begins_now(node: &Node) -> bool {
+fn is_save_due(node: &Node) -> bool {
     let (settings, changes, state) = (node.settings.load(), node.changes(), node.snapshots.state.lock());
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
     let is_reached =
@@ -76,7 +76,7 @@ fn begins_now(node: &Node) -> bool {
     let is_due = settings.snapshots.points.iter().any(is_reached) && state.began.is_none_or(|at| at.elapsed() >= rest);
     if let Some(failure) = &state.failure {
         let remedy = "the last good snapshot is unchanged; correct that, or make room in 'dir', and try BGSAVE";
-        node.cluster.problems.raise(problems::PRESENT, failure.clone(), remedy);
+        node.cluster.problems.raise(problems::SHOW_ONGOING_FOR, failure.clone(), remedy);
     }
     (state.wanted > state.begun || is_due) && node.check_may_save().is_ok()
 }
@@ -149,15 +149,15 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
     };
     let is_alone = !node.cluster.routing.is_clustered();
     let has_dump = is_alone && saves.unwrap_or(!settings.snapshots.points.is_empty());
-    let is_cut_off = matches!(&parting, Some(Parting::Stopped(stopped)) if stopped.is_minority);
-    let alone = || Parting::Stopped(Stopped { members: Vec::from_iter(me), ..Stopped::default() });
+    let is_cut_off = matches!(&parting, Some(ClusterExit::Stopped(stopped)) if stopped.is_minority);
+    let alone = || ClusterExit::Stopped(Stopped { members: Vec::from_iter(me), ..Stopped::default() });
     let (stayed, saved) = match parting.or(is_alone.then(alone)) {
         None => return Ok(()),
-        Some(Parting::Left(stayed)) => (stayed, Ok(())),
+        Some(ClusterExit::Left(stayed)) => (stayed, Ok(())),
         Some(_) if has_dump => (Vec::new(), if is_saved { Ok(()) } else { save_dump(node, true) }),
-        Some(Parting::Stopped(stopped)) => {
+        Some(ClusterExit::Stopped(stopped)) => {
             let _alone = snapshots.saving.lock();
-            let path = files::stop_path(&settings).filter(|_| me.is_some() && saves != Some(false));
+            let path = files::stop_snapshot_path(&settings).filter(|_| me.is_some() && saves != Some(false));
             if let (None, keys @ 1..) = (&path, node.count_keys().owned) {
                 tracing::info!(
                     keys,
@@ -177,8 +177,9 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
         tracing::warn!(
             "no snapshot of this stop is kept: another node has the same dir and port; give each its own dir"
         );
-        return saved
-            .and(files::remove_stop(&settings).map_err(|error| format!("cannot delete the snapshot: {error}")));
+        return saved.and(
+            files::remove_stop_snapshot(&settings).map_err(|error| format!("cannot delete the snapshot: {error}")),
+        );
     }
     let last = me.map(|run| LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) });
     if let Some(Err(failure)) = last.map(|last| last.write(&settings)) {
@@ -238,7 +239,7 @@ fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool
     snapshot.sizes.iter().enumerate().filter(|(_, keys)| **keys > 0).for_each(|(db, keys)| records.size(db, *keys));
     let total = snapshot.sizes.iter().sum::<usize>() as u64;
     node.snapshots.keys_total.store(total, Relaxed);
-    let (mut unsynced, mut mentioned, mut has_more) = (0, Instant::now(), true);
+    let (mut unsynced, mut logged_at, mut has_more) = (0, Instant::now(), true);
     while has_more {
         while has_more && records.bytes_len() < WRITE_LEN {
             has_more = snapshot.step(&mut records).map_err(io::Error::other)?;
@@ -256,8 +257,8 @@ fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool
             unsynced = 0;
             file.sync()?;
         }
-        if mentioned.elapsed() >= MENTION_EVERY {
-            mentioned = Instant::now();
+        if logged_at.elapsed() >= LOG_INTERVAL {
+            logged_at = Instant::now();
             tracing::info!("saving: {} of {total} keys", writer.keys());
         }
     }

@@ -63,7 +63,7 @@ impl Subject {
 
 /// A command or transaction on the keys of some slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::simulation) enum Ask {
+pub(in crate::simulation) enum ClientRequest {
     Get(Subject),
     Set(Subject, i64),
     Increment(Subject),
@@ -85,7 +85,7 @@ pub(in crate::simulation) enum Ask {
     /// MGET of both keys of a slot's pair.
     GetPair(u16),
     /// GET of both keys of a slot's pair in a transaction.
-    GetPairInTurn(u16),
+    GetPairInMulti(u16),
 }
 
 /// The kinds of clients.
@@ -104,7 +104,7 @@ pub(in crate::simulation) struct Call {
     /// The client's number in histories. Each call has its own.
     pub(super) client: usize,
     pub(super) role: Role,
-    pub(super) asks: Vec<Ask>,
+    pub(super) asks: Vec<ClientRequest>,
     /// The host that the client is connected to.
     pub(super) host: usize,
     pub(super) called_ms: u64,
@@ -124,7 +124,7 @@ pub(super) fn draw_slot(random: &mut fastrand::Rng, slots: u16) -> u16 {
     if random.bool() { random.u16(..HOT_KEYS) } else { random.u16(..slots) }
 }
 
-impl Ask {
+impl ClientRequest {
     /// Chooses a command on one key. `value` must be unique.
     pub(super) fn draw(random: &mut fastrand::Rng, slot: u16, value: i64) -> Self {
         let cold = random.choice(Subject::cold(slot)).filter(|_| slot >= HOT_KEYS && random.bool());
@@ -150,7 +150,7 @@ impl Ask {
             7 => Self::SetPair(slot, value()),
             8..=10 => Self::IncrementPair(slot),
             11 | 12 => Self::GetPair(slot),
-            13 | 14 => Self::GetPairInTurn(slot),
+            13 | 14 => Self::GetPairInMulti(slot),
             15..=17 => return (0..count).map(|_| Self::draw(random, slot, value())).collect(),
             _ => {
                 let draw = |_| {
@@ -187,7 +187,7 @@ impl Ask {
             Self::SetPair(slot, value) => format!("MSET {0}a {value} {0}b {value}", tag_of(*slot)),
             Self::GetPair(slot) => format!("MGET {0}a {0}b", tag_of(*slot)),
             Self::IncrementPair(slot) => return in_turn("INCR", tag_of(*slot)),
-            Self::GetPairInTurn(slot) => return in_turn("GET", tag_of(*slot)),
+            Self::GetPairInMulti(slot) => return in_turn("GET", tag_of(*slot)),
         };
         vec![line]
     }
@@ -218,12 +218,12 @@ impl Ask {
             | Self::SetPair(slot, _)
             | Self::IncrementPair(slot)
             | Self::GetPair(slot)
-            | Self::GetPairInTurn(slot) => vec![*slot],
+            | Self::GetPairInMulti(slot) => vec![*slot],
         }
     }
 
     pub(in crate::simulation) fn is_write(&self) -> bool {
-        !matches!(self, Self::Get(_) | Self::GetSome(_) | Self::GetPair(_) | Self::GetPairInTurn(_))
+        !matches!(self, Self::Get(_) | Self::GetSome(_) | Self::GetPair(_) | Self::GetPairInMulti(_))
     }
 
     /// The effects on keys according to the last reply.
@@ -257,7 +257,7 @@ impl Ask {
                 }
                 _ => panic!("a pair was torn: {numbers:?}"),
             },
-            (Self::GetPair(slot) | Self::GetPairInTurn(slot), Value::Array(found)) => match found.as_slice() {
+            (Self::GetPair(slot) | Self::GetPairInMulti(slot), Value::Array(found)) => match found.as_slice() {
                 [one, other] if one == other => vec![(pair(slot), Action::Read(value_of(one)))],
                 _ => panic!("a pair was torn: {found:?}"),
             },

@@ -11,12 +11,12 @@ use rondache_linearizable::{Action, Operation, check};
 use rondache_protocol::resp::value::Value;
 
 use super::{
-    ask::{Ask, Call, Role, Subject, draw_slot, replies_of, value_of},
+    ask::{Call, ClientRequest, Role, Subject, draw_slot, replies_of, value_of},
     queues::{QUEUE_SLOTS, Queues},
 };
 use crate::simulation::{
     node::Now,
-    world::{Asks, Faults, Options, Promise},
+    world::{Faults, Options, Promise, Workload},
 };
 
 /// The difference between two values that clients write. A key may be incremented this often before values collide.
@@ -27,7 +27,7 @@ const STALE_MAX: Duration = Duration::from_secs(3);
 
 /// A key that was set with a TTL.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::simulation) struct Timed {
+pub(in crate::simulation) struct TtlWrite {
     pub(in crate::simulation) slot: u16,
     pub(in crate::simulation) value: i64,
     pub(in crate::simulation) ttl_ms: u64,
@@ -45,9 +45,9 @@ pub(in crate::simulation) struct SeenError {
 
 /// A reply from a host without a quorum.
 #[derive(Clone, Debug)]
-pub(in crate::simulation) struct Told {
+pub(in crate::simulation) struct MinorityReply {
     pub(in crate::simulation) host: usize,
-    pub(in crate::simulation) ask: Ask,
+    pub(in crate::simulation) ask: ClientRequest,
     pub(in crate::simulation) called_ms: u64,
     pub(in crate::simulation) told_ms: u64,
     /// The effects on keys, or the text of an error.
@@ -64,9 +64,9 @@ pub(in crate::simulation) struct History {
     /// The values that the caching client has, by the names of their keys.
     pub(super) cache: BTreeMap<String, (Subject, Option<i64>)>,
     /// The number of slots whose cold keys have not been written yet.
-    pub(in crate::simulation) unfilled: u16,
+    pub(in crate::simulation) unfilled_slots: u16,
     /// Commands with a TTL whose deadlines were not checked yet.
-    pub(in crate::simulation) timed: Vec<Timed>,
+    pub(in crate::simulation) timed: Vec<TtlWrite>,
     /// The errors that clients got, and that were not checked yet.
     pub(in crate::simulation) errors: Vec<SeenError>,
     /// For each call: when the client got the replies, or lost its connection.
@@ -77,12 +77,12 @@ pub(in crate::simulation) struct History {
     /// Hosts without a quorum. Their reads may be old, and are checked separately.
     pub(in crate::simulation) cut_off: BTreeSet<usize>,
     /// The replies from the hosts in `cut_off`.
-    pub(in crate::simulation) told: Vec<Told>,
+    pub(in crate::simulation) told: Vec<MinorityReply>,
 }
 
 impl History {
     /// Chooses the next request of a client.
-    pub(super) fn draw(&mut self, role: Role, random: &mut fastrand::Rng, options: &Options) -> Vec<Ask> {
+    pub(super) fn draw(&mut self, role: Role, random: &mut fastrand::Rng, options: &Options) -> Vec<ClientRequest> {
         let mut value = || {
             self.values += VALUE_STEP;
             self.values
@@ -90,25 +90,25 @@ impl History {
         let (slot, queues) = (draw_slot(random, options.slots), random.usize(1..3));
         let queues = random.choose_multiple(QUEUE_SLOTS, queues);
         match role {
-            Role::Consumer => vec![Ask::Pop(queues)],
+            Role::Consumer => vec![ClientRequest::Pop(queues)],
             Role::Caching => {
                 let cold = random.choice(Subject::cold(slot)).filter(|cold| !self.cache.contains_key(&cold.name()));
-                cold.map(Ask::Get).into_iter().collect()
+                cold.map(ClientRequest::Get).into_iter().collect()
             }
-            Role::Plain(_) if self.unfilled > 0 => {
-                self.unfilled -= 1;
-                Subject::cold(self.unfilled).map(|subject| Ask::Set(subject, value())).collect()
+            Role::Plain(_) if self.unfilled_slots > 0 => {
+                self.unfilled_slots -= 1;
+                Subject::cold(self.unfilled_slots).map(|subject| ClientRequest::Set(subject, value())).collect()
             }
-            Role::Plain(_) if random.u8(..30) == 0 => vec![Ask::Push(queues[0], value())],
-            Role::Plain(_) if options.asks == Asks::Several && random.u8(..3) > 0 => {
-                Ask::draw_several(random, options.slots, value)
+            Role::Plain(_) if random.u8(..30) == 0 => vec![ClientRequest::Push(queues[0], value())],
+            Role::Plain(_) if options.asks == Workload::Several && random.u8(..3) > 0 => {
+                ClientRequest::draw_several(random, options.slots, value)
             }
-            Role::Plain(_) => vec![Ask::draw(random, slot, value())],
+            Role::Plain(_) => vec![ClientRequest::draw(random, slot, value())],
         }
     }
 
     /// Creates a call with a unique number.
-    pub(super) fn call(&mut self, role: Role, asks: Vec<Ask>, host: usize, now: Now) -> Call {
+    pub(super) fn call(&mut self, role: Role, asks: Vec<ClientRequest>, host: usize, now: Now) -> Call {
         self.calls += 1;
         Call { client: self.calls, role, asks, host, called_ms: now.ms }
     }
@@ -142,25 +142,31 @@ impl History {
         assert!(rest.is_empty(), "{:?} was answered {replies:?}", call.asks);
     }
 
-    fn note_reply(&mut self, call: &Call, ask: &Ask, reply: &Value, now: Now) {
+    fn note_reply(&mut self, call: &Call, ask: &ClientRequest, reply: &Value, now: Now) {
         let outcome = match reply.as_error() {
             Some(error) => Err(String::from_utf8_lossy(error).into_owned()),
             None => Ok(ask.done(reply)),
         };
         if self.cut_off.contains(&call.host) {
             let (called_ms, told_ms) = (call.called_ms, now.ms);
-            self.told.push(Told { host: call.host, ask: ask.clone(), called_ms, told_ms, outcome: outcome.clone() });
+            self.told.push(MinorityReply {
+                host: call.host,
+                ask: ask.clone(),
+                called_ms,
+                told_ms,
+                outcome: outcome.clone(),
+            });
         }
         match outcome {
             Ok(actions) => {
                 self.answered += 1;
                 match (ask, reply) {
-                    (&Ask::SetFor(slot, value, ttl_ms), _) => {
-                        self.timed.push(Timed { slot, value, ttl_ms, called_ms: call.called_ms });
+                    (&ClientRequest::SetFor(slot, value, ttl_ms), _) => {
+                        self.timed.push(TtlWrite { slot, value, ttl_ms, called_ms: call.called_ms });
                     }
-                    (Ask::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
-                    (Ask::Pop(_), Value::Array(popped)) => self.queues.popped.extend(value_of(&popped[1])),
-                    (Ask::Get(subject), _) if call.role == Role::Caching => {
+                    (ClientRequest::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
+                    (ClientRequest::Pop(_), Value::Array(popped)) => self.queues.popped.extend(value_of(&popped[1])),
+                    (ClientRequest::Get(subject), _) if call.role == Role::Caching => {
                         self.cache.insert(subject.name(), (*subject, value_of(reply)));
                     }
                     _ => {}
@@ -193,10 +199,10 @@ impl History {
         self.ended.insert(call.client, Duration::from_millis(now.ms));
     }
 
-    fn note_unknown(&mut self, call: &Call, ask: &Ask) {
+    fn note_unknown(&mut self, call: &Call, ask: &ClientRequest) {
         match ask {
-            Ask::Push(_, element) => _ = self.queues.maybe_pushed.insert(*element),
-            Ask::Pop(_) => self.queues.maybe_popped += 1,
+            ClientRequest::Push(_, element) => _ = self.queues.maybe_pushed.insert(*element),
+            ClientRequest::Pop(_) => self.queues.maybe_popped += 1,
             _ => {}
         }
         for (subject, action) in ask.unknown() {
@@ -243,7 +249,9 @@ impl History {
                 }
                 // Whole databases are exempt: after a partition the winning side keeps its data, even if it is
                 // outdated.
-                _ => options.is_whole || value.is_none_or(|value| is_true(value, subject, &operations, faults)),
+                _ => {
+                    options.is_whole || value.is_none_or(|value| is_current_value(value, subject, &operations, faults))
+                }
             };
             if !is_right {
                 operations.iter().for_each(|operation| eprintln!("{operation:?}"));
@@ -309,10 +317,10 @@ impl History {
 }
 
 /// Whether a value stems from a write that no acknowledged replacement or deletion has followed.
-fn is_true(value: i64, subject: Subject, operations: &[Operation], faults: &Faults) -> bool {
+fn is_current_value(value: i64, subject: Subject, operations: &[Operation], faults: &Faults) -> bool {
     let counts = |write: &&Operation| {
         let is_safe = |at: Duration| {
-            !faults.may_have_buried(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)
+            !faults.may_have_lost_write(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)
         };
         matches!(write.action, Action::Write(_) | Action::Delete(_) | Action::DeleteUnseen)
             && write.returned.is_some_and(is_safe)

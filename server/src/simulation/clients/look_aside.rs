@@ -14,7 +14,7 @@ use rondache_protocol::resp::value::Value;
 
 use super::{
     Application, Now, Options,
-    ask::{Ask, Call, Role, Subject, number_of, replies_of},
+    ask::{Call, ClientRequest, Role, Subject, number_of, replies_of},
 };
 
 pub(in crate::simulation) const WAIT_MS: u64 = 500;
@@ -41,14 +41,14 @@ struct Row {
 pub(in crate::simulation) struct LookAside {
     pub(in crate::simulation) is_writing: bool,
     /// Whether loads may take longer than `WAIT`, and writers may SET. Both allow several loads of a key at a time.
-    pub(in crate::simulation) is_unruly: bool,
+    pub(in crate::simulation) allows_concurrent_loads: bool,
     /// The longest time that a GET may take.
     pub(in crate::simulation) read_ms_max: u64,
     /// The number of values that were compared with the origin.
     pub(in crate::simulation) compared: u64,
     rows: BTreeMap<u16, Row>,
     /// For each client that loads: when it is done, and its SET.
-    loading: BTreeMap<usize, (u64, Ask)>,
+    loading: BTreeMap<usize, (u64, ClientRequest)>,
 }
 
 impl Application for LookAside {
@@ -62,15 +62,15 @@ impl Application for LookAside {
                 self.rows.entry(set.slots()[0]).or_default().loads -= 1;
                 set
             }
-            None if client >= WRITERS => Ask::Get(Subject::hot(random.choice(SLOTS)?)),
+            None if client >= WRITERS => ClientRequest::Get(Subject::hot(random.choice(SLOTS)?)),
             None if self.is_writing && random.u8(..12) == 0 => {
                 let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
                 let row = self.rows.entry(slot).or_default();
                 (row.version, row.written_ms) = (row.version + 1, None);
-                if self.is_unruly && random.bool() {
-                    Ask::Set(Subject::hot(slot), row.version)
+                if self.allows_concurrent_loads && random.bool() {
+                    ClientRequest::Set(Subject::hot(slot), row.version)
                 } else {
-                    Ask::Delete(Subject::hot(slot))
+                    ClientRequest::Delete(Subject::hot(slot))
                 }
             }
             None => return None,
@@ -88,9 +88,10 @@ impl Application for LookAside {
         match reply {
             Value::Null => {
                 row.loads += 1;
-                assert!(self.is_unruly || row.loads <= 2, "a third load at a time: {}", told());
-                let load_ms = fastrand::u64(20..if self.is_unruly { 3 * WAIT_MS } else { WAIT_MS / 4 });
-                self.loading.insert(call.client, (now.ms + load_ms, Ask::Set(Subject::hot(slot), row.version)));
+                assert!(self.allows_concurrent_loads || row.loads <= 2, "a third load at a time: {}", told());
+                let load_ms = fastrand::u64(20..if self.allows_concurrent_loads { 3 * WAIT_MS } else { WAIT_MS / 4 });
+                self.loading
+                    .insert(call.client, (now.ms + load_ms, ClientRequest::Set(Subject::hot(slot), row.version)));
             }
             Value::Bulk(text) => {
                 if row.written_ms.is_some_and(|written_ms| {
@@ -102,7 +103,7 @@ impl Application for LookAside {
             }
             _ if call.client < WRITERS => row.written_ms = Some(now.ms),
             _ => {
-                if *ask != Ask::Set(Subject::hot(slot), row.version) {
+                if *ask != ClientRequest::Set(Subject::hot(slot), row.version) {
                     row.outdated_ms = now.ms;
                 }
             }

@@ -26,7 +26,7 @@ use rondache_system::clock;
 use self::ask::Call;
 pub(super) use self::{
     ask::{Role, Subject, queue_of, replies_of, tag_of, value_of},
-    history::{History, SeenError, Timed, Told},
+    history::{History, MinorityReply, SeenError, TtlWrite},
     queues::QUEUE_SLOTS,
 };
 use super::{
@@ -94,7 +94,7 @@ enum State {
 /// A connection to a node.
 struct Connection {
     host: usize,
-    life: Identity,
+    node_identity: Identity,
     session: Session,
 }
 
@@ -127,7 +127,7 @@ impl Client {
             assert_eq!(node.run_in(&mut session, "CLIENT TRACKING ON").as_bytes(), Some(&b"OK"[..]));
             history.cache.clear();
         }
-        self.connection = Some(Connection { host, life: node.identity, session });
+        self.connection = Some(Connection { host, node_identity: node.identity, session });
     }
 
     /// Takes the invalidations that have arrived. As on a real connection, they wait for a reply that is under way.
@@ -154,7 +154,7 @@ impl Client {
     }
 
     /// Continues the client's command, or sends a new one.
-    pub(super) fn go_on(
+    pub(super) fn make_progress(
         &mut self,
         node: &mut SimNode,
         application: &mut dyn Application,
@@ -163,7 +163,7 @@ impl Client {
         options: &Options,
     ) {
         let Some(mut connection) = self.connection.take() else { return };
-        assert_eq!(connection.life, node.identity, "clients of a life end with it");
+        assert_eq!(connection.node_identity, node.identity, "clients of a life end with it");
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms });
         self.state = match state {
             State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
@@ -199,7 +199,7 @@ impl Client {
                 }
             }
             State::Held(call) => self.ask(call, &mut connection, node, application, now),
-            State::Waiting(call, key) => self.go_on_with(call, key, &mut connection, node, application, now),
+            State::Waiting(call, key) => self.drive_remote(call, key, &mut connection, node, application, now),
             State::Confirming(call, key, mut confirming) => {
                 match confirming.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                     Poll::Pending => State::Confirming(call, key, confirming),
@@ -207,7 +207,7 @@ impl Client {
                         if let Some(remote) = node.worker.links.remote(key) {
                             remote.reject_unconfirmed(&unconfirmed);
                         }
-                        self.go_on_with(call, key, &mut connection, node, application, now)
+                        self.drive_remote(call, key, &mut connection, node, application, now)
                     }
                 }
             }
@@ -246,12 +246,12 @@ impl Client {
                     .remote(key)
                     .into_iter()
                     .for_each(|remote| std::mem::swap(&mut remote.local, &mut out));
-                self.go_on_with(call, key, connection, node, application, now)
+                self.drive_remote(call, key, connection, node, application, now)
             }
         }
     }
 
-    fn go_on_with(
+    fn drive_remote(
         &mut self,
         call: Call,
         key: RemoteBatchKey,
@@ -261,17 +261,17 @@ impl Client {
         now: Now,
     ) -> State {
         let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
-        let (progress, came_home) = (entry.go_on(key, now.instant), entry.came_home);
+        let (progress, blocked_locally) = (entry.make_progress(key, now.instant), entry.blocked_locally);
         match progress {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Partial => unreachable!("simulated values are short"),
             Progress::Written(unacked) => State::Confirming(call, key, confirming(node, unacked)),
-            Progress::Through => {
+            Progress::Complete => {
                 let remote = node.worker.links.remove(key).expect("nobody else ends it");
                 let mut out = Vec::new();
                 remote.assemble(&mut out);
                 node.worker.links.give_back(remote);
-                if let Some(blocked) = came_home {
+                if let Some(blocked) = blocked_locally {
                     return State::Blocked(call, blocked, now.ms);
                 }
                 application.take_replies(&call, &out, now);

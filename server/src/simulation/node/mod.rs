@@ -13,8 +13,8 @@ use std::{
 use rondache_cluster::{
     coordinator::Coordinator,
     member::{Addrs, MemberInfo, View},
-    membership::{Membership, Output as Gossip, Tuning, exchange::MemberRecord},
-    simulation::{Favourites, info, shows_steps},
+    membership::{GossipSettings, Membership, Output as Gossip, exchange::MemberRecord},
+    simulation::{RendezvousPlacer, info, shows_steps},
     table::Row,
 };
 use rondache_commands::executor::{execute::Tools, harness::run_on};
@@ -24,7 +24,7 @@ use rondache_node::{
     peers::{
         bus::{control::Control, credentials::ClusterFacts},
         routing::{PeerIndex, guard::BEAT_INTERVAL_MS},
-        saved::{self, SavedAt, SavedCluster},
+        saved::{self, ClusterFile, SavedCluster},
         thread::{
             net::{Joined, JoinedAs},
             seeds::Founding,
@@ -43,7 +43,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     evict::Scope,
-    keyspace::Circumstances,
+    keyspace::CommandContext,
     replicate::Role,
     shield::rules::{self, Rules},
 };
@@ -52,11 +52,11 @@ use rondache_system::clock;
 use self::streams::Streams;
 use super::{clients::replies_of, world::Options};
 use crate::{
-    remote::{owner::Serving, socket, socket::take_frames, worker::Worker},
+    remote::{owner::LinkServer, socket, socket::take_frames, worker::Worker},
     replication::{Outlets, Replication, mover::Mover},
     runtime::{
         member::coordination::{Coordination, Output, TICK},
-        snapshots::files::Remains,
+        snapshots::files::LastRunFiles,
     },
 };
 
@@ -156,8 +156,8 @@ impl SimNode {
         let shield = Rules::new(rule, &Rules::default());
         let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
         let path = saved::file_name(BUS_PORT);
-        let mut file = SavedAt { before: SavedCluster::read(&path).expect("a whole file"), path };
-        let remains = Remains::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
+        let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
+        let remains = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
         let saved = file.before.unwrap_or_else(|| SavedCluster {
             name: String::new(),
             facts: ClusterFacts { id: ClusterId(1), hash_seed: HASH_SEED, whole_databases },
@@ -186,12 +186,12 @@ impl SimNode {
             protocol: options.versions,
             ..info(0, 0)
         };
-        let tuning = Tuning { forget_after: options.forget_after, ..Tuning::default() };
+        let tuning = GossipSettings { forget_after: options.forget_after, ..GossipSettings::default() };
         Self {
             identity,
             coordination: Coordination::new(
                 replication.clone(),
-                (options.slots, Box::new(Favourites)),
+                (options.slots, Box::new(RendezvousPlacer)),
                 remains,
                 &me,
                 None,
@@ -329,7 +329,7 @@ impl SimNode {
         if has_ticks && age_ms.is_multiple_of(TICK.as_millis() as u64) {
             self.coordination.tick();
         }
-        self.coordination.send_catalog(self.node.cluster.catalog.take_news());
+        self.coordination.send_catalog(self.node.cluster.catalog.take_outgoing());
         self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
             // Model the real control links, which keep reconnecting while they are down.
@@ -338,7 +338,7 @@ impl SimNode {
             self.node.store.set_evicting(self.lacks_memory, Scope::All);
         }
         if has_ticks {
-            self.mover.care(self.slots, clock::boot_ms(), clock::unix_ms());
+            self.mover.maintain(self.slots, clock::boot_ms(), clock::unix_ms());
         }
         for _ in 0..random.u8(..4) {
             self.mover.step(0, clock::unix_ms());
@@ -399,12 +399,12 @@ impl SimNode {
 
     fn session(&self) -> Session {
         let addr = self.membership.me().addrs.bus;
-        Session::logged_in(self.node.clients.unlisted(addr, addr, 0))
+        Session::logged_in(self.node.clients.create_unregistered(addr, addr, 0))
     }
 
     fn run_at(&self, unix_ms: u64, session: &mut Session, line: &str) -> Value {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = run_on(&self.node, session, &mut Tools::new(0), &words, Circumstances::at(unix_ms));
+        let reply = run_on(&self.node, session, &mut Tools::new(0), &words, CommandContext::at(unix_ms));
         replies_of(&reply).remove(0)
     }
 
@@ -426,7 +426,7 @@ pub(in crate::simulation) struct Forwards {
     /// The wires in `dialled` that are open.
     open: Vec<u64>,
     /// Connections of other nodes that send requests to this one, by wire.
-    serving: BTreeMap<u64, Serving>,
+    serving: BTreeMap<u64, LinkServer>,
 }
 
 impl SimNode {
@@ -434,7 +434,7 @@ impl SimNode {
     pub(in crate::simulation) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
-        self.node.stats.in_background(|stats| self.worker.links.count_merged(&self.node.store, stats));
+        self.node.stats.count_outside_batch(|stats| self.worker.links.count_merged(&self.node.store, stats));
         // Subscribe to the peers' invalidations, as `remote/broadcast.rs` does.
         for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
             self.worker.links.follow(PeerIndex(index), self.node.hub.tracking.clients() > 0);
@@ -455,8 +455,8 @@ impl SimNode {
 
     /// Accepts a wire over which another node will send requests.
     pub(in crate::simulation) fn accept_link(&mut self, host: usize, wire: u64) {
-        let client = self.node.clients.unlisted(bus_addr(host), bus_addr(host), 0);
-        self.forwards.serving.insert(wire, Serving::new(&self.node, client));
+        let client = self.node.clients.create_unregistered(bus_addr(host), bus_addr(host), 0);
+        self.forwards.serving.insert(wire, LinkServer::new(&self.node, client));
     }
 
     /// Handles bytes that have arrived over a link, and returns the bytes to send back. Returns `None` if the wire is

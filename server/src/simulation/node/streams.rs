@@ -20,7 +20,7 @@ const REDIAL_DELAY_MS: u64 = 200;
 const WRITE_LEN_MAX: usize = 512 * 1024;
 
 /// A stream from this node to a replica.
-struct Feeding {
+struct OutgoingStream {
     outgoing: Arc<Outgoing>,
     wire: Option<u64>,
     /// Whether the replica has reported its position over the current wire.
@@ -30,13 +30,13 @@ struct Feeding {
 
 #[derive(Default)]
 pub(in crate::simulation) struct Streams {
-    feeding: Vec<Feeding>,
+    feeding: Vec<OutgoingStream>,
     /// Streams from other nodes, by wire.
     applying: BTreeMap<u64, Applier>,
 }
 
 /// A stream that needs a wire: its index, the node to connect to, its number and its session.
-pub(in crate::simulation) struct Dialled {
+pub(in crate::simulation) struct StreamToDial {
     pub(in crate::simulation) at: usize,
     pub(in crate::simulation) to: Identity,
     pub(in crate::simulation) stream: u16,
@@ -45,15 +45,15 @@ pub(in crate::simulation) struct Dialled {
 
 impl SimNode {
     /// Returns the streams that must connect now.
-    pub(in crate::simulation) fn streams_to_dial(&mut self, now: Now) -> Vec<Dialled> {
+    pub(in crate::simulation) fn streams_to_dial(&mut self, now: Now) -> Vec<StreamToDial> {
         while let Ok(outgoing) = self.outlets.opened.try_recv() {
-            self.streams.feeding.push(Feeding { outgoing, wire: None, has_resumed: false, redial_ms: now.ms });
+            self.streams.feeding.push(OutgoingStream { outgoing, wire: None, has_resumed: false, redial_ms: now.ms });
         }
         self.streams.feeding.retain(|feeding| feeding.wire.is_some() || !feeding.outgoing.is_closed());
-        let wants = |feeding: &Feeding| feeding.wire.is_none() && now.ms >= feeding.redial_ms;
-        let dialled = |(at, feeding): (usize, &Feeding)| {
+        let wants = |feeding: &OutgoingStream| feeding.wire.is_none() && now.ms >= feeding.redial_ms;
+        let dialled = |(at, feeding): (usize, &OutgoingStream)| {
             let Outgoing { to, stream, session, .. } = *feeding.outgoing;
-            wants(feeding).then_some(Dialled { at, to, stream, session })
+            wants(feeding).then_some(StreamToDial { at, to, stream, session })
         };
         self.streams.feeding.iter().enumerate().filter_map(dialled).collect()
     }

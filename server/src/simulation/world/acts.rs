@@ -24,13 +24,13 @@ impl World {
 
     /// Starts a node on a host that has none. It has the name of the host's earlier nodes, but a new identity.
     fn begin(&mut self, host: usize) {
-        self.look_at_clocks_of(host);
+        self.switch_to_host(host);
         let now = self.now();
         let mut node = SimNode::new(&self.options, host, now);
-        if self.places.is_empty() {
+        if self.host_by_node.is_empty() {
             node.enter(now, Vec::new(), JoinedAs::Founder);
         }
-        self.places.insert(node.identity, host);
+        self.host_by_node.insert(node.identity, host);
         self.hosts[host].node = Some(node);
         self.hosts[host].inbox.clear();
     }
@@ -62,7 +62,7 @@ impl World {
     /// The host that executes each slot.
     pub(in crate::simulation) fn executors(&self) -> BTreeMap<u16, usize> {
         let hosts = self.staying().into_iter().flat_map(|host| {
-            self.look_at_clocks_of(host);
+            self.switch_to_host(host);
             let node = self.hosts[host].node.as_ref();
             let executes = move |slot: &u16| node.is_some_and(|node| node.executes(*slot));
             (0..self.options.slots).filter(executes).map(move |slot| (slot, host))
@@ -95,7 +95,7 @@ impl World {
 
     /// Kills a node if the others still have a quorum. Returns whether it did.
     pub(in crate::simulation) fn crash(&mut self, host: usize) -> bool {
-        let is_allowed = self.may_miss_one();
+        let is_allowed = self.has_spare_node();
         if is_allowed {
             self.kill(host);
         }
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Whether the others would have a quorum without one of the nodes. Nodes that died earlier still count as members.
-    pub(in crate::simulation) fn may_miss_one(&self) -> bool {
+    pub(in crate::simulation) fn has_spare_node(&self) -> bool {
         let up = self.staying().len();
         up >= 3 && (up - 1) * 2 > self.known()
     }

@@ -7,10 +7,10 @@ use rondache_node::peers::{
 };
 use rondache_protocol::bus::identity::Identity;
 
-use super::{Event, What, World};
+use super::{Event, NodeInput, World};
 use crate::simulation::{
     node::{Parcel, SimNode, bus_addr, host_at},
-    wires::{End, Signal, Use},
+    wires::{End, Signal, WirePurpose},
 };
 
 /// The time limit for a handshake.
@@ -19,17 +19,17 @@ const DIAL_DEADLINE_MS: u64 = 1_000;
 const HEAD_START_MS: u64 = 250;
 
 impl World {
-    pub(super) fn post(&mut self, at_ms: u64, host: usize, life: Option<Identity>, what: What) {
+    pub(super) fn post(&mut self, at_ms: u64, host: usize, node_identity: Option<Identity>, what: NodeInput) {
         self.sent += 1;
-        self.queue.insert((at_ms, self.sent), Event { host, life, what });
+        self.queue.insert((at_ms, self.sent), Event { host, node_identity, what });
     }
 
     /// Sends a control message. Messages between the same two hosts stay in order.
-    fn send(&mut self, from: usize, to: usize, life: Option<Identity>, what: What) {
+    fn send(&mut self, from: usize, to: usize, node_identity: Option<Identity>, what: NodeInput) {
         let via = self.relay_for(from, to);
         let first_hop = via.map_or(to, |(via, _)| via);
         if let Some(at_ms) = self.network.arrival_ms(&mut self.random, Kind::Control, (from, first_hop), self.now_ms) {
-            self.post(at_ms, to, life, what);
+            self.post(at_ms, to, node_identity, what);
         }
     }
 
@@ -49,26 +49,26 @@ impl World {
                 Parcel::Datagram(to, payload) => {
                     let to = host_at(&to);
                     for at_ms in self.network.datagram_ms(&mut self.random, (host, to), self.now_ms) {
-                        self.post(at_ms, to, None, What::Datagram(payload.clone()));
+                        self.post(at_ms, to, None, NodeInput::Datagram(payload.clone()));
                     }
                 }
-                Parcel::Control(to, Control::Coordinator(_)) if self.unanswered == Some(self.places[&to]) => {}
+                Parcel::Control(to, Control::Coordinator(_)) if self.unanswered == Some(self.host_by_node[&to]) => {}
                 Parcel::Control(to, message) => {
-                    self.send(host, self.places[&to], Some(to), What::Control(node.identity, message));
+                    self.send(host, self.host_by_node[&to], Some(to), NodeInput::Control(node.identity, message));
                 }
                 Parcel::Join(info) if node.founding.is_some() => self.ask_saved_members(host, node, &info),
                 Parcel::Join(info) => {
                     let to = self.random.usize(..self.hosts.len());
                     if to != host {
-                        self.send(host, to, None, What::Join(info));
+                        self.send(host, to, None, NodeInput::Join(info));
                     }
                 }
                 Parcel::Probe(of) => {
-                    let place = self.places[&of];
+                    let place = self.host_by_node[&of];
                     let is_there = self.hosts[place].node.as_ref().is_some_and(|node| node.identity == of);
                     if !is_there && place != host && self.network.is_joined(host, place) {
                         let at_ms = self.now_ms + 2 * self.network.delay_ms(&mut self.random, (host, place));
-                        self.post(at_ms, host, Some(node.identity), What::Absent(of));
+                        self.post(at_ms, host, Some(node.identity), NodeInput::Absent(of));
                     }
                 }
             }
@@ -83,11 +83,12 @@ impl World {
                 _ if !self.network.is_joined(host, to) => found.push(Found::Silence),
                 None => found.push(Found::Nobody),
                 Some(other) if !other.is_joined => found.push(Found::Seeker(other.identity)),
-                Some(_) => self.send(host, to, None, What::Join(Box::new(me.clone()))),
+                Some(_) => self.send(host, to, None, NodeInput::Join(Box::new(me.clone()))),
             }
         }
         let is_alone = !node.is_joined && found.len() + 1 == self.hosts.len();
-        if is_alone && node.founding.as_mut().is_some_and(|founding| founding.may_found(me.identity, &found)) {
+        if is_alone && node.founding.as_mut().is_some_and(|founding| founding.should_start_cluster(me.identity, &found))
+        {
             self.note(&("starts the cluster again", host));
             let dead = |info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) };
             let members = node.saved.members.iter().map(|member| dead(member.info.clone())).collect();
@@ -95,20 +96,20 @@ impl World {
         }
     }
 
-    pub(super) fn handle(&mut self, host: usize, node: &mut SimNode, what: What) {
+    pub(super) fn handle(&mut self, host: usize, node: &mut SimNode, what: NodeInput) {
         let now = self.now();
         match what {
-            What::Datagram(payload) => node.on_datagram(now, &payload),
-            What::Control(from, message) => node.on_control(now, from, message),
-            What::Join(info) if node.is_joined && fits(node, &info) => {
+            NodeInput::Datagram(payload) => node.on_datagram(now, &payload),
+            NodeInput::Control(from, message) => node.on_control(now, from, message),
+            NodeInput::Join(info) if node.is_joined && fits(node, &info) => {
                 let joiner = info.identity;
                 let members = node.on_joiner(now, *info);
-                self.send(host, self.places[&joiner], Some(joiner), What::Welcome(members));
+                self.send(host, self.host_by_node[&joiner], Some(joiner), NodeInput::Welcome(members));
             }
-            What::Join(_) => {}
-            What::Welcome(members) => node.enter(now, members, JoinedAs::Member),
-            What::Absent(of) => node.on_absent(now, of),
-            What::Wire(wire, signal) => self.handle_signal(host, node, wire, signal),
+            NodeInput::Join(_) => {}
+            NodeInput::Welcome(members) => node.enter(now, members, JoinedAs::Member),
+            NodeInput::Absent(of) => node.on_absent(now, of),
+            NodeInput::Wire(wire, signal) => self.handle_signal(host, node, wire, signal),
         }
     }
 
@@ -142,17 +143,17 @@ impl World {
     }
 
     /// Accepts a connection if it comes from a live member. The real check is in `bus/listener.rs`.
-    fn accept(&mut self, host: usize, node: &mut SimNode, wire: u64, used_for: Use, from: Identity) {
+    fn accept(&mut self, host: usize, node: &mut SimNode, wire: u64, used_for: WirePurpose, from: Identity) {
         let Some(dialled) = self.wires.get(wire) else { return };
         if !node.view.is_alive(&from) {
             return self.break_wire(wire);
         }
-        let (dialler, life) = dialled.ends[0];
+        let (dialler, node_identity) = dialled.ends[0];
         let at_ms = self.now_ms + self.network.delay_ms(&mut self.random, (host, dialler));
-        self.post(at_ms, dialler, Some(life), What::Wire(wire, Signal::Opened));
+        self.post(at_ms, dialler, Some(node_identity), NodeInput::Wire(wire, Signal::Opened));
         match used_for {
-            Use::Forward => node.accept_link(dialler, wire),
-            Use::Stream(stream, session) => {
+            WirePurpose::Forward => node.accept_link(dialler, wire),
+            WirePurpose::Stream(stream, session) => {
                 let hello = node.accept_stream(wire, from, (stream, session));
                 self.send_bytes(wire, &node.identity, hello);
             }
@@ -163,26 +164,26 @@ impl World {
     pub(super) fn dial(&mut self, host: usize, node: &mut SimNode) {
         let now = self.now();
         for dialled in node.streams_to_dial(now) {
-            let used_for = Use::Stream(dialled.stream, dialled.session);
+            let used_for = WirePurpose::Stream(dialled.stream, dialled.session);
             let wire = self.dial_one(host, node.identity, dialled.to, used_for);
             node.note_dialled(dialled.at, wire);
         }
         for (peer, to) in node.links_to_dial(now) {
-            let wire = self.dial_one(host, node.identity, to, Use::Forward);
+            let wire = self.dial_one(host, node.identity, to, WirePurpose::Forward);
             node.note_link(peer, wire);
         }
     }
 
-    fn dial_one(&mut self, from: usize, me: Identity, to: Identity, used_for: Use) -> u64 {
-        let place = self.places[&to];
+    fn dial_one(&mut self, from: usize, me: Identity, to: Identity, used_for: WirePurpose) -> u64 {
+        let place = self.host_by_node[&to];
         let via = self.relay_for(from, place);
         let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via);
         if via.is_some() || self.network.is_joined(from, place) {
             let head_start_ms = if via.is_some() { HEAD_START_MS } else { 0 };
             let at_ms = self.now_ms + head_start_ms + self.network.delay_ms(&mut self.random, (from, place));
-            self.post(at_ms, place, Some(to), What::Wire(wire, Signal::Accept(used_for, me)));
+            self.post(at_ms, place, Some(to), NodeInput::Wire(wire, Signal::Accept(used_for, me)));
         }
-        self.post(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), What::Wire(wire, Signal::TimedOut));
+        self.post(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), NodeInput::Wire(wire, Signal::TimedOut));
         wire
     }
 
@@ -200,18 +201,18 @@ impl World {
     fn send_bytes(&mut self, wire: u64, from: &Identity, mut bytes: Vec<u8>) {
         let Some(used) = self.wires.get_mut(wire).filter(|_| !bytes.is_empty()) else { return };
         let side = used.side_of(from);
-        let (place, life) = used.ends[1 - side];
+        let (place, node_identity) = used.ends[1 - side];
         let arrival_ms = used.arrival_ms(side, &mut bytes, &self.network, &mut self.random, self.now_ms);
         if let Some(at_ms) = arrival_ms {
-            self.post(at_ms, place, Some(life), What::Wire(wire, Signal::Bytes(bytes)));
+            self.post(at_ms, place, Some(node_identity), NodeInput::Wire(wire, Signal::Bytes(bytes)));
         }
     }
 
     /// Breaks a wire. Both ends are notified.
     pub(super) fn break_wire(&mut self, id: u64) {
         let Some(wire) = self.wires.remove(id) else { return };
-        for (place, life) in wire.ends {
-            self.post(self.now_ms + 1, place, Some(life), What::Wire(id, Signal::Broken));
+        for (place, node_identity) in wire.ends {
+            self.post(self.now_ms + 1, place, Some(node_identity), NodeInput::Wire(id, Signal::Broken));
         }
     }
 
@@ -227,10 +228,10 @@ impl World {
     }
 
     /// Breaks the wires of a node that has ended. If the network is cut, the other end cannot notice yet.
-    pub(super) fn end_wires_of(&mut self, life: &Identity) {
-        for id in self.wires.of(life) {
+    pub(super) fn end_wires_of(&mut self, node_identity: &Identity) {
+        for id in self.wires.of(node_identity) {
             let Some(wire) = self.wires.get(id) else { continue };
-            let was_passed_on = wire.via.is_some_and(|(_, via)| via == *life);
+            let was_passed_on = wire.via.is_some_and(|(_, via)| via == *node_identity);
             if was_passed_on || self.network.is_joined(wire.ends[0].0, wire.ends[1].0) {
                 self.break_wire(id);
             }

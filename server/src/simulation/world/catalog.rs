@@ -46,7 +46,7 @@ impl World {
     }
 
     fn change_rule(&mut self, host: usize, prefix: &'static str, loads: Option<u64>) {
-        self.look_at_clocks_of(host);
+        self.switch_to_host(host);
         let is_ready = |node: &&SimNode| {
             self.is_running(host) && node.is_coordinating() && node.node.cluster.catalog.read(Catalog::is_known)
         };

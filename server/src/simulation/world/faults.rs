@@ -102,7 +102,7 @@ impl Faults {
 
     /// Whether a write may have been lost with the node that executed it. These are the exceptions to the *no lie*
     /// guarantee.
-    pub(in crate::simulation) fn may_have_buried(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
+    pub(in crate::simulation) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
         let may_be_unsent = self.freezes_ms.range(*write_ms.start()..=write_ms.end() + LAG_MS).next().is_some();
         // A freeze alone is no exception: the frozen node knows that it may have missed writes.

@@ -82,7 +82,7 @@ impl World {
 
     /// The host's node, if it executes the slot's commands now.
     fn executing(&self, host: usize, slot: u16) -> Option<&SimNode> {
-        self.look_at_clocks_of(host);
+        self.switch_to_host(host);
         self.hosts[host].node.as_ref().filter(|node| self.is_running(host) && node.executes(slot))
     }
 
@@ -133,7 +133,9 @@ impl World {
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1;
         let may_be_lost = self.faults.promise(&self.options) == Promise::NoLie && (is_reported || may_be_silent);
         for key in &self.ledger.keys {
-            self.check_gone(key, self.owner(key.slot), |at_ms| self.faults.may_have_buried(key.slot, at_ms..=at_ms));
+            self.check_gone(key, self.owner(key.slot), |at_ms| {
+                self.faults.may_have_lost_write(key.slot, at_ms..=at_ms)
+            });
             if key.outdated.is_none() && !may_be_lost && !key.is_old_at(self.owner(key.slot)) {
                 self.fail(&format!("{key:?} is lost; reported: {is_reported}"));
             }

@@ -16,7 +16,7 @@ use std::{
 
 use rondache_cluster::{
     member::MemberInfo,
-    membership::{Tuning, exchange::MemberRecord},
+    membership::{GossipSettings, exchange::MemberRecord},
     simulation::{Network, shows_steps},
 };
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
@@ -48,7 +48,7 @@ const BEGAN_BOOT_MS: u64 = 5_000_000;
 
 /// The commands that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asks {
+pub(super) enum Workload {
     /// One command on one key at a time.
     One,
     /// Also commands and transactions on several keys, and pipelines.
@@ -65,7 +65,7 @@ pub(super) struct Options {
     /// The largest difference of a host's clock from the right time.
     pub(super) skew_ms_max: i64,
     pub(super) policy: PartitionPolicy,
-    pub(super) asks: Asks,
+    pub(super) asks: Workload,
     pub(super) read_from: ReadFrom,
     /// Whether a rule protects all keys, and the clients are those of [`LookAside`].
     pub(super) is_shielded: bool,
@@ -96,13 +96,13 @@ impl Default for Options {
             clients: 6,
             skew_ms_max: 0,
             policy: PartitionPolicy::Available,
-            asks: Asks::One,
+            asks: Workload::One,
             read_from: ReadFrom::Owner,
             is_shielded: false,
             has_dir: false,
             lacks_memory: false,
             is_whole: false,
-            forget_after: Tuning::default().forget_after,
+            forget_after: GossipSettings::default().forget_after,
             versions: rondache_protocol::bus::hello::VERSIONS,
         }
     }
@@ -135,7 +135,7 @@ pub(super) struct Host {
     pub(super) node: Option<SimNode>,
     pub(super) frozen_until_ms: u64,
     /// Events for the node that it has not handled yet.
-    inbox: Vec<What>,
+    inbox: Vec<NodeInput>,
     /// How much its Unix clock is ahead, and since when. In ascending order of time.
     skews_ms: Vec<(u64, i64)>,
     pub(super) disk: MemoryDisk,
@@ -143,7 +143,7 @@ pub(super) struct Host {
 
 /// An event for a node.
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum NodeInput {
     Datagram(Vec<u8>),
     Control(Identity, Control),
     /// Another node asks to join.
@@ -158,8 +158,8 @@ pub(super) enum What {
 struct Event {
     host: usize,
     /// The node that the event is for. `None`: any node on the host.
-    life: Option<Identity>,
-    what: What,
+    node_identity: Option<Identity>,
+    what: NodeInput,
 }
 
 /// A simulated cluster.
@@ -187,7 +187,7 @@ pub(super) struct World {
     sent: u64,
     wires: Wires,
     /// The host of each node that runs or has run.
-    places: BTreeMap<Identity, usize>,
+    host_by_node: BTreeMap<Identity, usize>,
     clients: Vec<Client>,
     are_clients_on: bool,
     /// Hosts to which no client connects.
@@ -220,7 +220,7 @@ impl World {
             queue: BTreeMap::new(),
             sent: 0,
             wires: Wires::default(),
-            places: BTreeMap::new(),
+            host_by_node: BTreeMap::new(),
             clients: Vec::new(),
             are_clients_on: true,
             avoided: BTreeSet::new(),
@@ -279,9 +279,9 @@ impl World {
     }
 
     /// Starts the clients again, or stops them after their present commands.
-    pub(super) fn let_clients(&mut self, go_on: bool) {
-        self.are_clients_on = go_on;
-        let is_waiting = |world: &Self| !go_on && world.clients.iter().any(|client| !client.is_idle());
+    pub(super) fn set_clients_running(&mut self, make_progress: bool) {
+        self.are_clients_on = make_progress;
+        let is_waiting = |world: &Self| !make_progress && world.clients.iter().any(|client| !client.is_idle());
         self.run_while(20_000, is_waiting);
         if is_waiting(self) {
             self.fail("a client's command has no end");
@@ -313,7 +313,7 @@ impl World {
     }
 
     /// Sets this thread's clocks and disk to those of a host.
-    pub(super) fn look_at_clocks_of(&self, host: usize) {
+    pub(super) fn switch_to_host(&self, host: usize) {
         let skew_ms = self.hosts[host].skews_ms.last().map_or(0, |(_, skew_ms)| *skew_ms);
         let unix_ms = (BEGAN_UNIX_MS + self.now_ms).saturating_add_signed(skew_ms);
         mount(Some(self.hosts[host].disk.clone()));
@@ -348,11 +348,14 @@ impl World {
     }
 
     fn arrive(&mut self, event: Event) {
-        let Event { host, life, what } = event;
-        let is_there = self.hosts[host].node.as_ref().is_some_and(|node| life.is_none_or(|life| node.identity == life));
+        let Event { host, node_identity, what } = event;
+        let is_there = self.hosts[host]
+            .node
+            .as_ref()
+            .is_some_and(|node| node_identity.is_none_or(|node_identity| node.identity == node_identity));
         match what {
             _ if is_there => self.hosts[host].inbox.push(what),
-            What::Wire(wire, Signal::Accept(..)) => self.break_wire(wire),
+            NodeInput::Wire(wire, Signal::Accept(..)) => self.break_wire(wire),
             _ => {}
         }
     }
@@ -360,12 +363,12 @@ impl World {
     /// Lets a node do the work that is due now.
     fn act(&mut self, host: usize) {
         let Some(mut node) = self.hosts[host].node.take() else { return };
-        self.look_at_clocks_of(host);
+        self.switch_to_host(host);
         let now = self.now();
         // On a real node, clients and background work may run in either order.
         let clients_first = self.random.bool();
         if clients_first {
-            self.let_clients_of(host, &mut node);
+            self.run_clients_of(host, &mut node);
         }
         for what in std::mem::take(&mut self.hosts[host].inbox) {
             self.note_event(host, &what);
@@ -374,7 +377,7 @@ impl World {
         }
         node.tick(now, &mut self.random);
         if !clients_first {
-            self.let_clients_of(host, &mut node);
+            self.run_clients_of(host, &mut node);
         }
         self.dial(host, &mut node);
         self.send_frames(host, &mut node);
@@ -389,7 +392,7 @@ impl World {
         }
     }
 
-    fn let_clients_of(&mut self, host: usize, node: &mut SimNode) {
+    fn run_clients_of(&mut self, host: usize, node: &mut SimNode) {
         if !node.is_joined || !node.node.cluster.routing.is_clustered() {
             return;
         }
@@ -398,7 +401,7 @@ impl World {
             if self.options.is_shielded { &mut self.look_aside } else { &mut self.history };
         for client in self.clients.iter_mut().filter(|client| client.host() == Some(host)) {
             if self.are_clients_on || !client.is_idle() {
-                client.go_on(node, application, now, &mut self.random, &self.options);
+                client.make_progress(node, application, now, &mut self.random, &self.options);
             }
         }
         let own = self.clients.iter_mut().filter(|client| client.host() == Some(host));
@@ -421,7 +424,7 @@ impl World {
                 continue;
             }
             if let Some(host) = self.random.choice(&good) {
-                self.look_at_clocks_of(*host);
+                self.switch_to_host(*host);
                 if let Some(node) = &self.hosts[*host].node {
                     self.clients[at].connect(*host, node, &mut self.history);
                 }
@@ -429,15 +432,15 @@ impl World {
         }
     }
 
-    fn note_event(&mut self, host: usize, what: &What) {
-        if shows_steps() && !matches!(what, What::Datagram(_) | What::Wire(_, Signal::Bytes(_))) {
+    fn note_event(&mut self, host: usize, what: &NodeInput) {
+        if shows_steps() && !matches!(what, NodeInput::Datagram(_) | NodeInput::Wire(_, Signal::Bytes(_))) {
             eprintln!("{} {host} {what:?}", self.now_ms);
         }
         self.trace.update(&self.now_ms.to_le_bytes());
         self.trace.update(&host.to_le_bytes());
         match what {
-            What::Datagram(bytes) | What::Wire(_, Signal::Bytes(bytes)) => self.trace.update(bytes),
-            What::Control(from, message) => {
+            NodeInput::Datagram(bytes) | NodeInput::Wire(_, Signal::Bytes(bytes)) => self.trace.update(bytes),
+            NodeInput::Control(from, message) => {
                 self.trace.update(&from.id.0.to_le_bytes());
                 self.trace.update(&codec::encode(message).expect("a message"));
             }

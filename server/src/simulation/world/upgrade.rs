@@ -22,7 +22,7 @@ impl World {
             self.end_round();
         }
         let host = self.some_host();
-        self.look_at_clocks_of(host);
+        self.switch_to_host(host);
         self.hosts[host].node.iter().for_each(|node| drop(node.run_alone("CONFIG SET upgrade-delay 1s")));
         self.run(500);
         fault(self);

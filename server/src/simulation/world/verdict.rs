@@ -11,7 +11,7 @@ use rondache_store::replicate::testing::content_of;
 
 use super::{BEGAN_UNIX_MS, Faults, Situation, World};
 use crate::simulation::{
-    clients::{QUEUE_SLOTS, SeenError, Subject, Timed, queue_of, tag_of, value_of},
+    clients::{QUEUE_SLOTS, SeenError, Subject, TtlWrite, queue_of, tag_of, value_of},
     node::SimNode,
 };
 
@@ -23,7 +23,7 @@ const TWO_WRITERS_MAX_MS: u64 = 3_500;
 /// How long a node may keep a slot's data if the slot table does not list the node for that slot.
 const ABANDONED_MAX_MS: u64 = 2_000;
 /// How often the slot tables are checked.
-const LOOK_MS: u64 = 50;
+const TABLE_CHECK_MS: u64 = 50;
 
 /// The state of the checks.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(super) struct Checks {
     idle_since_ms: BTreeMap<u16, u64>,
     /// For each slot, the last time at which it was not executed by two nodes that both have a quorum and see each
     /// other.
-    single_ms: BTreeMap<u16, u64>,
+    last_undisputed_ms: BTreeMap<u16, u64>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
     deadlines: BTreeMap<(u16, i64), u64>,
 }
@@ -55,7 +55,7 @@ impl World {
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
-        if self.now_ms.is_multiple_of(LOOK_MS) {
+        if self.now_ms.is_multiple_of(TABLE_CHECK_MS) {
             self.check_owners();
             self.note_situations();
         }
@@ -83,7 +83,7 @@ impl World {
     /// Ends a round: stops the clients, checks all their replies against the promise for the round's faults, and starts
     /// them again. The faults must be over.
     pub(in crate::simulation) fn end_round(&mut self) {
-        self.let_clients(false);
+        self.set_clients_running(false);
         self.run(500);
         self.check_catalog();
         self.check_ledger();
@@ -101,7 +101,7 @@ impl World {
         self.reached.insert(Situation::Checked(promise));
         (self.history, self.faults) = (history, Faults::among(self.nodes().count()));
         self.fill_ledger();
-        self.let_clients(true);
+        self.set_clients_running(true);
     }
 
     /// The node that executes the commands for a slot's hash tag.
@@ -111,7 +111,7 @@ impl World {
 
     pub(super) fn owner(&self, slot: u16) -> &SimNode {
         let executes = |(host, node): &(usize, &SimNode)| {
-            self.look_at_clocks_of(*host);
+            self.switch_to_host(*host);
             node.executes(slot)
         };
         self.nodes()
@@ -154,7 +154,7 @@ impl World {
 
     fn check_executors(&mut self, slot: u16) {
         let executes = |(host, node): &(usize, &SimNode)| {
-            self.look_at_clocks_of(*host);
+            self.switch_to_host(*host);
             self.is_running(*host) && node.executes(slot)
         };
         let nodes: Vec<&SimNode> = self.nodes().filter(executes).map(|(_, node)| node).collect();
@@ -162,15 +162,15 @@ impl World {
             nodes.iter().any(|rival| rival.identity != node.identity && node.view.is_alive(&rival.identity))
         };
         let is_connected =
-            |node: &&SimNode| node.view.has_quorum() && self.unanswered != Some(self.places[&node.identity]);
+            |node: &&SimNode| node.view.has_quorum() && self.unanswered != Some(self.host_by_node[&node.identity]);
         let rivals = nodes.iter().copied().filter(sees_rival).filter(is_connected).count();
         let executors: Vec<Identity> = nodes.iter().map(|node| node.identity).collect();
         executors.iter().for_each(|node| self.faults.note_executor(slot, *node, self.now_ms));
         self.reached.extend((executors.len() > 1).then_some(Situation::TwoOwners));
         if rivals < 2 {
-            self.checks.single_ms.insert(slot, self.now_ms);
+            self.checks.last_undisputed_ms.insert(slot, self.now_ms);
         }
-        let is_lasting = self.now_ms - self.checks.single_ms[&slot] > TWO_WRITERS_MAX_MS;
+        let is_lasting = self.now_ms - self.checks.last_undisputed_ms[&slot] > TWO_WRITERS_MAX_MS;
         if is_lasting || executors.len() > 1 && self.is_strict {
             self.fail(&format!("slot {slot} is executed by {executors:?}"));
         }
@@ -227,7 +227,7 @@ impl World {
             return Some(format!("slot {slot} is on {are:?}, planned on {planned:?} ({row:?})"));
         }
         for (host, node) in self.nodes() {
-            self.look_at_clocks_of(host);
+            self.switch_to_host(host);
             let (is_owner, routing) = (node.identity == row.owner, &node.node.cluster.routing);
             if node.executes(slot) != is_owner {
                 return Some(format!("slot {slot} of {:?}: host {host} executes it or not", row.owner));
@@ -286,7 +286,7 @@ impl World {
         let slots = 0..self.options.slots;
         slots.into_iter().find_map(|slot| {
             let holds = |(host, node): (usize, &SimNode)| {
-                self.look_at_clocks_of(host);
+                self.switch_to_host(host);
                 let is_its = node.node.cluster.routing.is_replica(slot) || node.executes(slot);
                 (!is_its && !content_of(&node.node.store, slot).is_empty()).then_some((slot, host))
             };
@@ -311,7 +311,7 @@ impl World {
     }
 
     /// Records the latest deadline of a key. Its SET was executed after it was sent, by the clock of some host.
-    pub(super) fn note_deadline(&mut self, timed: Timed) {
+    pub(super) fn note_deadline(&mut self, timed: TtlWrite) {
         let latest_ms = self.latest_unix_ms(timed.called_ms) + timed.ttl_ms;
         self.checks.deadlines.insert((timed.slot, timed.value), latest_ms);
     }

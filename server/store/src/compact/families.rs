@@ -41,7 +41,7 @@ const PIECE_LEN_MAX: usize = 8 * 1024;
 const TRIAL_EVERY: usize = 4;
 
 /// A string stays plain if it compresses to more than this percentage of its length. Base64 compresses to 75 %.
-pub(super) const KEPT_PERCENT_MAX: usize = 70;
+pub(super) const COMPRESSED_PERCENT_MAX: usize = 70;
 /// A new dictionary replaces the old one if its output is at most this percentage of the old one's.
 const BETTER_PERCENT: usize = 92;
 /// A family is sampled for retraining when its compressed strings exceed their expected size by this many bytes in
@@ -80,7 +80,7 @@ struct Family {
     /// The family's dictionary. `None` if its strings do not compress, or were not sampled yet.
     encoder: Option<Encoder>,
     /// The expected compressed size in percent of the plain size: the result on held-out strings, plus a tolerance.
-    promised_percent: usize,
+    expected_percent: usize,
     /// The running total of bytes above the expected size. It never falls below zero, so a change shows at once (Page's
     /// CUSUM, 1954).
     excess_bytes: usize,
@@ -140,7 +140,7 @@ impl Families {
         let family = self.families.get_mut(&self.resolve(name))?;
         let encoder = family.encoder.as_ref()?;
         let len = encoder.encode(self.context.get_or_insert_default(), plain, out);
-        family.excess_bytes = (family.excess_bytes + len).saturating_sub(plain.len() * family.promised_percent / 100);
+        family.excess_bytes = (family.excess_bytes + len).saturating_sub(plain.len() * family.expected_percent / 100);
         Some(encoder.dictionary.clone())
     }
 
@@ -189,7 +189,7 @@ impl Families {
         // The dictionary is worth keeping even if only some strings compress well: an eighth of the bytes is enough.
         let is_better = new_len * 100 <= old_len * BETTER_PERCENT
             && new.as_ref().is_some_and(|new| shrinking_len(new, context, trial()) * 8 >= plain_len);
-        family.promised_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);
+        family.expected_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);
         family.pause_ms = if is_better { 0 } else { family.pause_ms * 4 }.clamp(PAUSE_MS.start, PAUSE_MS.end);
         (family.trained_ms, family.excess_bytes) = (now_ms, 0);
         if is_better && let Some(old) = std::mem::replace(&mut family.encoder, new) {
@@ -248,7 +248,7 @@ fn may_shrink(pieces: &[&[u8]]) -> bool {
 /// The plain bytes of those pieces that are worth compressing.
 fn shrinking_len<'a>(encoder: &Encoder, context: &mut Context, pieces: impl Iterator<Item = &'a &'a [u8]>) -> usize {
     let mut shrinks =
-        |piece| encoder.encode(context, piece, &mut Vec::new()) * 100 <= <[u8]>::len(piece) * KEPT_PERCENT_MAX;
+        |piece| encoder.encode(context, piece, &mut Vec::new()) * 100 <= <[u8]>::len(piece) * COMPRESSED_PERCENT_MAX;
     pieces.filter(|piece| shrinks(piece)).map(|piece| piece.len()).sum()
 }
 

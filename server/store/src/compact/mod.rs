@@ -37,7 +37,7 @@ use std::{
 use smallvec::SmallVec;
 
 use self::{
-    families::{Families, KEPT_PERCENT_MAX, Name, Use},
+    families::{COMPRESSED_PERCENT_MAX, Families, Name, Use},
     hot::{HotKeys, Read, Reports},
 };
 use crate::{
@@ -353,7 +353,7 @@ impl<'s> Compactor<'s> {
         let place = table.find(table.hash(key), key)?;
         let old = table.entry(place);
         candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(plain))?;
-        let len_max = (plain.len() * KEPT_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
+        let len_max = (plain.len() * COMPRESSED_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
         self.pages.allocate_beside(old.address());
         let new = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
             Some((dictionary, form)) => {

@@ -4,7 +4,7 @@ use std::{borrow::Cow, cell::Cell};
 
 use super::*;
 use crate::{
-    keyspace::{Circumstances, Keyspace, Ttl},
+    keyspace::{CommandContext, Keyspace, Ttl},
     observer::NoObserver,
     rdb::{Format, file::Records},
     types::{hash::Hash, limits::EncodingLimits},
@@ -13,7 +13,7 @@ use crate::{
 const TASK: Task = Task { strings: Strings::All, defragments: false, limit_bytes: 256 << 20 };
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, Circumstances { touch: true, ..Circumstances::at(0) })
+    Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(0) })
 }
 
 fn with_key<R>(

@@ -243,7 +243,7 @@ impl Store {
 
     /// Moves the oldest new keys to the main queue if the small queue is too long, which happens while memory fills. No
     /// shard may be locked by the caller. Returns whether more keys need moving.
-    pub fn age_newcomers(&self) -> bool {
+    pub fn trim_small_queue(&self) -> bool {
         let evictor = &self.evictor;
         // Do not lock while a script is over its time limit: this thread may be running that script, and would
         // deadlock.

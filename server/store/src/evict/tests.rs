@@ -3,7 +3,7 @@
 use super::{Candidates, Scope, sampled::Criterion};
 use crate::{
     Store,
-    keyspace::{Circumstances, Keyspace, Ttl},
+    keyspace::{CommandContext, Keyspace, Ttl},
     observer::NoObserver,
 };
 
@@ -16,7 +16,7 @@ const POLICIES: [Policy; 3] = [
 ];
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, Circumstances::at(0))
+    Keyspace::new(store, &NoObserver, CommandContext::at(0))
 }
 
 fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {

@@ -201,7 +201,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Removes a key, and returns its value and deadline (RENAME). Strings are returned as shared bytes.
-    pub fn take(&mut self, key: &Key<'_>) -> Option<(Taken, Option<u64>)> {
+    pub fn take(&mut self, key: &Key<'_>) -> Option<(OwnedValue, Option<u64>)> {
         if self.is_shielding() {
             self.note_removal(key);
         }
@@ -212,11 +212,11 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Stores the result of [`Keyspace::take`].
-    pub fn put_taken(&mut self, key: &Key<'_>, taken: Taken, deadline_ms: Option<u64>) {
+    pub fn put_taken(&mut self, key: &Key<'_>, taken: OwnedValue, deadline_ms: Option<u64>) {
         let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
         match taken {
-            Taken::String(bytes) => self.put_shared(key, bytes, ttl),
-            Taken::Object(object) => self.put_object(key, object, ttl),
+            OwnedValue::String(bytes) => self.put_shared(key, bytes, ttl),
+            OwnedValue::Object(object) => self.put_object(key, object, ttl),
         }
     }
 

@@ -7,8 +7,8 @@
 use super::*;
 use crate::replicate::{
     EMPTY_EFFECT,
-    append::{Forwarded, Wakes},
-    changes::Listed,
+    append::{RemoteWrite, SendersToWake},
+    changes::ChangeEntry,
     pending::PendingEffects,
 };
 
@@ -18,7 +18,7 @@ pub(crate) struct Effects {
     /// The effects of the running command, which are not yet in the streams.
     pending: PendingEffects,
     /// Replication senders to wake at the end of the batch.
-    pub(crate) wakes: Wakes,
+    pub(crate) wakes: SendersToWake,
     /// Whether a transaction is running. Its effects must stay together.
     pub(super) is_transaction: bool,
     /// The slots written since this list was last taken, with their replication positions.
@@ -38,7 +38,7 @@ impl<'s> Keyspace<'s> {
             self.locate(key);
             self.effects.pending.is_explicit = true;
             self.list_change(key, ChangeKind::Lapse);
-            self.pend(key.slot, args.iter().copied());
+            self.push_effect(key.slot, args.iter().copied());
         }
     }
 
@@ -56,7 +56,7 @@ impl<'s> Keyspace<'s> {
         let is_uncounted = self.circumstances.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
-        shard.list_change(Listed { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
+        shard.list_change(ChangeEntry { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
         store.shards[key.shard()].slots_hint.publish_changes_end(shard.changes_end());
     }
 
@@ -106,11 +106,11 @@ impl<'s> Keyspace<'s> {
     /// Records an effect that does not result from the running command, such as an expiry.
     pub(crate) fn queue_effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         if self.records_effects() {
-            self.pend(key.slot, args.iter().copied());
+            self.push_effect(key.slot, args.iter().copied());
         }
     }
 
-    fn pend<'a>(&mut self, slot: u16, words: impl ExactSizeIterator<Item = &'a [u8]>) {
+    fn push_effect<'a>(&mut self, slot: u16, words: impl ExactSizeIterator<Item = &'a [u8]>) {
         self.effects.pending.push((slot, self.circumstances.db, self.circumstances.now_ms), words);
     }
 
@@ -130,7 +130,7 @@ impl<'s> Keyspace<'s> {
             && self.records_effects()
             && let Some((slot, words)) = verbatim()
         {
-            self.pend(slot, words);
+            self.push_effect(slot, words);
         }
         self.effects.pending.is_explicit = false;
         if !self.effects.is_transaction {
@@ -188,7 +188,7 @@ impl<'s> Keyspace<'s> {
         let mut pending = std::mem::take(&mut self.effects.pending);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let retention = self.options.retention;
-        let forwarded = self.circumstances.write_id.zip(reply).map(|(id, reply)| Forwarded { id, reply, retention });
+        let forwarded = self.circumstances.write_id.zip(reply).map(|(id, reply)| RemoteWrite { id, reply, retention });
         pending.sort_by_slot();
         for slot in pending.items().chunk_by(|a, b| a.slot == b.slot).map(|run| run[0].slot) {
             if !self.holds(usize::from(slot) % SHARDS) {
@@ -208,7 +208,7 @@ impl<'s> Keyspace<'s> {
     pub fn remember_unchanged(&mut self, slot: u16, reply: &[u8]) {
         let shard = usize::from(slot) % SHARDS;
         let Some(id) = self.circumstances.write_id.filter(|_| self.holds(shard)) else { return };
-        let (forwarded, now_ms) = (Forwarded { id, reply, retention: self.options.retention }, self.now_ms());
+        let (forwarded, now_ms) = (RemoteWrite { id, reply, retention: self.options.retention }, self.now_ms());
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         self.shard_mut(shard).append_unchanged(slot, forwarded, now_ms, &mut wakes);
         self.effects.wakes = wakes;
@@ -217,7 +217,7 @@ impl<'s> Keyspace<'s> {
     /// Appends an effect that changes nothing, if the slot's shard is locked. A replica that acknowledges it has all
     /// earlier effects, and still follows this node.
     pub fn append_empty_effect(&mut self, slot: u16) {
-        self.pend(slot, std::iter::once(EMPTY_EFFECT));
+        self.push_effect(slot, std::iter::once(EMPTY_EFFECT));
         self.flush_effects(None);
     }
 
@@ -227,7 +227,7 @@ impl<'s> Keyspace<'s> {
         if !self.records_effects() {
             return;
         }
-        self.pend(slot, words.iter().copied());
+        self.push_effect(slot, words.iter().copied());
         if !self.effects.is_transaction {
             self.flush_effects(None);
         }
@@ -258,14 +258,14 @@ impl<'s> Keyspace<'s> {
         for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;
             if self.holds(shard) {
-                visit(written, self.shard(shard).replica_places(written.slot));
+                visit(written, self.shard(shard).replica_positions(written.slot));
             }
         }
     }
 
     /// Adds a slot to the written slots without a new write. The reply to a retry must wait for the same
     /// acknowledgements as the write itself.
-    pub fn note_rewritten(&mut self, slot: u16) {
+    pub fn note_retried_write(&mut self, slot: u16) {
         let at = self.shard(usize::from(slot) % SHARDS).position(slot);
         self.note_written(Written { slot, at });
     }
@@ -285,15 +285,15 @@ impl<'s> Keyspace<'s> {
     /// Looks up whether a retried remote write, first sent `age_ms` ago, has already run. The slot's shard must be
     /// locked.
     #[must_use]
-    pub fn retried(&self, slot: u16, id: WriteId, age_ms: u32) -> Retried {
+    pub fn retried(&self, slot: u16, id: WriteId, age_ms: u32) -> RetryStatus {
         let tried_ms = self.options.retention.now_boot_ms.saturating_sub(u64::from(age_ms));
         let slots = self.shard(usize::from(slot) % SHARDS).slots.as_ref();
-        slots.map_or(Retried::NotExecuted, |slots| slots.recent.find(slot, id, tried_ms))
+        slots.map_or(RetryStatus::NotExecuted, |slots| slots.recent.find(slot, id, tried_ms))
     }
 
     /// Whether this node may expire the key, which only the slot's owner does. The key's shard must be locked.
     #[inline]
-    pub(crate) fn decides_on(&self, key: &Key<'_>) -> bool {
+    pub(crate) fn may_expire(&self, key: &Key<'_>) -> bool {
         self.circumstances.role == ExpiryRole::Owner && self.shard(key.shard()).owned_slots().has(key.slot)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::{
-    replicate::{ShardSlots, changes::Listed},
+    replicate::{ShardSlots, changes::ChangeEntry},
     slots::SlotMask,
 };
 
@@ -121,7 +121,7 @@ impl Keyspace<'_> {
         for slot in slots.indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;
             self.shard_mut(shard)
-                .list_change(Listed { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);
+                .list_change(ChangeEntry { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);
             self.append_empty_effect(slot);
         }
     }

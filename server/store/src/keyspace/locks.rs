@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::LOOK_INTERVAL;
+use crate::BUSY_CHECK_INTERVAL;
 
 /// How long a command that already holds shards waits for the next one. Then it releases all of them and starts again,
 /// because a script may hold the missing shard and wait for one of these.
 const WAIT_WHILE_HOLDING: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
-enum Held<'s> {
+enum HeldShards<'s> {
     #[default]
     None,
     One(usize, ShardGuard<'s>),
@@ -29,8 +29,8 @@ fn index_among(guards: &[(usize, ShardGuard<'_>)], shard: usize) -> usize {
 /// The locks of a keyspace.
 #[derive(Default)]
 pub(super) struct Locks<'s> {
-    held: Held<'s>,
-    /// A reusable buffer for the next [`Held::Many`].
+    held: HeldShards<'s>,
+    /// A reusable buffer for the next [`HeldShards::Many`].
     buffer: Vec<(usize, ShardGuard<'s>)>,
     /// Values that are expensive to free. They are freed after the locks are released.
     pub(super) garbage: Vec<EntryBox>,
@@ -53,7 +53,7 @@ pub struct Busy;
 
 /// How long to wait for a shard.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Patience {
+enum LockWait {
     Unlimited,
     UntilBusy,
 }
@@ -66,44 +66,44 @@ impl<'s> Keyspace<'s> {
     #[inline(always)]
     pub fn lock(&mut self, shards: Shards<'_>) -> Result<(), Busy> {
         match shards {
-            Shards::One(shard) => self.lock_one(shard, Patience::UntilBusy),
-            Shards::Many(shards) => self.lock_many(shards, Patience::UntilBusy),
+            Shards::One(shard) => self.lock_one(shard, LockWait::UntilBusy),
+            Shards::Many(shards) => self.lock_many(shards, LockWait::UntilBusy),
             Shards::All if self.holds_all() => Ok(()),
-            Shards::All => self.lock_many(&mut (0..SHARDS).collect(), Patience::UntilBusy),
+            Shards::All => self.lock_many(&mut (0..SHARDS).collect(), LockWait::UntilBusy),
         }
     }
 
     /// Locks exactly one shard, however long that takes. Does nothing if it is already the only one.
     #[inline]
     pub fn hold_one(&mut self, shard: usize) {
-        let _ = self.lock_one(shard, Patience::Unlimited);
+        let _ = self.lock_one(shard, LockWait::Unlimited);
     }
 
     /// Locks exactly the given shards, however long that takes. They need not be sorted or distinct.
     pub fn hold_many(&mut self, shards: &mut Vec<usize>) {
-        let _ = self.lock_many(shards, Patience::Unlimited);
+        let _ = self.lock_many(shards, LockWait::Unlimited);
     }
 
     #[inline]
-    fn lock_one(&mut self, shard: usize, patience: Patience) -> Result<(), Busy> {
-        if !matches!(self.locks.held, Held::One(held, _) if held == shard) {
+    fn lock_one(&mut self, shard: usize, patience: LockWait) -> Result<(), Busy> {
+        if !matches!(self.locks.held, HeldShards::One(held, _) if held == shard) {
             self.release();
             let guard = match self.store.try_lock(shard) {
                 Some(guard) => guard,
                 None => self.wait_for(shard, patience)?,
             };
-            self.locks.held = Held::One(shard, guard);
+            self.locks.held = HeldShards::One(shard, guard);
         }
         Ok(())
     }
 
     #[cold]
-    fn wait_for(&self, shard: usize, patience: Patience) -> Result<ShardGuard<'s>, Busy> {
-        if patience == Patience::Unlimited {
+    fn wait_for(&self, shard: usize, patience: LockWait) -> Result<ShardGuard<'s>, Busy> {
+        if patience == LockWait::Unlimited {
             return Ok(self.store.lock(shard));
         }
         loop {
-            match self.store.lock_for(shard, LOOK_INTERVAL) {
+            match self.store.lock_for(shard, BUSY_CHECK_INTERVAL) {
                 Some(guard) => return Ok(guard),
                 None if self.store.is_overdue() => return Err(Busy),
                 None => {}
@@ -114,18 +114,19 @@ impl<'s> Keyspace<'s> {
     /// Locks exactly one shard if it is free. Returns `false` if it is not, and then no shard is locked.
     pub fn try_hold_one(&mut self, shard: usize) -> bool {
         self.release();
-        self.locks.held = self.store.try_lock(shard).map_or(Held::None, |guard| Held::One(shard, guard));
+        self.locks.held = self.store.try_lock(shard).map_or(HeldShards::None, |guard| HeldShards::One(shard, guard));
         self.holds(shard)
     }
 
     /// Releases all shards, then waits up to `patience` to lock this one. Returns whether it is locked.
     pub fn try_hold_one_for(&mut self, shard: usize, patience: Duration) -> bool {
         self.release();
-        self.locks.held = self.store.lock_for(shard, patience).map_or(Held::None, |guard| Held::One(shard, guard));
+        self.locks.held =
+            self.store.lock_for(shard, patience).map_or(HeldShards::None, |guard| HeldShards::One(shard, guard));
         self.holds(shard)
     }
 
-    fn lock_many(&mut self, shards: &mut Vec<usize>, patience: Patience) -> Result<(), Busy> {
+    fn lock_many(&mut self, shards: &mut Vec<usize>, patience: LockWait) -> Result<(), Busy> {
         shards.sort_unstable();
         shards.dedup();
         if let [one] = shards[..] {
@@ -142,7 +143,7 @@ impl<'s> Keyspace<'s> {
                 }
             }
         }
-        self.locks.held = Held::Many(guards);
+        self.locks.held = HeldShards::Many(guards);
         Ok(())
     }
 
@@ -155,7 +156,7 @@ impl<'s> Keyspace<'s> {
 
     /// Whether every shard is held.
     pub fn holds_all(&self) -> bool {
-        matches!(&self.locks.held, Held::Many(guards) if guards.len() == SHARDS)
+        matches!(&self.locks.held, HeldShards::Many(guards) if guards.len() == SHARDS)
     }
 
     /// Locks one more shard. Returns `false` if it is still locked by another thread at the deadline.
@@ -164,14 +165,14 @@ impl<'s> Keyspace<'s> {
             return true;
         }
         let Some(guard) = self.store.lock_until(shard, deadline) else { return false };
-        let mut guards = match std::mem::replace(&mut self.locks.held, Held::None) {
-            Held::None => Vec::new(),
-            Held::One(held, guard) => vec![(held, guard)],
-            Held::Many(guards) => guards,
+        let mut guards = match std::mem::replace(&mut self.locks.held, HeldShards::None) {
+            HeldShards::None => Vec::new(),
+            HeldShards::One(held, guard) => vec![(held, guard)],
+            HeldShards::Many(guards) => guards,
         };
         let at = guards.partition_point(|(held, _)| *held < shard);
         guards.insert(at, (shard, guard));
-        self.locks.held = Held::Many(guards);
+        self.locks.held = HeldShards::Many(guards);
         true
     }
 
@@ -180,10 +181,10 @@ impl<'s> Keyspace<'s> {
     pub fn release(&mut self) {
         // Send the effects that belong to no command (evictions and expiries) while their shards are still locked.
         self.flush_effects(None);
-        match std::mem::replace(&mut self.locks.held, Held::None) {
-            Held::None => {}
-            Held::One(_, guard) => drop(guard),
-            Held::Many(mut guards) => {
+        match std::mem::replace(&mut self.locks.held, HeldShards::None) {
+            HeldShards::None => {}
+            HeldShards::One(_, guard) => drop(guard),
+            HeldShards::Many(mut guards) => {
                 guards.clear();
                 self.locks.buffer = guards;
             }
@@ -197,9 +198,9 @@ impl<'s> Keyspace<'s> {
     #[must_use]
     pub fn holds(&self, shard: usize) -> bool {
         match &self.locks.held {
-            Held::None => false,
-            Held::One(held, _) => *held == shard,
-            Held::Many(guards) => guards.binary_search_by_key(&shard, |(held, _)| *held).is_ok(),
+            HeldShards::None => false,
+            HeldShards::One(held, _) => *held == shard,
+            HeldShards::Many(guards) => guards.binary_search_by_key(&shard, |(held, _)| *held).is_ok(),
         }
     }
 
@@ -232,15 +233,18 @@ impl<'s> Keyspace<'s> {
             guard.publish();
             return result;
         }
-        assert!(matches!(self.locks.held, Held::None), "a shard is locked while others are held: locks would cross");
+        assert!(
+            matches!(self.locks.held, HeldShards::None),
+            "a shard is locked while others are held: locks would cross"
+        );
         visit(&mut self.store.lock(shard))
     }
 
     #[inline]
     pub(crate) fn shard(&self, shard: usize) -> &Shard {
         match &self.locks.held {
-            Held::One(held, guard) if *held == shard => guard,
-            Held::Many(guards) => &guards[index_among(guards, shard)].1,
+            HeldShards::One(held, guard) if *held == shard => guard,
+            HeldShards::Many(guards) => &guards[index_among(guards, shard)].1,
             _ => unreachable!("a command touched a key that its table entry does not name"),
         }
     }
@@ -254,8 +258,8 @@ impl<'s> Keyspace<'s> {
     #[inline]
     pub(crate) fn guard_mut(&mut self, shard: usize) -> &mut ShardGuard<'s> {
         match &mut self.locks.held {
-            Held::One(held, guard) if *held == shard => guard,
-            Held::Many(guards) => {
+            HeldShards::One(held, guard) if *held == shard => guard,
+            HeldShards::Many(guards) => {
                 let at = index_among(guards, shard);
                 &mut guards[at].1
             }

@@ -34,7 +34,7 @@ use self::{
     locks::Locks,
     shielded::{ReadingClient, Shield},
 };
-pub use crate::entry::Taken;
+pub use crate::entry::OwnedValue;
 use crate::{
     SHARDS, Store,
     compact::hot::{REPORT_EVERY, Read},
@@ -45,7 +45,7 @@ use crate::{
     rdb::Restored,
     replicate::{
         outgoing::Outgoing,
-        recent::{Retention, Retried},
+        recent::{Retention, RetryStatus},
     },
     shard::{Db, Shard, ShardGuard},
     shield::rules::Rules,
@@ -100,7 +100,7 @@ pub enum AccessPolicy {
 
 /// The context of one command, such as its database, time and client: see [`Keyspace::begin`].
 #[derive(Clone, Copy, Debug)]
-pub struct Circumstances {
+pub struct CommandContext {
     /// The database that the client selected.
     pub db: usize,
     /// The time of the command (Unix time in ms).
@@ -117,11 +117,11 @@ pub struct Circumstances {
     pub reader: ReadingClient,
 }
 
-impl Circumstances {
+impl CommandContext {
     /// The context for work that no client requested, in database 0. `now_ms` is a Unix time.
     #[must_use]
     pub const fn at(now_ms: u64) -> Self {
-        let (role, reader) = (ExpiryRole::Owner, ReadingClient::IMPATIENT);
+        let (role, reader) = (ExpiryRole::Owner, ReadingClient::NON_WAITING);
         Self { db: 0, now_ms, client_id: 0, touch: false, role, write_id: None, reader }
     }
 }
@@ -187,7 +187,7 @@ struct Lookups {
     /// Whether a read has missed a key or a field since the last [`Keyspace::take_missed`].
     has_missed: Cell<bool>,
     /// Whether a read has found an expired key, which a read cannot delete.
-    met_expired: Cell<bool>,
+    found_expired: Cell<bool>,
 }
 
 /// The shards that a command has locked, and access to their keys.
@@ -196,7 +196,7 @@ pub struct Keyspace<'s> {
     pub(crate) observer: &'s dyn Observer,
     pub(crate) interest: &'s Interest,
     pub(crate) options: Options<'s>,
-    pub(crate) circumstances: Circumstances,
+    pub(crate) circumstances: CommandContext,
     locks: Locks<'s>,
     lookups: Lookups,
     /// The counts since they were last taken.
@@ -210,7 +210,7 @@ pub struct Keyspace<'s> {
 impl<'s> Keyspace<'s> {
     /// Access to `store` with the default options, without a locked shard.
     #[must_use]
-    pub fn new(store: &'s Store, observer: &'s dyn Observer, circumstances: Circumstances) -> Self {
+    pub fn new(store: &'s Store, observer: &'s dyn Observer, circumstances: CommandContext) -> Self {
         Self::with_options(store, observer, circumstances, Options::default())
     }
 
@@ -220,7 +220,7 @@ impl<'s> Keyspace<'s> {
     pub fn with_options(
         store: &'s Store,
         observer: &'s dyn Observer,
-        circumstances: Circumstances,
+        circumstances: CommandContext,
         options: Options<'s>,
     ) -> Self {
         let (counts_frequency, random) = (store.evictor.is_on(), Cell::new(options.random));
@@ -241,14 +241,14 @@ impl<'s> Keyspace<'s> {
 
     /// Begins a command, and replaces the whole context of the previous one.
     #[inline]
-    pub fn begin(&mut self, circumstances: Circumstances) {
+    pub fn begin(&mut self, circumstances: CommandContext) {
         self.circumstances = circumstances;
     }
 
     /// The context of the running command.
     #[inline]
     #[must_use]
-    pub fn circumstances(&self) -> &Circumstances {
+    pub fn circumstances(&self) -> &CommandContext {
         &self.circumstances
     }
 
@@ -492,7 +492,7 @@ impl<'s> Keyspace<'s> {
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
         if self.has_expired(entry) {
-            self.lookups.met_expired.set(true);
+            self.lookups.found_expired.set(true);
             return None;
         }
         if touch {
@@ -617,22 +617,22 @@ impl<'s> Keyspace<'s> {
 
     /// Deletes the expired ones among `keys`, if a read has found any expired key since the last call. Returns whether
     /// a read has. On a replica it deletes nothing, and returns `false`.
-    pub fn expire_met(&mut self, keys: &[Key<'_>]) -> bool {
-        if !self.lookups.met_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
+    pub fn delete_found_expired(&mut self, keys: &[Key<'_>]) -> bool {
+        if !self.lookups.found_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
             return false;
         }
         for key in keys {
-            if self.decides_on(key) {
+            if self.may_expire(key) {
                 self.locate(key);
             }
         }
         true
     }
 
-    /// Whether a read has found an expired key since the last [`Keyspace::expire_met`].
+    /// Whether a read has found an expired key since the last [`Keyspace::delete_found_expired`].
     #[must_use]
-    pub fn has_met_expired(&self) -> bool {
-        self.lookups.met_expired.get()
+    pub fn has_found_expired(&self) -> bool {
+        self.lookups.found_expired.get()
     }
 
     /// If clients wait to take something from `key`, marks them to be served after the command, as if the key had

@@ -12,9 +12,9 @@ use rondache_protocol::bus::forward::Patience;
 
 use super::*;
 use crate::shield::{
-    load::{Fill, Found, Lease, Load, Moment, Reader, SHOWN_MS, Token, Verdict},
-    records::{Records, name_of},
-    rules::{self, LEASE_MS_MAX, Rule, Rules, Times},
+    load::{FillOutcome, KeyState, Lease, LoadRecord, Reader, SHOWN_MS, Token, Verdict, WrappingTime},
+    records::{Records, record_id},
+    rules::{self, LEASE_MS_MAX, Rule, RuleTimes, Rules},
     tally::{HITS_SAMPLED, LoadEnd, Wait},
 };
 
@@ -49,7 +49,7 @@ pub struct ReadingClient {
 
 /// How to store a value of a protected key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Protected {
+pub struct ShieldedTtl {
     /// The TTL, which is shorter than wanted if the value may be outdated.
     pub ttl: Ttl,
     /// The marks of the entry.
@@ -69,28 +69,28 @@ pub struct Fetch {
 
 impl ReadingClient {
     /// An unknown client that cannot wait.
-    pub const IMPATIENT: Self = Self { id: 0, patience: Patience::None, waited_ms: 0 };
+    pub const NON_WAITING: Self = Self { id: 0, patience: Patience::None, waited_ms: 0 };
 }
 
 /// The shield's state in a keyspace.
 pub(super) struct Shield<'s> {
     /// A key with more TTL left than this cannot be due under any rule. 0 means that the shield is off.
-    near_end_ms: u64,
+    due_window_ms: u64,
     /// The protected keys that the running transaction has deleted, with their load records from before the deletion.
-    pub(super) replaced: Vec<(u64, Load)>,
+    pub(super) replaced: Vec<(u64, LoadRecord)>,
     /// Whether a command has deleted or replaced a protected value since the last [`Keyspace::take_invalidating`].
     pub(super) is_invalidating: bool,
     /// The rule under which a lease ended most recently, among rules that limit concurrent loads. Its queued keys are
     /// offered the free lease.
-    offering: Option<&'s Rule>,
+    offering_rule: Option<&'s Rule>,
 }
 
 impl Shield<'_> {
     #[inline]
     pub(super) fn new(store: &Store, rules: Option<&Rules>) -> Self {
         let has_tokens = || store.has_tokens.load(Ordering::Relaxed).into();
-        let near_end_ms = rules.map_or(0, |rules| rules.near_end_ms().max(has_tokens()));
-        Self { near_end_ms, replaced: Vec::new(), is_invalidating: false, offering: None }
+        let due_window_ms = rules.map_or(0, |rules| rules.due_window_ms().max(has_tokens()));
+        Self { due_window_ms, replaced: Vec::new(), is_invalidating: false, offering_rule: None }
     }
 }
 
@@ -99,14 +99,14 @@ impl<'s> Keyspace<'s> {
     #[inline]
     #[must_use]
     pub fn is_shielding(&self) -> bool {
-        self.shield.near_end_ms != 0
+        self.shield.due_window_ms != 0
     }
 
     /// Whether the shield may change a read's reply, because the key is missing, near expiry or possibly outdated. Also
     /// counts a sample of the hits for the key's rule.
     #[inline]
     #[must_use]
-    pub fn is_shield_concerned(&self, key: &Key<'_>, found: Option<EntryRef<'_>>) -> bool {
+    pub fn may_shield_change_reply(&self, key: &Key<'_>, found: Option<EntryRef<'_>>) -> bool {
         if !self.is_shielding() {
             return false;
         }
@@ -116,7 +116,7 @@ impl<'s> Keyspace<'s> {
             self.count_sampled_hit(key);
         }
         entry.deadline_ms().is_some_and(|deadline_ms| {
-            deadline_ms <= self.circumstances.now_ms + self.shield.near_end_ms
+            deadline_ms <= self.circumstances.now_ms + self.shield.due_window_ms
                 || entry.marks().contains(Marks::IN_DOUBT)
         })
     }
@@ -137,29 +137,29 @@ impl<'s> Keyspace<'s> {
         Some(self.options.rules?.of_fetched(key.bytes))
     }
 
-    pub(super) fn moment(&self) -> Moment {
-        Moment::at(self.circumstances.now_ms)
+    pub(super) fn moment(&self) -> WrappingTime {
+        WrappingTime::at(self.circumstances.now_ms)
     }
 
     fn loads_mut(&mut self, key: &Key<'_>) -> &mut Records {
         let store = self.store;
         let loads = self.shard_mut(key.shard()).loads.get_or_insert_default();
-        loads.widen_if_full(&store.wide_shards);
+        loads.widen_if_full(&store.enlarged_shards);
         loads
     }
 
     /// Returns the shield's load record for a key, if there is one.
-    fn load_of(&mut self, key: &Key<'_>) -> Option<&mut Load> {
+    fn load_of(&mut self, key: &Key<'_>) -> Option<&mut LoadRecord> {
         let (db, invalidated, rule) = (self.circumstances.db, &self.store.invalidated, self.rule_of_fetched(key)?);
-        let load = self.shard_mut(key.shard()).loads.as_mut()?.get(name_of(db, key))?;
+        let load = self.shard_mut(key.shard()).loads.as_mut()?.get(record_id(db, key))?;
         invalidated.apply(load, db, key.bytes, rule.times());
         Some(load)
     }
 
     /// Returns the shield's load record for a key, and creates it if needed. Returns `None` if there is no room for it.
-    fn load_or_new(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut Load> {
+    fn load_or_new(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut LoadRecord> {
         let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.moment());
-        let name = name_of(db, key);
+        let name = record_id(db, key);
         let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let now_ms = self.now_ms();
         let new = || invalidated.new_load(random as u32, rule.options.lag_ms, now_ms);
@@ -186,7 +186,7 @@ impl<'s> Keyspace<'s> {
     pub fn note_shown(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
         let soon = self.find_at(key, &rule.options, self.now_ms() + u64::from(SHOWN_MS));
-        let may_be_hidden = matches!(soon, Some(Found::Due | Found::InDoubt));
+        let may_be_hidden = matches!(soon, Some(KeyState::Due | KeyState::InDoubt));
         if may_be_hidden && let Some(load) = self.load_or_new(key, rule) {
             load.note_shown(now);
         }
@@ -211,7 +211,7 @@ impl<'s> Keyspace<'s> {
         if self.rule_of(key).is_some_and(|rule| rule.options.stale_ms > 0)
             && self.holds(key.shard())
             && self.is_stale(key)
-            && self.decides_on(key)
+            && self.may_expire(key)
             && let Some(place) = self.locate(key)
         {
             self.shield.is_invalidating = true;
@@ -220,26 +220,26 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Classifies the value of a protected key. Returns `None` if the value is fresh or is not a string.
-    fn find(&self, key: &Key<'_>, options: &rules::Options) -> Option<Found> {
+    fn find(&self, key: &Key<'_>, options: &rules::Options) -> Option<KeyState> {
         self.find_at(key, options, self.now_ms())
     }
 
-    fn find_at(&self, key: &Key<'_>, options: &rules::Options, at_ms: u64) -> Option<Found> {
-        let Some(entry) = self.peek(key) else { return Some(Found::Nothing) };
+    fn find_at(&self, key: &Key<'_>, options: &rules::Options, at_ms: u64) -> Option<KeyState> {
+        let Some(entry) = self.peek(key) else { return Some(KeyState::Nothing) };
         entry.value().as_string()?;
         let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(at_ms));
         if marks.contains(Marks::IN_DOUBT) {
-            return Some(Found::InDoubt);
+            return Some(KeyState::InDoubt);
         }
         let early_ms = if marks.is_empty() { options.early_ms.into() } else { 0 };
-        (left_ms <= early_ms).then_some(Found::Due)
+        (left_ms <= early_ms).then_some(KeyState::Due)
     }
 
     /// Decides the reply to a read of a protected key. Returns `None` if the normal reply applies.
     pub fn read_protected(&mut self, key: &Key<'_>, client: ReadingClient) -> Option<Verdict> {
         let rule = self.rule_of(key)?;
         let found = self.find(key, &rule.options)?;
-        self.read_under(rule, key, found, client, None)
+        self.read_under_rule(rule, key, found, client, None)
     }
 
     /// Decides the reply to a FETCH. The key need not have a rule. Returns `None` if the normal reply applies.
@@ -247,37 +247,37 @@ impl<'s> Keyspace<'s> {
         self.use_tokens();
         let rule = self.rule_of_fetched(key)?;
         let found = match self.find(key, &rule.options) {
-            Some(Found::Nothing) => Found::Nothing,
-            _ if fetch.renews && self.peek(key)?.value().as_string().is_some() => Found::Due,
+            Some(KeyState::Nothing) => KeyState::Nothing,
+            _ if fetch.renews && self.peek(key)?.value().as_string().is_some() => KeyState::Due,
             found => found?,
         };
-        self.read_under(rule, key, found, client, Some(fetch))
+        self.read_under_rule(rule, key, found, client, Some(fetch))
     }
 
     /// Turns on the tracking of lease tokens. From now on a change of a key invalidates its tokens, even later in this
     /// batch.
     fn use_tokens(&mut self) {
         self.store.has_tokens.store(true, Ordering::Relaxed);
-        self.shield.near_end_ms = self.shield.near_end_ms.max(1);
+        self.shield.due_window_ms = self.shield.due_window_ms.max(1);
     }
 
     /// Decides the reply to a read under `rule`, and grants a lease or queues the key for one. `fetch` is set if the
     /// command is FETCH. Returns `None` if the normal reply applies, because the shard's loads are not fully tracked.
-    fn read_under(
+    fn read_under_rule(
         &mut self,
         rule: &Rule,
         key: &Key<'_>,
-        found: Found,
+        found: KeyState,
         client: ReadingClient,
         fetch: Option<Fetch>,
     ) -> Option<Verdict> {
         let (now, db, tally) = (self.moment(), self.circumstances.db, &rule.tally);
-        let (share, times @ Times { lease_ms, .. }) = (self.store.share_of(rule.options.loads_max), rule.times());
-        if found == Found::InDoubt && self.loads_mut(key).gap_ms(times, now) > 0 {
+        let (share, times @ RuleTimes { lease_ms, .. }) = (self.store.share_of(rule.options.loads_max), rule.times());
+        if found == KeyState::InDoubt && self.loads_mut(key).gap_ms(times, now) > 0 {
             return None;
         }
         let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.line_len(db, key.bytes));
-        let limit_ms = fetch.and_then(|fetch| fetch.wait_ms).unwrap_or(rule.options.turn_ms());
+        let limit_ms = fetch.and_then(|fetch| fetch.wait_ms).unwrap_or(rule.options.queue_wait_ms());
         let reader = Reader {
             // 32 bits are enough to tell the clients of one key apart.
             id: (client.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32,
@@ -290,7 +290,7 @@ impl<'s> Keyspace<'s> {
             has_token: fetch.is_some(),
         };
         let times =
-            Times { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), ..times };
+            RuleTimes { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), ..times };
         let load = self.load_or_new(key, rule)?;
         if reader.has_token
             && let Some(lease) = load.take_plain_lease()
@@ -300,7 +300,7 @@ impl<'s> Keyspace<'s> {
         let verdict = load.read(found, reader, times, now, || tally.begin_load(share, reader.has_token, lease_ms, now));
         let is_leased = load.is_leased(times.lease_ms, now);
         match verdict {
-            Verdict::Value if is_leased || found == Found::Due && !load.is_shown(now) => tally.count_saved(),
+            Verdict::Value if is_leased || found == KeyState::Due && !load.is_shown(now) => tally.count_saved(),
             Verdict::Nil if !reader.has_token => tally.count_unleased(),
             Verdict::Wait(wait_ms) if reader.blocks && !is_leased => {
                 tally.queue(db, key.bytes, now.after_ms(wait_ms), now);
@@ -352,9 +352,9 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Returns the state of the key's value if a client is loading a replacement for it.
-    fn being_replaced(&mut self, key: &Key<'_>) -> Option<Found> {
+    fn being_replaced(&mut self, key: &Key<'_>) -> Option<KeyState> {
         let (rule, now) = (self.rule_of(key)?, self.moment());
-        let found = self.find(key, &rule.options).filter(|found| *found != Found::Nothing)?;
+        let found = self.find(key, &rule.options).filter(|found| *found != KeyState::Nothing)?;
         self.load_of(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
     }
 
@@ -367,7 +367,7 @@ impl<'s> Keyspace<'s> {
     /// Whether a client is reloading the key because its value is due, not because it may be outdated.
     #[must_use]
     pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
-        self.being_replaced(key) == Some(Found::Due)
+        self.being_replaced(key) == Some(KeyState::Due)
     }
 
     /// Whether a client may be loading a protected key. If so, a SET NX stores a loaded value rather than taking a
@@ -387,7 +387,7 @@ impl<'s> Keyspace<'s> {
         value: Option<&[u8]>,
         ttl: Ttl,
         writer: Writer,
-    ) -> Option<Protected> {
+    ) -> Option<ShieldedTtl> {
         let Some(rule) = self.rule_of(key) else {
             self.note_unprotected_change(key);
             return None;
@@ -395,22 +395,22 @@ impl<'s> Keyspace<'s> {
         self.undo_removal(key);
         let (times, now) = (rule.times(), self.moment());
         self.shield.is_invalidating |= self.peek(key).is_some();
-        let is_expected = self.load_of(key).is_some_and(|load| load.is_expected(times.lease_ms, now));
+        let expects_set = self.load_of(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
         // `LEASE auto` follows a percentile of the load times, so a very slow load can still deliver an outdated value.
         let is_outdated =
             rule.options.lease_ms.is_none() && self.load_of(key).is_some_and(|load| load.expects_outdated(now));
-        let is_same = !is_expected && value.is_some_and(|value| self.holds_string(key, value));
+        let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
         let is_lock = writer == Writer::Adding && !self.may_be_loading(key) && !self.is_being_replaced(key);
         let fill = self.load_or_new(key, rule).map(|load| load.fill(is_same, times, now)).unwrap_or_default();
         self.end_fill(rule, fill);
         if writer == Writer::Script || is_lock {
-            return Some(Protected { ttl, marks: Marks::NEVER_DUE });
+            return Some(ShieldedTtl { ttl, marks: Marks::NEVER_DUE });
         }
         let doubt_ms = fill.doubt_ms.max(is_outdated.into()).max(self.loads_mut(key).gap_ms(times, now));
         Some(self.protect(rule, key, ttl, doubt_ms))
     }
 
-    fn end_fill(&mut self, rule: &'s Rule, fill: Fill) {
+    fn end_fill(&mut self, rule: &'s Rule, fill: FillOutcome) {
         if let Some(load_ms) = fill.load_ms {
             rule.tally.record_load(load_ms, self.moment());
         }
@@ -424,15 +424,15 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the TTL and marks for a value. With `doubt_ms` above 0 the value may be outdated, and its TTL is
     /// shortened. Otherwise the TTL stays, and the value is marked if the TTL is too short for an early refresh.
-    fn protect(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> Protected {
+    fn protect(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> ShieldedTtl {
         let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
         if doubt_ms > 0 {
             rule.tally.count_in_doubt();
             let end_ms = self.now_ms() + rule.times().life_in_doubt_ms(doubt_ms);
-            return Protected { ttl: Ttl::At(end_ms.min(deadline_ms.unwrap_or(end_ms))), marks: Marks::IN_DOUBT };
+            return ShieldedTtl { ttl: Ttl::At(end_ms.min(deadline_ms.unwrap_or(end_ms))), marks: Marks::IN_DOUBT };
         }
         let is_brief = deadline_ms.is_some_and(|deadline_ms| deadline_ms < self.now_ms() + rule.options.ttl_ms_min());
-        Protected { ttl, marks: if is_brief { Marks::BRIEF } else { Marks::empty() } }
+        ShieldedTtl { ttl, marks: if is_brief { Marks::BRIEF } else { Marks::empty() } }
     }
 
     /// Called when a command has written a hash, and its effects are recorded. Shortens the TTL of the whole hash if
@@ -446,7 +446,7 @@ impl<'s> Keyspace<'s> {
         if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
             return;
         }
-        let Protected { ttl, marks } = self.protect(rule, key, Ttl::Keep, doubt_ms);
+        let ShieldedTtl { ttl, marks } = self.protect(rule, key, Ttl::Keep, doubt_ms);
         self.set_deadline(key, ttl.deadline_ms());
         self.mark(key, marks);
         let deadline = ttl.deadline_ms().unwrap_or(0).to_string();
@@ -455,7 +455,7 @@ impl<'s> Keyspace<'s> {
 
     /// For how long an untracked change puts loaded values in doubt (ms). At least 1 if that applied when this load
     /// `began`, because the load may have taken longer than its `LEASE`.
-    fn lag_gap_ms(&self, rule: &Rule, key: &Key<'_>, began: Moment) -> u32 {
+    fn lag_gap_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] = [began, self.moment()].map(|at| loads.lag_gap_ms(rule.times(), at));
         left_ms.max(then_ms.min(1))
@@ -471,7 +471,7 @@ impl<'s> Keyspace<'s> {
     /// Returns the deadline to set when a client asks for `wanted_ms`. The TTL of a possibly outdated value cannot be
     /// extended.
     #[must_use]
-    pub fn admitted_deadline_ms(&self, key: &Key<'_>, wanted_ms: Option<u64>) -> Option<u64> {
+    pub fn allowed_deadline_ms(&self, key: &Key<'_>, wanted_ms: Option<u64>) -> Option<u64> {
         if !self.is_shielding() {
             return wanted_ms;
         }
@@ -496,13 +496,13 @@ impl<'s> Keyspace<'s> {
         load.note_change(times, now);
         self.end_load(rule, useless, LoadEnd::Fruitless);
         if self.effects.is_transaction && self.shield.replaced.len() < REPLACED_MAX {
-            self.shield.replaced.push((name_of(self.circumstances.db, key), before));
+            self.shield.replaced.push((record_id(self.circumstances.db, key), before));
         }
     }
 
     /// Forgets that the running transaction has deleted the key.
     fn undo_removal(&mut self, key: &Key<'_>) {
-        let name = name_of(self.circumstances.db, key);
+        let name = record_id(self.circumstances.db, key);
         if let Some(at) = self.shield.replaced.iter().position(|(deleted, _)| *deleted == name) {
             let (_, before) = self.shield.replaced.swap_remove(at);
             self.load_of(key).into_iter().for_each(|load| *load = before);
@@ -512,7 +512,7 @@ impl<'s> Keyspace<'s> {
     /// Invalidates any lease token that FETCH has issued for a key without a rule.
     fn note_unprotected_change(&mut self, key: &Key<'_>) {
         let now = self.moment();
-        self.load_of(key).into_iter().for_each(|load| load.note_change(Times::default(), now));
+        self.load_of(key).into_iter().for_each(|load| load.note_change(RuleTimes::default(), now));
     }
 
     /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should
@@ -534,7 +534,7 @@ impl<'s> Keyspace<'s> {
     /// because leases also time out.
     pub fn offer_leases_of(&mut self, rule: &'s Rule) {
         if rule.options.loads_max > 0 {
-            self.shield.offering = Some(rule);
+            self.shield.offering_rule = Some(rule);
             self.offer_free_lease();
         }
     }
@@ -542,7 +542,7 @@ impl<'s> Keyspace<'s> {
     /// If a lease is free, marks the key that has waited longest for one as ready to be served. Call it again after
     /// serving that key: its clients may be gone or may have their value, and then the lease is still free.
     pub fn offer_free_lease(&mut self) {
-        let Some(rule) = self.shield.offering else { return };
+        let Some(rule) = self.shield.offering_rule else { return };
         let share = self.store.share_of(rule.options.loads_max);
         self.ready.extend(rule.tally.next_queued(share, rule.times().lease_ms, self.moment()));
     }
@@ -555,18 +555,18 @@ impl<'s> Keyspace<'s> {
 
     /// Decides how to store a value that was loaded with a token. `None`: the token is no longer valid, and its lease
     /// ends.
-    pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<Protected> {
+    pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<ShieldedTtl> {
         let (rule, now) = (self.rule_of_fetched(key)?, self.moment());
         let Some(fill) = self.load_of(key)?.fill_with_token(token, rule.times(), now) else {
             self.release_lease(key, token, None);
             return None;
         };
         self.end_fill(rule, fill);
-        Some(self.protect(rule, key, ttl, fill.doubt_ms.max(self.lag_gap_ms(rule, key, token.leased()))))
+        Some(self.protect(rule, key, ttl, fill.doubt_ms.max(self.lag_gap_ms(rule, key, token.leased_at()))))
     }
 
     /// Deletes a key and invalidates all of its lease tokens. The reply waits for a replica, as if the key had a rule.
-    pub fn release_all(&mut self, key: &Key<'_>) {
+    pub fn invalidate_key(&mut self, key: &Key<'_>) {
         self.use_tokens();
         if self.remove(key) {
             self.changed(key, EventClass::GENERIC, "del");
@@ -582,7 +582,7 @@ impl<'s> Keyspace<'s> {
         let (Some(rule), now, db) = (self.rule_of_fetched(key), self.moment(), self.circumstances.db) else {
             return false;
         };
-        let gap_ms = self.lag_gap_ms(rule, key, token.leased());
+        let gap_ms = self.lag_gap_ms(rule, key, token.leased_at());
         let Some(load) = self.load_of(key) else { return false };
         // A lagging origin may not have a new row yet, so cache the absence only briefly.
         let doubt_ms = load.token_doubt_ms(token, rule.times(), now).max(gap_ms);

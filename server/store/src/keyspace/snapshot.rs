@@ -21,7 +21,7 @@ use crate::{
     rdb::{Format, file::Records},
     replicate::ShardSlots,
     shard::Shard,
-    snapshot::{Unsaved, name_of, put},
+    snapshot::{UnsavedKeys, name_of, put},
 };
 
 /// The maximum number of buckets that one step reads.
@@ -33,7 +33,7 @@ const STEP_BYTES: usize = 32 * 1024;
 pub struct Snapshot<'s> {
     store: &'s Store,
     shard: usize,
-    terms: (Format, u64),
+    format_and_time: (Format, u64),
     /// Whether the last step has ended inside of a large collection.
     is_inside_value: bool,
     /// The number of keys in each database, expired ones included.
@@ -47,7 +47,7 @@ pub struct Snapshot<'s> {
 #[error(
     "SWAPDB has interrupted the snapshot, or there was no memory for the old values of keys that have changed meanwhile"
 )]
-pub struct Disturbed;
+pub struct SnapshotAborted;
 
 impl<'s> Keyspace<'s> {
     /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment. It fails if it would have to copy
@@ -58,16 +58,17 @@ impl<'s> Keyspace<'s> {
         copied_bytes_max: usize,
         wanted: impl Fn(u16) -> bool,
     ) -> Snapshot<'s> {
-        let (store, terms) = (self.store(), (format, self.now_ms()));
+        let (store, format_and_time) = (self.store(), (format, self.now_ms()));
         let mut snapshot = Snapshot {
             store,
             shard: 0,
-            terms,
+            format_and_time,
             is_inside_value: false,
             sizes: [0; DATABASES],
             has_field_deadlines: false,
         };
-        let unsaved_of = |shard| Box::new(Unsaved::new(ShardSlots::filtered(shard, &wanted), terms, copied_bytes_max));
+        let unsaved_of =
+            |shard| Box::new(UnsavedKeys::new(ShardSlots::filtered(shard, &wanted), format_and_time, copied_bytes_max));
         let unsaved: Vec<_> = (0..SHARDS).map(unsaved_of).collect();
         self.hold_all();
         for (index, unsaved) in unsaved.into_iter().enumerate() {
@@ -78,7 +79,7 @@ impl<'s> Keyspace<'s> {
             }
             shard.unsaved = Some(unsaved);
         }
-        store.snapshot.is_disturbed.store(false, Relaxed);
+        store.snapshot.is_aborted.store(false, Relaxed);
         store.snapshot.holds_flushed.store(false, Relaxed);
         store.snapshot.is_on.store(true, Relaxed);
         self.release();
@@ -100,7 +101,7 @@ impl<'s> Keyspace<'s> {
             } else if entry.memory_usage() > unsaved.copied_bytes_max {
                 running.disturb();
             } else {
-                put(&mut running.ahead.lock(), db, entry, unsaved.terms);
+                put(&mut running.ahead.lock(), db, entry, unsaved.format_and_time);
             }
         }
     }
@@ -112,20 +113,20 @@ impl Snapshot<'_> {
     ///
     /// # Errors
     /// The snapshot was aborted, and has to be taken again.
-    pub fn step(&mut self, records: &mut Records) -> Result<bool, Disturbed> {
+    pub fn step(&mut self, records: &mut Records) -> Result<bool, SnapshotAborted> {
         let saved_ahead = self.store.snapshot.compressed_ahead.lock().pop_if(|_| !self.is_inside_value);
         if let Some((db, entry)) = saved_ahead {
-            put(records, db, entry.as_ref(), self.terms);
+            put(records, db, entry.as_ref(), self.format_and_time);
             return Ok(true);
         }
         if self.shard == SHARDS {
             return Ok(false);
         }
         let mut shard = self.store.lock(self.shard);
-        if self.store.snapshot.is_disturbed.load(Relaxed) {
-            return Err(Disturbed);
+        if self.store.snapshot.is_aborted.load(Relaxed) {
+            return Err(SnapshotAborted);
         }
-        let mut unsaved = shard.unsaved.take_if(|unsaved| !unsaved.has_failed).ok_or(Disturbed)?;
+        let mut unsaved = shard.unsaved.take_if(|unsaved| !unsaved.has_failed).ok_or(SnapshotAborted)?;
         let pieces = std::mem::take(&mut unsaved.pieces_ahead);
         let removed = unsaved.removed.pop_if(|_| unsaved.large.is_empty());
         let has_more = pieces.bytes_len() > 0 || removed.is_some() || shard.save_some(&mut unsaved, records);
@@ -136,7 +137,7 @@ impl Snapshot<'_> {
         // Flushed tables are freed without the lock, too.
         drop(shard);
         records.append(&pieces);
-        removed.into_iter().for_each(|(db, entry)| put(records, db, entry.as_ref(), self.terms));
+        removed.into_iter().for_each(|(db, entry)| put(records, db, entry.as_ref(), self.format_and_time));
         self.shard += usize::from(!has_more);
         Ok(true)
     }
@@ -172,7 +173,7 @@ impl Store {
 
 impl Shard {
     /// Saves a piece of a large collection, or advances the cursor. Returns `false` if all keys are saved.
-    fn save_some(&self, unsaved: &mut Unsaved, records: &mut Records) -> bool {
+    fn save_some(&self, unsaved: &mut UnsavedKeys, records: &mut Records) -> bool {
         let len_max = records.bytes_len() + STEP_BYTES;
         for _ in 0..STEP_BUCKETS {
             if records.bytes_len() >= len_max || self.save_piece(unsaved, records) {
@@ -191,7 +192,7 @@ impl Shard {
                     {
                         match entry.value().as_large() {
                             Some(_) => large.push((db, entry.key().into())),
-                            None => put(records, db, entry, unsaved.terms),
+                            None => put(records, db, entry, unsaved.format_and_time),
                         }
                     }
                 })
@@ -202,10 +203,10 @@ impl Shard {
     }
 
     /// Saves the next piece of a queued large collection. Returns `false` if none is queued.
-    fn save_piece(&self, unsaved: &mut Unsaved, records: &mut Records) -> bool {
+    fn save_piece(&self, unsaved: &mut UnsavedKeys, records: &mut Records) -> bool {
         let Some((db, key)) = unsaved.large.last() else { return false };
         let entry = unsaved.flushed(*db).or(self.db(*db)).and_then(|content| content.get(key));
-        let next = entry.and_then(|entry| records.piece(*db, entry, unsaved.terms.0, unsaved.next_piece));
+        let next = entry.and_then(|entry| records.piece(*db, entry, unsaved.format_and_time.0, unsaved.next_piece));
         unsaved.next_piece = next.unwrap_or(0);
         unsaved.large.pop_if(|_| next.is_none());
         true
@@ -248,7 +249,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        keyspace::{Circumstances, Ttl},
+        keyspace::{CommandContext, Ttl},
         observer::NoObserver,
         rdb::{
             Restored,
@@ -284,7 +285,7 @@ mod tests {
     #[test]
     fn snapshot_has_each_key_once_as_it_was_at_the_beginning() {
         let (store, mut rng, mut content) = (Store::new(1), fastrand::Rng::with_seed(7), Content::new());
-        let mut ks = Keyspace::new(&store, &NoObserver, Circumstances::at(1));
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::at(1));
         for _ in 0..2 {
             (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
             let (wanted, mut snapshot) = (content.clone(), ks.begin_snapshot(Format::Redis, usize::MAX, |_| true));
@@ -309,10 +310,10 @@ mod tests {
     #[test]
     fn swapped_databases_end_the_snapshot() {
         let store = Store::new(1);
-        let mut ks = Keyspace::new(&store, &NoObserver, Circumstances::at(1));
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::at(1));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         ks.swap_databases(0, 1);
         ks.release();
-        assert_eq!(snapshot.step(&mut Records::default()), Err(Disturbed));
+        assert_eq!(snapshot.step(&mut Records::default()), Err(SnapshotAborted));
     }
 }

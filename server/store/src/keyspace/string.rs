@@ -90,11 +90,11 @@ mod tests {
     use super::*;
     use crate::{
         Store,
-        keyspace::{Circumstances, Object},
+        keyspace::{CommandContext, Object},
         observer::NoObserver,
     };
 
-    const CIRCUMSTANCES: Circumstances = Circumstances { touch: true, ..Circumstances::at(1_000_000) };
+    const CIRCUMSTANCES: CommandContext = CommandContext { touch: true, ..CommandContext::at(1_000_000) };
 
     /// Runs `test` with the shard of the key `k` locked.
     fn with_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {

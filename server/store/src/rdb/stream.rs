@@ -257,7 +257,7 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
     for _ in 0..if kind >= kind::STREAM_5 { input.len()? } else { 0 } {
         let id = id_of(input.array()?);
         let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;
-        let (consumer, _) = group.enlist(b"", 0);
+        let (consumer, _) = group.find_or_add_consumer(b"", 0);
         group.assign(id, Pending { consumer, delivered_ms, deliveries });
     }
     if pending.is_empty() { Ok(group) } else { Err(Malformed) }

@@ -8,8 +8,8 @@ use rondache_protocol::bus::{
 };
 
 use super::{
-    ReplicaLink, SlotState, Stage,
-    filling::{self, Needs},
+    FillStage, ReplicaLink, SlotState,
+    filling::{self, FillAction},
     outgoing::{Outgoing, StreamEvent},
     pending::PendingEffects,
     recent::{REPLY_LEN_MAX, Retention},
@@ -18,9 +18,9 @@ use crate::{SHARDS, shard::Shard};
 
 /// Streams with new records whose senders are asleep. The senders are woken when this is dropped, once per batch.
 #[derive(Debug, Default)]
-pub(crate) struct Wakes(Vec<Arc<Outgoing>>);
+pub(crate) struct SendersToWake(Vec<Arc<Outgoing>>);
 
-impl Wakes {
+impl SendersToWake {
     fn add(&mut self, outgoing: &Arc<Outgoing>) {
         if !self.0.iter().any(|known| Arc::ptr_eq(known, outgoing)) {
             self.0.push(outgoing.clone());
@@ -36,7 +36,7 @@ impl Wakes {
     }
 }
 
-impl Drop for Wakes {
+impl Drop for SendersToWake {
     fn drop(&mut self) {
         self.wake();
     }
@@ -44,14 +44,14 @@ impl Drop for Wakes {
 
 /// A remote write that was just executed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Forwarded<'a> {
+pub(crate) struct RemoteWrite<'a> {
     pub(crate) id: WriteId,
     pub(crate) reply: &'a [u8],
     pub(crate) retention: Retention,
 }
 
 /// Consecutive effects of one slot, which are appended together.
-struct Span<'a> {
+struct EffectSpan<'a> {
     slot: u16,
     /// The slot's sequence number before these effects.
     before: u64,
@@ -60,7 +60,7 @@ struct Span<'a> {
     write: Option<Write<'a>>,
 }
 
-impl Span<'_> {
+impl EffectSpan<'_> {
     /// Iterates over the effects: each one's header and encoded arguments.
     fn effects<'a>(&'a self, pending: &'a PendingEffects) -> impl Iterator<Item = (EffectHead<'a>, &'a [u8])> + Clone {
         pending.of_slot(self.slot).iter().zip(self.before + 1..).map(|(item, seq)| {
@@ -79,17 +79,17 @@ impl Shard {
         &mut self,
         slot: u16,
         pending: &PendingEffects,
-        forwarded: Option<Forwarded<'_>>,
-        wakes: &mut Wakes,
+        forwarded: Option<RemoteWrite<'_>>,
+        wakes: &mut SendersToWake,
     ) -> Option<SlotPosition> {
         let slots = self.slots.as_deref_mut()?;
-        let write = forwarded.map(|Forwarded { id, reply, .. }| Write {
+        let write = forwarded.map(|RemoteWrite { id, reply, .. }| Write {
             id,
             reply: Some(reply).filter(|reply| reply.len() <= REPLY_LEN_MAX),
         });
         let mine = pending.of_slot(slot);
         let last = mine.last()?;
-        if let (Some(write), Some(Forwarded { retention, .. })) = (&write, forwarded) {
+        if let (Some(write), Some(RemoteWrite { retention, .. })) = (&write, forwarded) {
             slots.recent.put(slot, retention, write);
         }
         let state = slots.state_mut(slot);
@@ -99,43 +99,55 @@ impl Shard {
         if state.replicas.is_empty() {
             return Some(at);
         }
-        let span = Span { slot, before: before.seq, at, write };
-        if state.replicas.iter().all(|link| link.stage == Stage::Complete) {
+        let span = EffectSpan { slot, before: before.seq, at, write };
+        if state.replicas.iter().all(|link| link.stage == FillStage::Complete) {
             state.replicas.retain_mut(|link| {
-                link.append_or_tell(&span, last.now_ms, wakes, |buf| {
+                link.append_or_report_lost(&span, last.now_ms, wakes, |buf| {
                     span.effects(pending).for_each(|(head, words)| put_effect(buf, &head, words));
                 })
             });
         } else {
-            self.append_as_needed(&span, pending, last.now_ms, wakes);
+            self.append_while_filling(&span, pending, last.now_ms, wakes);
         }
         Some(at)
     }
 
     /// Remembers a remote write that has no effect, here and at the slot's replicas.
-    pub(crate) fn append_unchanged(&mut self, slot: u16, forwarded: Forwarded<'_>, now_ms: u64, wakes: &mut Wakes) {
+    pub(crate) fn append_unchanged(
+        &mut self,
+        slot: u16,
+        forwarded: RemoteWrite<'_>,
+        now_ms: u64,
+        wakes: &mut SendersToWake,
+    ) {
         // Do not remember a write whose reply is too long to store: its retry would get an error, and running it again
         // is better.
         let Some(slots) = self.slots.as_deref_mut().filter(|_| forwarded.reply.len() <= REPLY_LEN_MAX) else { return };
         let write = Write { id: forwarded.id, reply: Some(forwarded.reply) };
         slots.recent.put(slot, forwarded.retention, &write);
         let state = slots.state_mut(slot);
-        let span = Span { slot, before: state.at.seq, at: state.at, write: None };
+        let span = EffectSpan { slot, before: state.at.seq, at: state.at, write: None };
         state.replicas.retain_mut(|link| {
-            link.append_or_tell(&span, now_ms, wakes, |buf| put_wrote(buf, slot, span.at.epoch, &write))
+            link.append_or_report_lost(&span, now_ms, wakes, |buf| put_wrote(buf, slot, span.at.epoch, &write))
         });
     }
 
     /// Appends effects while a replica of the slot is being filled. That replica may get present values or nothing
     /// instead of an effect. Removes and reports the replicas whose streams have overflowed.
     #[cold]
-    fn append_as_needed(&mut self, span: &Span<'_>, pending: &PendingEffects, now_ms: u64, wakes: &mut Wakes) {
+    fn append_while_filling(
+        &mut self,
+        span: &EffectSpan<'_>,
+        pending: &PendingEffects,
+        now_ms: u64,
+        wakes: &mut SendersToWake,
+    ) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let mut replicas = std::mem::take(&mut slots.state_mut(span.slot).replicas);
         replicas.retain_mut(|link| {
             let (needs, urgent) = match link.stage {
-                Stage::Complete => Default::default(),
-                Stage::Filling(_) => {
+                FillStage::Complete => Default::default(),
+                FillStage::Filling(_) => {
                     let effects = span.effects(pending);
                     let of = |(head, words): (EffectHead<'_>, _)| {
                         Some((usize::from(head.db), EffectWords::new(words).ok()?))
@@ -146,11 +158,11 @@ impl Shard {
             let is_sent = link.append(now_ms, wakes, |buf| {
                 let mut needs = needs.iter();
                 for (head, words) in span.effects(pending) {
-                    self.put(buf, needs.next().unwrap_or(&Needs::Effect), &head, words);
+                    self.put(buf, needs.next().unwrap_or(&FillAction::Effect), &head, words);
                 }
             }) && urgent.into_iter().all(|key| self.send_all_pieces(span.slot, link, key, now_ms, wakes));
             if !is_sent {
-                link.outgoing.tell(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
+                link.outgoing.push_event(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
             }
             is_sent
         });
@@ -160,11 +172,11 @@ impl Shard {
     }
 
     /// Writes the records that a replica needs for an effect.
-    fn put(&self, buf: &mut Vec<u8>, needs: &Needs, head: &EffectHead<'_>, words: &[u8]) {
+    fn put(&self, buf: &mut Vec<u8>, needs: &FillAction, head: &EffectHead<'_>, words: &[u8]) {
         match needs {
-            Needs::Effect => return put_effect(buf, head, words),
-            Needs::Nothing => {}
-            Needs::Keys(keys) => keys.iter().for_each(|(db, key)| self.put_state(buf, head, *db, key)),
+            FillAction::Effect => return put_effect(buf, head, words),
+            FillAction::Nothing => {}
+            FillAction::Keys(keys) => keys.iter().for_each(|(db, key)| self.put_state(buf, head, *db, key)),
         }
         if let Some(write) = &head.write {
             put_wrote(buf, head.slot, head.at.epoch, write);
@@ -190,7 +202,7 @@ pub(crate) fn append_flush(
     (shard_index, slots): (usize, super::ShardSlots),
     db: Option<usize>,
     now_ms: u64,
-    wakes: &mut Wakes,
+    wakes: &mut SendersToWake,
 ) {
     if shard.slots.is_none() {
         return;
@@ -208,22 +220,22 @@ impl ReplicaLink {
     /// Appends effects. Returns `false` if the stream has overflowed. Then the replica is lost, and `StreamEvent::Lost`
     /// is queued.
     #[inline]
-    fn append_or_tell(
+    fn append_or_report_lost(
         &mut self,
-        span: &Span<'_>,
+        span: &EffectSpan<'_>,
         now_ms: u64,
-        wakes: &mut Wakes,
+        wakes: &mut SendersToWake,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> bool {
         let is_sent = self.append(now_ms, wakes, write);
         if !is_sent {
-            self.outgoing.tell(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
+            self.outgoing.push_event(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
         }
         is_sent
     }
 
     /// Appends to the replica's stream. Returns `false` if the stream has overflowed. Then the replica is lost.
-    pub(crate) fn append(&mut self, now_ms: u64, wakes: &mut Wakes, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    pub(crate) fn append(&mut self, now_ms: u64, wakes: &mut SendersToWake, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let mut is_empty = false;
         let appended = self.outgoing.append(self.generation, now_ms, |buf| {
             let from = buf.len();
@@ -249,12 +261,12 @@ impl ReplicaLink {
 impl SlotState {
     /// The replicas that have been filled completely.
     pub(crate) fn complete(&self) -> impl Iterator<Item = &ReplicaLink> {
-        self.replicas.iter().filter(|link| link.stage == Stage::Complete)
+        self.replicas.iter().filter(|link| link.stage == FillStage::Complete)
     }
 
     /// The complete replicas that the slot table lists, and that could therefore take the slot over. The result is
     /// empty while the ownership is provisional.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &ReplicaLink> {
-        self.complete().filter(|link| link.is_listed && !self.is_in_doubt)
+        self.complete().filter(|link| link.is_listed && !self.is_provisional)
     }
 }

@@ -20,7 +20,8 @@ use rondache_protocol::{
 
 use super::{Role, ShardSlots, Slots, control::SlotControl, index_of, pending::PendingEffects};
 use crate::{
-    DATABASES, SHARDS, Store, entry::EntryRef, keyspace::Written, shard::Shard, shield::load::Moment, table::hash_key,
+    DATABASES, SHARDS, Store, entry::EntryRef, keyspace::Written, shard::Shard, shield::load::WrappingTime,
+    table::hash_key,
 };
 
 /// A shard's change list may always hold this many changes, whatever the memory limit.
@@ -31,13 +32,13 @@ const LEN_MAX: usize = 256 * 1024;
 /// The safety margin when two nodes have changed the same key during a partition. This node keeps its value only if it
 /// replaced the key more than this long after the other node's change. Otherwise it deletes the key. The margin is
 /// needed because the changes' ages are inexact: the clock is coarse, and time on the network is not counted.
-const MARGIN_MS: u64 = 1000;
+const OVERWRITE_MARGIN_MS: u64 = 1000;
 
 /// The bit in `ChangeLimits::confirmed` that marks a slot as sealed: no further write of it can be confirmed.
-const SEALED: u64 = 1 << 63;
+const SEALED_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Listed {
+pub(crate) struct ChangeEntry {
     pub(crate) hash: u64,
     pub(crate) seq: u64,
     /// When the change happened, on a monotonic clock that wraps after 49 days.
@@ -90,13 +91,13 @@ impl ChangeLimits {
 
     /// Sets the memory limit of all lists together, and whether replies to writes wait for replicas.
     pub fn configure(&self, bytes_max: usize, waits_for_replicas: bool) {
-        self.capacity_max.store(bytes_max / size_of::<Listed>(), Relaxed);
+        self.capacity_max.store(bytes_max / size_of::<ChangeEntry>(), Relaxed);
         self.waits_for_replicas.store(waits_for_replicas, Relaxed);
     }
 
     /// The memory of all lists in bytes.
     pub fn bytes(&self) -> usize {
-        self.capacity.load(Relaxed) * size_of::<Listed>()
+        self.capacity.load(Relaxed) * size_of::<ChangeEntry>()
     }
 
     /// Records that replicas have confirmed a write. Returns `false` if its client must not get the reply, because this
@@ -104,7 +105,7 @@ impl ChangeLimits {
     pub fn confirm(&self, written: Written) -> bool {
         let raise = |known: u64| (known < written.at.seq).then_some(written.at.seq);
         let known = self.confirmed[usize::from(written.slot)].fetch_update(Relaxed, Relaxed, raise);
-        known.err().is_none_or(|known| written.at.seq <= known & !SEALED)
+        known.err().is_none_or(|known| written.at.seq <= known & !SEALED_BIT)
     }
 
     /// Whether changes that outdate keys were dropped from a change list, on this node or on a member that is gone.
@@ -136,9 +137,9 @@ impl Shard {
 
     /// Appends a change to the change list. Several reports of one change become one entry.
     #[inline]
-    pub(crate) fn list_change(&mut self, change: Listed, limits: &ChangeLimits) {
+    pub(crate) fn list_change(&mut self, change: ChangeEntry, limits: &ChangeLimits) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
-        let is_same = |last: &&mut Listed| {
+        let is_same = |last: &&mut ChangeEntry| {
             (last.hash, last.seq, last.slot, last.db) == (change.hash, change.seq, change.slot, change.db)
                 && (last.kind == Kind::Absent) == (change.kind == Kind::Absent)
         };
@@ -161,7 +162,7 @@ impl Shard {
         let whole = self.whole_databases();
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let capacity = slots.changes.capacity();
-        let has_room = |changes: &Vec<Listed>| changes.len() * 3 < capacity * 2;
+        let has_room = |changes: &Vec<ChangeEntry>| changes.len() * 3 < capacity * 2;
         slots.drop_old_changes(limits);
         if has_room(&slots.changes) {
             return;
@@ -188,19 +189,19 @@ impl Shard {
     pub(super) fn changes_of(&mut self, slot: u16, limits: &ChangeLimits, len_max: usize, now_ms: u32) -> ChangeList {
         let (whole, slots) = (self.whole_databases(), self.slots.get_or_insert_default());
         let confirmed = limits.confirmed[usize::from(slot)].load(Relaxed);
-        let is_final = confirmed & SEALED != 0 && limits.waits_for_replicas.load(Relaxed);
-        let confirmed = if is_final { confirmed & !SEALED } else { u64::MAX };
-        let weigh = |&change: &Listed| match change.kind {
+        let is_final = confirmed & SEALED_BIT != 0 && limits.waits_for_replicas.load(Relaxed);
+        let confirmed = if is_final { confirmed & !SEALED_BIT } else { u64::MAX };
+        let weigh = |&change: &ChangeEntry| match change.kind {
             _ if change.seq <= confirmed && !is_whole(whole, change.db) => Some(change),
             Kind::Absent => None,
-            Kind::Edit | Kind::Replace => Some(Listed { kind: Kind::Touch, ..change }),
+            Kind::Edit | Kind::Replace => Some(ChangeEntry { kind: Kind::Touch, ..change }),
             Kind::Lapse | Kind::Touch | Kind::Flush => Some(change),
         };
         let of_slot = slots.changes.iter().filter(|change| change.slot == slot);
-        let mut listed: Vec<Listed> = of_slot.filter_map(weigh).collect();
+        let mut listed: Vec<ChangeEntry> = of_slot.filter_map(weigh).collect();
         drop_repeated(&mut listed);
         let lost = cut(&mut listed, len_max, whole).remove(&slot).unwrap_or(0);
-        let change = |&Listed { hash, seq, at_ms, db, kind, .. }: &Listed| Change {
+        let change = |&ChangeEntry { hash, seq, at_ms, db, kind, .. }: &ChangeEntry| Change {
             hash,
             seq,
             age_ms: age_ms(now_ms, at_ms),
@@ -233,7 +234,7 @@ impl Slots {
     /// Drops old changes, and frees the room that a burst of them has needed.
     pub(crate) fn trim_changes(&mut self, limits: &ChangeLimits) {
         // Dropping moves all younger entries, so it waits until half of the list is old.
-        let is_old = |change: &Listed| age_ms(limits.now_ms(), change.at_ms) > limits.kept_ms.load(Relaxed);
+        let is_old = |change: &ChangeEntry| age_ms(limits.now_ms(), change.at_ms) > limits.kept_ms.load(Relaxed);
         if self.changes.get(self.changes.len() / 2).is_some_and(is_old) {
             self.drop_old_changes(limits);
         }
@@ -273,7 +274,7 @@ impl Slots {
     }
 }
 
-impl Listed {
+impl ChangeEntry {
     /// Merges `other` into this entry, keeping the later sequence number and time. `other` may be older if it came from
     /// another node.
     fn cover(&mut self, other: &Self) {
@@ -283,8 +284,8 @@ impl Listed {
 }
 
 /// Keeps one change of each kind for each key, with the latest time.
-fn drop_repeated(changes: &mut Vec<Listed>) {
-    let (mut places, mut kept) = (HashMap::with_capacity(changes.len()), Vec::<Listed>::new());
+fn drop_repeated(changes: &mut Vec<ChangeEntry>) {
+    let (mut places, mut kept) = (HashMap::with_capacity(changes.len()), Vec::<ChangeEntry>::new());
     for change in changes.drain(..).rev() {
         let place = *places.entry((change.hash, change.slot, change.db, change.kind)).or_insert(kept.len());
         match kept.get_mut(place) {
@@ -301,7 +302,7 @@ fn is_whole(whole: u16, db: u8) -> bool {
 
 /// Truncates the list to its latest `len` changes. Dropped changes that outdate keys are replaced by one flush entry
 /// per slot. Returns each slot's highest dropped sequence number.
-fn cut(changes: &mut Vec<Listed>, len: usize, whole: u16) -> HashMap<u16, u64> {
+fn cut(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> HashMap<u16, u64> {
     let (mut lost, mut flushes) = (HashMap::new(), BTreeMap::new());
     for change in changes.drain(..changes.len().saturating_sub(len)) {
         if change.kind != Kind::Absent {
@@ -309,7 +310,7 @@ fn cut(changes: &mut Vec<Listed>, len: usize, whole: u16) -> HashMap<u16, u64> {
             *seq = change.seq.max(*seq);
         }
         if change.kind.outdates() && !is_whole(whole, change.db) {
-            let flush = flushes.entry(change.slot).or_insert(Listed {
+            let flush = flushes.entry(change.slot).or_insert(ChangeEntry {
                 hash: 0,
                 db: ALL_DATABASES,
                 kind: Kind::Flush,
@@ -334,13 +335,13 @@ impl SlotControl<'_> {
     /// Seals or unseals the slot. While it is sealed, no further write counts as confirmed.
     pub(super) fn seal(&mut self, is_sealed: bool) {
         let confirmed = self.confirmed_seq();
-        _ = if is_sealed { confirmed.fetch_or(SEALED, Relaxed) } else { confirmed.fetch_and(!SEALED, Relaxed) };
+        _ = if is_sealed { confirmed.fetch_or(SEALED_BIT, Relaxed) } else { confirmed.fetch_and(!SEALED_BIT, Relaxed) };
     }
 
     /// Whether this node has yielded the slot to a competing owner, and has since neither rejoined as a replica nor
     /// dropped its data.
     pub fn is_sealed(&self) -> bool {
-        self.confirmed_seq().load(Relaxed) & SEALED != 0
+        self.confirmed_seq().load(Relaxed) & SEALED_BIT != 0
     }
 
     /// Marks all effects so far as confirmed, because their former owner may have replied to clients. Unseals the slot.
@@ -395,7 +396,7 @@ impl SlotControl<'_> {
             let (slot, limits) = (self.slot, &self.store.changes);
             for &Change { hash, seq, age_ms, db, kind } in changes {
                 let at_ms = limits.now_ms().wrapping_sub(age_ms);
-                self.shard.list_change(Listed { hash, seq, at_ms, slot, db, kind }, limits);
+                self.shard.list_change(ChangeEntry { hash, seq, at_ms, slot, db, kind }, limits);
             }
         }
     }
@@ -406,18 +407,18 @@ impl SlotControl<'_> {
         if self.role() != Role::Owner {
             return 0;
         }
-        let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms + MARGIN_MS));
+        let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS));
         let (outdated, whole) = (mine.outdated_by(theirs), self.shard.whole_databases());
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
-        let mut listed: Vec<Listed> = Vec::new();
+        let mut listed: Vec<ChangeEntry> = Vec::new();
         // Skip keys that this node overwrote later. Otherwise a replica would report them as deleted after that
         // overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         for change in theirs.beyond(&mine).filter(|change| change.kind.outdates()).filter(counts) {
             let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };
             let at_ms = (now_boot_ms as u32).wrapping_sub(change.age_ms);
-            listed.push(Listed { hash: change.hash, seq, at_ms, slot, db: change.db, kind });
+            listed.push(ChangeEntry { hash: change.hash, seq, at_ms, slot, db: change.db, kind });
         }
         for db in (0..DATABASES as u8).filter(|db| !is_whole(whole, *db) && outdated.touches(*db)) {
             let Some(content) = self.shard.db(db.into()) else { continue };
@@ -433,7 +434,7 @@ impl SlotControl<'_> {
             for key in &keys {
                 effects.push((slot, db.into(), now_ms), [&b"DEL"[..], key].into_iter());
                 let (hash, seq) = (content.table.hash(key), mine.at.seq + effects.items().len() as u64);
-                listed.push(Listed { hash, seq, at_ms: now_boot_ms as u32, slot, db, kind: Kind::Lapse });
+                listed.push(ChangeEntry { hash, seq, at_ms: now_boot_ms as u32, slot, db, kind: Kind::Lapse });
             }
             self.drop_keys(db.into(), &keys);
         }
@@ -441,7 +442,7 @@ impl SlotControl<'_> {
         self.confirmed_seq().fetch_max(seq, Relaxed);
         self.shard.append_effects(slot, &effects, None, self.wakes);
         // A client may be loading a value that the other node's clients have invalidated.
-        self.shard.loads.get_or_insert_default().note_gap(Moment::at(now_ms));
+        self.shard.loads.get_or_insert_default().note_gap(WrappingTime::at(now_ms));
         effects.items().len()
     }
 
@@ -471,9 +472,9 @@ mod tests {
 
     #[test]
     fn older_change_from_another_node_does_not_hide_a_later_one() {
-        let at = |seq, at_ms| Listed { hash: 1, seq, at_ms, slot: 0, db: 0, kind: Kind::Absent };
+        let at = |seq, at_ms| ChangeEntry { hash: 1, seq, at_ms, slot: 0, db: 0, kind: Kind::Absent };
         let mut changes = vec![at(3, 900), at(4, 100)];
         drop_repeated(&mut changes);
-        assert!(matches!(changes[..], [Listed { seq: 4, at_ms: 900, .. }]), "{changes:?}");
+        assert!(matches!(changes[..], [ChangeEntry { seq: 4, at_ms: 900, .. }]), "{changes:?}");
     }
 }

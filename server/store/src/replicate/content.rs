@@ -19,7 +19,7 @@ const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Keys that were removed from a shard. They are freed after the lock is released.
 #[derive(Default)]
-pub(crate) struct Dropped {
+pub(crate) struct DroppedKeys {
     pub(crate) databases: Vec<Db>,
     pub(crate) entries: Vec<EntryBox>,
     /// The total number of keys that `drop_slots` has removed, including those that a snapshot has taken over.
@@ -29,7 +29,7 @@ pub(crate) struct Dropped {
 impl Shard {
     /// Removes all keys of some slots from one database, or from all. A running snapshot gets those that it
     /// still needs. The caller must notify the evictor.
-    pub(crate) fn drop_slots(&mut self, slots: ShardSlots, db: Option<usize>, dropped: &mut Dropped) {
+    pub(crate) fn drop_slots(&mut self, slots: ShardSlots, db: Option<usize>, dropped: &mut DroppedKeys) {
         for index in db.map_or(0..self.db_count(), |db| db..db + 1) {
             let Some(content) = self.db(index) else { continue };
             let count: usize = slots.indexes().map(|slot| content.slot_keys[slot] as usize).sum();

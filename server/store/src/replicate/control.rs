@@ -11,16 +11,16 @@ use rondache_protocol::bus::{
 };
 
 use super::{
-    Rare, ReplicaLink, ReplicaLinks, Role, ShardSlots, SlotState, Slots, Stage,
-    append::Wakes,
-    content::Dropped,
+    FillStage, LinkExtras, ReplicaLink, ReplicaLinks, Role, ShardSlots, SlotState, Slots,
+    append::SendersToWake,
+    content::DroppedKeys,
     filling::{FillCursor, FillStep},
     outgoing::{Outgoing, StreamEvent},
 };
 use crate::{
     DATABASES, SHARDS, Store,
     shard::{Shard, ShardGuard},
-    shield::load::Moment,
+    shield::load::WrappingTime,
 };
 
 /// A handle for changing a slot's replication state while its shard is locked.
@@ -28,8 +28,8 @@ pub struct SlotControl<'a> {
     pub(super) slot: u16,
     pub(super) shard: &'a mut Shard,
     pub(super) store: &'a Store,
-    pub(super) dropped: &'a mut Dropped,
-    pub(super) wakes: &'a mut Wakes,
+    pub(super) dropped: &'a mut DroppedKeys,
+    pub(super) wakes: &'a mut SendersToWake,
 }
 
 /// A lost replica: the slot's epoch, and the node.
@@ -58,7 +58,7 @@ impl Store {
         mut guard: ShardGuard<'_>,
         change: impl FnOnce(&mut SlotControl<'_>) -> R,
     ) -> R {
-        let (mut dropped, mut wakes) = (Dropped::default(), Wakes::default());
+        let (mut dropped, mut wakes) = (DroppedKeys::default(), SendersToWake::default());
         let shard = &mut *guard;
         let result = change(&mut SlotControl { slot, shard, store: self, dropped: &mut dropped, wakes: &mut wakes });
         drop(guard);
@@ -131,12 +131,12 @@ impl SlotControl<'_> {
                 self.drop_databases(Some(db));
             }
         }
-        self.count_missing_keys();
+        self.note_keys_lost();
     }
 
     /// Records a loss of keys as one effect that is not in the change list. So no node can catch up across the loss by
     /// comparing lists.
-    fn count_missing_keys(&mut self) {
+    fn note_keys_lost(&mut self) {
         let state = self.state();
         state.at.seq += 1;
         state.listed_from = state.at.seq;
@@ -144,8 +144,8 @@ impl SlotControl<'_> {
 
     /// Sets whether this node's ownership is provisional. While it is, its replicas do not count towards
     /// acknowledgements.
-    pub fn set_in_doubt(&mut self, is_in_doubt: bool) {
-        self.state().is_in_doubt = is_in_doubt;
+    pub fn set_provisional(&mut self, is_provisional: bool) {
+        self.state().is_provisional = is_provisional;
     }
 
     /// Makes this node the slot's owner in a new epoch. `is_warm`: keep the data, else start empty. `replicas` are the
@@ -166,24 +166,24 @@ impl SlotControl<'_> {
         state.begin_epoch(epoch);
         state.epoch_min = epoch;
         if role == Role::Filling || !is_warm {
-            self.count_missing_keys();
+            self.note_keys_lost();
         }
         let mut unwanted = std::mem::take(&mut self.state().replicas);
         unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.to()));
-        self.let_go(unwanted, before.epoch, now_ms);
+        self.notify_removed_replicas(unwanted, before.epoch, now_ms);
         self.set_role(Role::Owner);
         self.shard.forget_deadline_bounds();
         if !was_owner {
             // The former owner's clients may be loading keys.
-            self.shard.loads.get_or_insert_default().note_gap(Moment::at(now_ms));
+            self.shard.loads.get_or_insert_default().note_gap(WrappingTime::at(now_ms));
         }
         for outgoing in replicas {
-            let mut link = new_link(outgoing, Stage::Complete);
+            let mut link = new_link(outgoing, FillStage::Complete);
             if link.append(now_ms, self.wakes, |buf| put_lead(buf, slot, epoch, before)) {
-                (link.began, link.is_listed) = (link.last, true);
+                (link.start_position, link.is_listed) = (link.last, true);
                 self.state().replicas.push(link);
             } else {
-                outgoing.tell(StreamEvent::Lost { slot, epoch });
+                outgoing.push_event(StreamEvent::Lost { slot, epoch });
             }
         }
     }
@@ -196,7 +196,7 @@ impl SlotControl<'_> {
         let own_epoch = state.at.epoch;
         let mut unlisted = std::mem::take(&mut state.replicas);
         unlisted.retain(|link| !link.is_listed);
-        self.let_go(unlisted, own_epoch, now_ms);
+        self.notify_removed_replicas(unlisted, own_epoch, now_ms);
         let state = self.state();
         // A new replica that is not yet in the slot table keeps replicating until its owner sends a message to stop.
         let is_coming = !state.is_listed && state.at.epoch >= epoch;
@@ -245,7 +245,7 @@ impl SlotControl<'_> {
     /// is already being filled), or `None` if it cannot be made.
     pub fn begin_fill(&mut self, outgoing: &Arc<Outgoing>, now_ms: u64) -> Option<bool> {
         let is_under_way =
-            |link: &ReplicaLink| link.to() == outgoing.to && link.stage != Stage::Complete && !link.is_lost();
+            |link: &ReplicaLink| link.to() == outgoing.to && link.stage != FillStage::Complete && !link.is_lost();
         if self.state().replicas.iter().any(is_under_way) {
             return Some(false);
         }
@@ -273,15 +273,15 @@ impl SlotControl<'_> {
             return false;
         }
         state.replicas.retain(|link| link.to() != outgoing.to);
-        let mut link = new_link(outgoing, Stage::Filling(FillCursor::default()));
-        link.rare = rejoin.as_ref().map(|rejoin| {
+        let mut link = new_link(outgoing, FillStage::Filling(FillCursor::default()));
+        link.extras = rejoin.as_ref().map(|rejoin| {
             let lacking = rejoin.keys.iter().map(|&(db, position)| FillCursor { db: db.into(), position }).collect();
-            Box::new(Rare { lacking: Some(lacking), ..Rare::default() })
+            Box::new(LinkExtras { lacking: Some(lacking), ..LinkExtras::default() })
         });
         let fill = Fill { slot, at: state.at, history: state.history(), rejoin };
         let is_sent = link.append(now_ms, self.wakes, |buf| put_fill_begin(buf, &fill));
         if is_sent {
-            link.began = link.last;
+            link.start_position = link.last;
             self.state().replicas.push(link);
         }
         is_sent
@@ -300,16 +300,16 @@ impl SlotControl<'_> {
         let epoch = state.at.epoch;
         let (stopped, kept) = std::mem::take(&mut state.replicas).into_iter().partition(|link| link.to() == to);
         state.replicas = kept;
-        self.let_go(stopped, epoch, now_ms);
+        self.notify_removed_replicas(stopped, epoch, now_ms);
     }
 
     /// Notifies former replicas that they get no further effects. A replica that is not yet in the slot table cannot
     /// learn this from a table update.
-    fn let_go(&mut self, links: ReplicaLinks, epoch: u64, now_ms: u64) {
+    fn notify_removed_replicas(&mut self, links: ReplicaLinks, epoch: u64, now_ms: u64) {
         let slot = self.slot;
         for link in links {
             link.outgoing.unmark(slot);
-            new_link(&link.outgoing, Stage::Complete).append(now_ms, self.wakes, |buf| put_drop(buf, slot, epoch));
+            new_link(&link.outgoing, FillStage::Complete).append(now_ms, self.wakes, |buf| put_drop(buf, slot, epoch));
         }
     }
 
@@ -323,9 +323,9 @@ impl SlotControl<'_> {
     /// to an earlier replica in the same frame, so that the present one is still running.
     pub fn refused(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
         let state = self.state();
-        let at = state.replicas.iter().position(|link| link.to() == to && link.began <= position)?;
+        let at = state.replicas.iter().position(|link| link.to() == to && link.start_position <= position)?;
         let (epoch, lost) = (state.at.epoch, state.replicas.swap_remove(at));
-        self.let_go(ReplicaLinks::from_iter([lost]), epoch, now_ms);
+        self.notify_removed_replicas(ReplicaLinks::from_iter([lost]), epoch, now_ms);
         Some((epoch, to))
     }
 
@@ -357,7 +357,7 @@ impl SlotControl<'_> {
             put_caught_up(buf, slot);
         };
         let mut replicas = std::mem::take(&mut self.state().replicas);
-        for link in replicas.iter_mut().filter(|link| link.stage == Stage::Complete) {
+        for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
             if link.append(now_ms, self.wakes, put) {
                 link.outgoing.mark(link.last, StreamEvent::CaughtUp { slot, epoch });
             }
@@ -402,7 +402,7 @@ impl SlotControl<'_> {
         let at = state.at;
         let Some(digest) = self.shard.digest_slot(slot) else { return };
         let mut replicas = std::mem::take(&mut self.state().replicas);
-        for link in replicas.iter_mut().filter(|link| link.stage == Stage::Complete) {
+        for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
             // If the stream has overflowed, the replica is lost anyway.
             link.append(now_ms, self.wakes, |buf| put_digest(buf, slot, at, digest));
         }
@@ -423,10 +423,10 @@ impl SlotControl<'_> {
         }
         let state = self.state();
         let (seq, slot_seq) = (written.map(|at| at.seq), state.at.seq);
-        if state.is_in_doubt {
+        if state.is_provisional {
             return 0;
         }
-        let listed = state.replicas.iter_mut().filter(|link| link.stage == Stage::Complete && link.is_listed);
+        let listed = state.replicas.iter_mut().filter(|link| link.stage == FillStage::Complete && link.is_listed);
         listed.filter_map(|link| link.has_confirmed(seq, slot_seq).then_some(())).count()
     }
 
@@ -442,14 +442,14 @@ impl SlotControl<'_> {
     }
 }
 
-fn new_link(outgoing: &Arc<Outgoing>, stage: Stage) -> ReplicaLink {
+fn new_link(outgoing: &Arc<Outgoing>, stage: FillStage) -> ReplicaLink {
     ReplicaLink {
         outgoing: outgoing.clone(),
         generation: outgoing.generation(),
         stage,
-        began: 0,
+        start_position: 0,
         last: 0,
         is_listed: false,
-        rare: None,
+        extras: None,
     }
 }

@@ -19,10 +19,10 @@ use rondache_protocol::{
 };
 
 use super::{
-    ReplicaLink, ShardSlots, Stage,
-    append::Wakes,
+    FillStage, ReplicaLink, ShardSlots,
+    append::SendersToWake,
     outgoing::StreamEvent,
-    pieces::{Deferred, KeyName},
+    pieces::{DeferredKeys, KeyName},
 };
 use crate::{
     DATABASES, SHARDS,
@@ -52,20 +52,20 @@ const END: FillCursor = FillCursor { db: DATABASES as u32, position: 0 };
 
 impl ReplicaLink {
     fn lacking(&self) -> Option<&[FillCursor]> {
-        self.rare.as_ref()?.lacking.as_deref()
+        self.extras.as_ref()?.lacking.as_deref()
     }
 
-    fn deferred(&self) -> Option<&Deferred> {
-        self.rare.as_ref().map(|rare| &rare.deferred).filter(|deferred| !deferred.is_empty())
+    fn deferred(&self) -> Option<&DeferredKeys> {
+        self.extras.as_ref().map(|extras| &extras.deferred).filter(|deferred| !deferred.is_empty())
     }
 
-    pub(super) fn deferred_mut(&mut self) -> &mut Deferred {
-        &mut self.rare.get_or_insert_default().deferred
+    pub(super) fn deferred_mut(&mut self) -> &mut DeferredKeys {
+        &mut self.extras.get_or_insert_default().deferred
     }
 
     /// Whether the replica has the key's present state, and so can apply effects on it. `hash` is the key's hash.
     fn has_key(&self, key: &KeyName, hash: u64) -> bool {
-        let Stage::Filling(cursor) = self.stage else { return true };
+        let FillStage::Filling(cursor) = self.stage else { return true };
         let at = FillCursor { db: key.0 as u32, position: (hash >> 32) as u32 };
         (at < cursor || self.lacking().is_some_and(|lacking| lacking.binary_search(&at).is_err()))
             && self.deferred().is_none_or(|deferred| !deferred.contains(key))
@@ -74,7 +74,7 @@ impl ReplicaLink {
 
 /// What to send for one effect to a replica that is still being filled.
 #[derive(Clone, Debug)]
-pub(crate) enum Needs {
+pub(crate) enum FillAction {
     /// The effect itself.
     Effect,
     /// Nothing: the effect's key will be sent later.
@@ -107,7 +107,7 @@ impl Shard {
         &self,
         link: &mut ReplicaLink,
         effects: impl Iterator<Item = (usize, EffectWords<'w>)> + Clone,
-    ) -> (Vec<Needs>, Vec<KeyName>) {
+    ) -> (Vec<FillAction>, Vec<KeyName>) {
         let touched = |(db, words): (usize, EffectWords<'_>)| {
             let mut ranges = Vec::new();
             match words.ranges(&mut ranges) {
@@ -119,7 +119,8 @@ impl Shard {
         let each: Vec<Vec<KeyName>> = effects.map(touched).collect();
         if each.iter().all(|keys| keys.len() <= 1 || keys.iter().all(has_passed)) {
             let passes = |keys: &Vec<KeyName>| keys.first().is_none_or(has_passed);
-            let needs = each.iter().map(|keys| if passes(keys) { Needs::Effect } else { Needs::Nothing }).collect();
+            let needs =
+                each.iter().map(|keys| if passes(keys) { FillAction::Effect } else { FillAction::Nothing }).collect();
             let is_on_its_way = |key: &KeyName| link.deferred().is_some_and(|deferred| deferred.has_begun(key));
             return (needs, each.into_iter().flatten().filter(is_on_its_way).collect());
         }
@@ -129,14 +130,14 @@ impl Shard {
         let is_large = |(db, key): &&KeyName| self.db(*db).and_then(|it| it.get(key)?.value().as_large()).is_some();
         keys.iter().filter(is_large).for_each(|key| link.deferred_mut().add(key.clone()));
         // An effect without keys empties a database. The replica needs that in any case.
-        let mut needs: Vec<Needs> =
-            each.iter().map(|keys| if keys.is_empty() { Needs::Effect } else { Needs::Nothing }).collect();
+        let mut needs: Vec<FillAction> =
+            each.iter().map(|keys| if keys.is_empty() { FillAction::Effect } else { FillAction::Nothing }).collect();
         if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
-            needs[last] = Needs::Keys(keys);
+            needs[last] = FillAction::Keys(keys);
         }
         // At the end of the fill, send the pieces at once. Otherwise two large lists between which elements move would
         // restart each other's transfer for ever.
-        let is_ending = link.stage == Stage::Filling(END);
+        let is_ending = link.stage == FillStage::Filling(END);
         (needs, each.into_iter().flatten().filter(|_| is_ending).collect())
     }
 
@@ -148,14 +149,14 @@ impl Shard {
         to: rondache_protocol::bus::identity::Identity,
         changes: impl FnOnce(&mut Self) -> ChangeList,
         now_ms: u64,
-        wakes: &mut Wakes,
+        wakes: &mut SendersToWake,
     ) -> FillStep {
         let Some(state) = self.slots.as_deref_mut().map(|slots| slots.state_mut(slot)) else { return FillStep::Gone };
         let at = state.at;
         let Some(index) = state.replicas.iter().position(|link| link.to() == to) else { return FillStep::Gone };
-        let Stage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
+        let FillStage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
         let mut link = state.replicas.swap_remove(index);
-        let lacking = link.rare.as_mut().and_then(|rare| rare.lacking.take());
+        let lacking = link.extras.as_mut().and_then(|extras| extras.lacking.take());
         let (start, stream, shard) = (link.stage, link.outgoing.clone(), usize::from(slot) % SHARDS);
         let is_abreast = |other: &ReplicaLink| {
             Arc::ptr_eq(&other.outgoing, &stream)
@@ -192,10 +193,10 @@ impl Shard {
             (is_kept, bytes) = (sent.is_some(), bytes + sent.unwrap_or(0));
         }
         let is_done = cursor == END && link.deferred().is_none();
-        if let Some(rare) = link.rare.as_mut().filter(|_| !is_done) {
-            rare.lacking = lacking;
+        if let Some(extras) = link.extras.as_mut().filter(|_| !is_done) {
+            extras.lacking = lacking;
         }
-        link.stage = if is_done { Stage::Complete } else { Stage::Filling(cursor) };
+        link.stage = if is_done { FillStage::Complete } else { FillStage::Filling(cursor) };
         let listed = is_done.then(|| changes(self));
         let Some(slots) = self.slots.as_deref_mut() else { return FillStep::Gone };
         if let Some(listed) = listed.filter(|_| is_kept) {
@@ -207,12 +208,12 @@ impl Shard {
             link.outgoing.mark(link.last, StreamEvent::Synced { slot, epoch: at.epoch });
         }
         if !is_kept {
-            link.outgoing.tell(StreamEvent::Lost { slot, epoch: at.epoch });
+            link.outgoing.push_event(StreamEvent::Lost { slot, epoch: at.epoch });
             return FillStep::Gone;
         }
         for index in sharing.indexes() {
             for other in slots.states[index].replicas.iter_mut().filter(|other| is_abreast(other)) {
-                (other.stage, other.last) = (Stage::Filling(cursor), link.last);
+                (other.stage, other.last) = (FillStage::Filling(cursor), link.last);
                 let own = large.extract_if(.., |(of, _)| super::index_of(*of) == index);
                 own.for_each(|(_, key)| other.deferred_mut().add(key));
             }

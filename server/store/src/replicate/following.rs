@@ -5,7 +5,7 @@ use rondache_protocol::bus::{
     replicate::{Fill, Refusal, SlotPosition, Write},
 };
 
-use super::{Role, changes::Listed, control::SlotControl, recent::Retention};
+use super::{Role, changes::ChangeEntry, control::SlotControl, recent::Retention};
 use crate::shard::Shard;
 
 impl Shard {
@@ -56,7 +56,7 @@ impl SlotControl<'_> {
     /// Starts to receive a slot, and deletes the local keys: all of them, or for a rejoin those that differ.
     /// `is_owners` means that the sender is the known owner. Only that sender may replace a replica's data with a full
     /// copy. Data in the role `Behind` accepts only a rejoin, so that the owner gets its change list first.
-    pub fn fill_begins(&mut self, fill: &Fill<'_>, is_owners: bool) -> Result<(), Refusal> {
+    pub fn on_fill_begin(&mut self, fill: &Fill<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {
             (Some(rejoin), Role::Parked | Role::Replica | Role::Behind) => rejoin.from == state.at,
@@ -86,7 +86,7 @@ impl SlotControl<'_> {
     }
 
     /// Marks the initial copy as complete, so that this node becomes a full replica of the slot.
-    pub fn fill_ends(&mut self, at: SlotPosition) -> Result<(), Refusal> {
+    pub fn on_fill_end(&mut self, at: SlotPosition) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Filling || state.at.epoch != at.epoch {
             return Err(Refusal::NoReplica);
@@ -125,7 +125,7 @@ impl SlotControl<'_> {
         }
         let (slot, at_ms, db) = (self.slot, self.store.changes.now_ms(), db.map_or(ALL_DATABASES, |db| db as u8));
         self.shard.list_change(
-            Listed { hash: EVERY_KEY, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
+            ChangeEntry { hash: EVERY_KEY, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
             &self.store.changes,
         );
         Ok(())

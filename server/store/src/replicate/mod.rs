@@ -69,7 +69,7 @@ pub enum Role {
 
 /// How much of a slot a replica was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum FillStage {
     /// The keys before the cursor were sent.
     Filling(FillCursor),
     /// All keys were sent.
@@ -82,31 +82,31 @@ pub(crate) struct ReplicaLink {
     pub(crate) outgoing: Arc<Outgoing>,
     /// The stream's number of overflows when the replica was started.
     pub(crate) generation: u64,
-    pub(crate) stage: Stage,
+    pub(crate) stage: FillStage,
     /// The stream position at which the replica was started. Refusals of earlier positions concern an earlier replica.
-    pub(crate) began: u64,
+    pub(crate) start_position: u64,
     /// The stream position of the slot's last record.
     pub(crate) last: u64,
     /// Whether the slot table lists the replica. Only then may it take the slot over, and only then do writes wait for
     /// it.
     pub(crate) is_listed: bool,
     /// Rarely used state. It is boxed to keep the fields that every write reads compact.
-    pub(crate) rare: Option<Box<Rare>>,
+    pub(crate) extras: Option<Box<LinkExtras>>,
 }
 
 /// The state that only some replicas need.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rare {
-    waited: Waited,
+pub(crate) struct LinkExtras {
+    waited: AckProgress,
     /// While the replica is filled: the only keys that it lacks, in ascending order. `None`: it lacks all.
     pub(crate) lacking: Option<Vec<FillCursor>>,
-    deferred: pieces::Deferred,
+    deferred: pieces::DeferredKeys,
 }
 
 /// A replica's progress in effects, for WAIT. It needs separate tracking: acknowledgements contain stream positions,
 /// not effect counts, and a constantly written slot never has all of its effects acknowledged.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Waited {
+pub(crate) struct AckProgress {
     /// The replica has the slot's effects up to this one.
     confirmed_seq: u64,
     /// The next checkpoint: an effect count, and the stream position whose acknowledgement confirms it.
@@ -123,11 +123,11 @@ impl ReplicaLink {
         }
         self.outgoing.hurry();
         let Some(seq) = seq else { return false };
-        let waited = &mut self.rare.get_or_insert_default().waited;
+        let waited = &mut self.extras.get_or_insert_default().waited;
         if let Some((next_seq, position)) = waited.next
             && acked >= position
         {
-            *waited = Waited { confirmed_seq: next_seq, next: None };
+            *waited = AckProgress { confirmed_seq: next_seq, next: None };
         }
         if waited.confirmed_seq >= seq {
             return true;
@@ -156,7 +156,7 @@ pub(crate) struct SlotState {
     pub(crate) is_listed: bool,
     /// Whether this node's ownership is provisional. It may then have to return the slot to its former owner, which
     /// does not know the present replicas, so they do not count towards acknowledgements.
-    pub(crate) is_in_doubt: bool,
+    pub(crate) is_provisional: bool,
     /// Whether a change that outdates other values has ever been dropped from the change list.
     has_dropped_changes: bool,
     /// The slot's replication position on this node.
@@ -170,12 +170,12 @@ pub(crate) struct SlotState {
     /// The change list has the keys of all effects after this sequence number.
     listed_from: u64,
     /// The slot's earlier epochs and last handoff. `None` if the data has had only one epoch.
-    earlier: Option<Box<Earlier>>,
+    earlier: Option<Box<SlotHistory>>,
 }
 
 /// The history of a slot's data on this node.
 #[derive(Clone, Debug, Default)]
-struct Earlier {
+struct SlotHistory {
     /// The epochs before the present one.
     history: History,
     /// The slot's position when this node last handed it over.
@@ -268,8 +268,8 @@ impl SlotsHint {
             (0..HOT_LINES).for_each(|line| prefetch_read(state + line * LINE_LEN));
             prefetch_read(slots + offset_of!(Slots, changes));
             let end = self.changes_end.load(Ordering::Relaxed);
-            prefetch_read(end.wrapping_sub(size_of::<changes::Listed>()));
-            prefetch_read(end + size_of::<changes::Listed>() - 1);
+            prefetch_read(end.wrapping_sub(size_of::<changes::ChangeEntry>()));
+            prefetch_read(end + size_of::<changes::ChangeEntry>() - 1);
         }
     }
 }
@@ -280,7 +280,7 @@ pub(crate) struct Slots {
     states: [SlotState; SLOTS_PER_SHARD],
     pub(crate) recent: RecentWrites,
     /// The changes of all slots of the shard, oldest first. Bound: see [`changes`].
-    changes: Vec<changes::Listed>,
+    changes: Vec<changes::ChangeEntry>,
     /// One bit per slot: whether this node decides on expiry and eviction of its keys.
     owned: u16,
     /// One bit per slot: whether commands such as SCAN and DBSIZE include its keys on this node.
@@ -410,7 +410,7 @@ impl Shard {
     }
 
     /// The streams of the replicas that could take the slot over, and the position of the slot's last record in each.
-    pub fn replica_places(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
+    pub fn replica_positions(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
         let states = self.slots.as_ref().map(|slots| &slots.states[index_of(slot)]);
         let links = states.into_iter().flat_map(SlotState::listed);
         links.map(|link| (link.outgoing.clone(), link.last)).collect()

@@ -10,7 +10,7 @@ const RESERVED_BYTES: usize = 512;
 
 /// One effect.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pending {
+pub(crate) struct PendingEffect {
     pub(crate) slot: u16,
     pub(crate) db: u8,
     pub(crate) now_ms: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Pending {
 #[derive(Debug, Default)]
 pub(crate) struct PendingEffects {
     words: Vec<u8>,
-    items: Vec<Pending>,
+    items: Vec<PendingEffect>,
     /// Whether the running command has recorded its effects itself.
     pub(crate) is_explicit: bool,
 }
@@ -44,7 +44,7 @@ impl PendingEffects {
         self.words.reserve(RESERVED_BYTES);
         put_words_count(&mut self.words, words.len());
         words.for_each(|word| put_word(&mut self.words, word));
-        self.items.push(Pending { slot, db: db as u8, now_ms, from, to: self.words.len() });
+        self.items.push(PendingEffect { slot, db: db as u8, now_ms, from, to: self.words.len() });
     }
 
     /// The memory of the pending effects in bytes.
@@ -59,17 +59,17 @@ impl PendingEffects {
 
     /// The effects of one slot. They must be sorted by slot.
     #[inline]
-    pub(crate) fn of_slot(&self, slot: u16) -> &[Pending] {
+    pub(crate) fn of_slot(&self, slot: u16) -> &[PendingEffect] {
         let rest = &self.items[self.items.partition_point(|item| item.slot < slot)..];
         &rest[..rest.partition_point(|item| item.slot == slot)]
     }
 
-    pub(crate) fn items(&self) -> &[Pending] {
+    pub(crate) fn items(&self) -> &[PendingEffect] {
         &self.items
     }
 
     /// The encoded command and arguments of an effect.
-    pub(crate) fn words(&self, item: &Pending) -> &[u8] {
+    pub(crate) fn words(&self, item: &PendingEffect) -> &[u8] {
         &self.words[item.from..item.to]
     }
 

@@ -22,7 +22,7 @@ use rondache_protocol::{
 
 use super::{
     ReplicaLink,
-    append::Wakes,
+    append::SendersToWake,
     filling::{put_table_entry, put_value},
 };
 use crate::{
@@ -41,7 +41,7 @@ pub(super) type KeyName = (usize, Vec<u8>);
 
 /// The large collections that a replica lacks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Deferred {
+pub(crate) struct DeferredKeys {
     /// The collections whose transfer has not begun. Bound: the slot's large collections.
     waiting: BTreeSet<KeyName>,
     begun: Option<Transfer>,
@@ -62,7 +62,7 @@ impl Transfer {
     }
 }
 
-impl Deferred {
+impl DeferredKeys {
     pub(super) fn add(&mut self, key: KeyName) {
         self.waiting.insert(key);
     }
@@ -87,9 +87,9 @@ impl Shard {
         slot: u16,
         link: &mut ReplicaLink,
         now_ms: u64,
-        wakes: &mut Wakes,
+        wakes: &mut SendersToWake,
     ) -> Option<usize> {
-        let Deferred { waiting, begun } = link.deferred_mut();
+        let DeferredKeys { waiting, begun } = link.deferred_mut();
         let mut transfer = begun.take().or_else(|| Some(Transfer::new(waiting.pop_first()?, now_ms)));
         let bytes = self.advance(slot, link, &mut transfer, now_ms, wakes);
         link.deferred_mut().begun = transfer;
@@ -104,15 +104,15 @@ impl Shard {
         link: &mut ReplicaLink,
         key: KeyName,
         now_ms: u64,
-        wakes: &mut Wakes,
+        wakes: &mut SendersToWake,
     ) -> bool {
-        let Deferred { waiting, begun } = link.deferred_mut();
+        let DeferredKeys { waiting, begun } = link.deferred_mut();
         let is_deferred = waiting.remove(&key) || begun.take_if(|begun| begun.key == key).is_some();
         let (mut transfer, mut sent) = (is_deferred.then(|| Transfer::new(key, now_ms)), 0);
         while transfer.is_some() {
             let Some(bytes) = self.advance(slot, link, &mut transfer, now_ms, wakes) else { return false };
             sent += bytes;
-            link.outgoing.excuse(sent);
+            link.outgoing.allow_excess(sent);
         }
         true
     }
@@ -124,7 +124,7 @@ impl Shard {
         link: &mut ReplicaLink,
         transfer: &mut Option<Transfer>,
         now_ms: u64,
-        wakes: &mut Wakes,
+        wakes: &mut SendersToWake,
     ) -> Option<usize> {
         let mut bytes = 0;
         let is_sent = link.append(now_ms, wakes, |buf| {

@@ -20,7 +20,7 @@ const NO_SLOT: u16 = u16::MAX;
 
 /// Whether the earlier attempt of a retried write was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Retried {
+pub enum RetryStatus {
     /// The write was executed, with this reply.
     Done(Vec<u8>),
     /// The write was executed, but its reply was too large to store.
@@ -41,7 +41,7 @@ pub struct Retention {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Remembered {
+struct RecentWrite {
     id: WriteId,
     slot: u16,
     has_reply: bool,
@@ -55,7 +55,7 @@ struct Remembered {
 /// Bounds: [`LEN_MAX`] writes, [`REPLIES_LEN_MAX`] bytes of their replies, and [`Retention::kept_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct RecentWrites {
-    writes: VecDeque<Remembered>,
+    writes: VecDeque<RecentWrite>,
     /// The replies of `writes`, concatenated.
     replies: VecDeque<u8>,
     /// Writes that were received before this time may have been removed.
@@ -82,7 +82,7 @@ impl RecentWrites {
             self.writes.reserve_exact(self.writes.len() / 8 + 4);
         }
         self.replies.extend(reply.unwrap_or_default());
-        self.writes.push_back(Remembered {
+        self.writes.push_back(RecentWrite {
             id: write.id,
             slot,
             has_reply: reply.is_some(),
@@ -146,13 +146,13 @@ impl RecentWrites {
     }
 
     /// Looks up whether a write that was first sent at `tried_ms` has been executed.
-    pub(crate) fn find(&self, slot: u16, id: WriteId, tried_ms: u64) -> Retried {
+    pub(crate) fn find(&self, slot: u16, id: WriteId, tried_ms: u64) -> RetryStatus {
         match self.iter().find(|(remembered, _)| remembered.slot == slot && remembered.id == id) {
-            Some((found, from)) => self.reply_at(found, from).map_or(Retried::ReplyTooLarge, Retried::Done),
-            None if tried_ms < self.forgotten_before_ms => Retried::Forgotten,
+            Some((found, from)) => self.reply_at(found, from).map_or(RetryStatus::ReplyTooLarge, RetryStatus::Done),
+            None if tried_ms < self.forgotten_before_ms => RetryStatus::Forgotten,
             // This is a delayed duplicate: a later write's id shows that no client waits for this one any more.
-            None if self.writes.iter().any(|later| later.id.settles(id)) => Retried::Forgotten,
-            None => Retried::NotExecuted,
+            None if self.writes.iter().any(|later| later.id.settles(id)) => RetryStatus::Forgotten,
+            None => RetryStatus::NotExecuted,
         }
     }
 
@@ -164,13 +164,13 @@ impl RecentWrites {
         }
     }
 
-    fn reply_at(&self, remembered: &Remembered, from: usize) -> Option<Vec<u8>> {
+    fn reply_at(&self, remembered: &RecentWrite, from: usize) -> Option<Vec<u8>> {
         let to = from + remembered.reply_len as usize;
         remembered.has_reply.then(|| self.replies.range(from..to).copied().collect())
     }
 
     /// The writes, each with the offset of its reply in `replies`.
-    fn iter(&self) -> impl Iterator<Item = (&Remembered, usize)> {
+    fn iter(&self) -> impl Iterator<Item = (&RecentWrite, usize)> {
         let mut at = 0;
         self.writes.iter().map(move |remembered| {
             let from = at;
@@ -200,9 +200,9 @@ mod tests {
         recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
         recent.put(1, at(11), &Write { id: id(2), reply: Some(b":2\r\n") });
         recent.put(1, at(12), &Write { id: id(3), reply: None });
-        assert_eq!(recent.find(1, id(2), 5), Retried::Done(b":2\r\n".to_vec()));
-        assert_eq!(recent.find(1, id(3), 5), Retried::ReplyTooLarge);
-        assert_eq!(recent.find(1, id(4), 5), Retried::NotExecuted);
+        assert_eq!(recent.find(1, id(2), 5), RetryStatus::Done(b":2\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(3), 5), RetryStatus::ReplyTooLarge);
+        assert_eq!(recent.find(1, id(4), 5), RetryStatus::NotExecuted);
     }
 
     #[test]
@@ -212,9 +212,9 @@ mod tests {
         recent.put(2, at(10), &Write { id: id(2), reply: Some(b":2\r\n") });
         recent.forget_slot(1);
         recent.put(1, at(11), &Write { id: id(3), reply: Some(b":3\r\n") });
-        assert_eq!(recent.find(1, id(1), 5), Retried::NotExecuted);
-        assert_eq!(recent.find(2, id(2), 5), Retried::Done(b":2\r\n".to_vec()));
-        assert_eq!(recent.find(1, id(3), 5), Retried::Done(b":3\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(1), 5), RetryStatus::NotExecuted);
+        assert_eq!(recent.find(2, id(2), 5), RetryStatus::Done(b":2\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(3), 5), RetryStatus::Done(b":3\r\n".to_vec()));
     }
 
     #[test]
@@ -230,18 +230,18 @@ mod tests {
             }
         }
         assert!(recent.writes.capacity() < 20);
-        assert_eq!(recent.find(1, blocked, 5), Retried::Done(b"blocked".to_vec()));
-        assert_eq!(recent.find(1, of_idle_origin, 5), Retried::Done(b"idle".to_vec()));
-        assert_eq!(recent.find(1, numbered(1, 10_000), 5), Retried::Done(b"10000".to_vec()));
-        assert_eq!(recent.find(1, numbered(1, 7), 5), Retried::Forgotten);
-        assert_eq!(recent.find(1, numbered(1, 10_001), 5), Retried::NotExecuted);
+        assert_eq!(recent.find(1, blocked, 5), RetryStatus::Done(b"blocked".to_vec()));
+        assert_eq!(recent.find(1, of_idle_origin, 5), RetryStatus::Done(b"idle".to_vec()));
+        assert_eq!(recent.find(1, numbered(1, 10_000), 5), RetryStatus::Done(b"10000".to_vec()));
+        assert_eq!(recent.find(1, numbered(1, 7), 5), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, numbered(1, 10_001), 5), RetryStatus::NotExecuted);
     }
 
     #[test]
     fn large_reply_is_not_stored() {
         let mut recent = RecentWrites::default();
         recent.put(1, at(10), &Write { id: id(1), reply: Some(&[b'x'; REPLY_LEN_MAX + 1]) });
-        assert_eq!(recent.find(1, id(1), 5), Retried::ReplyTooLarge);
+        assert_eq!(recent.find(1, id(1), 5), RetryStatus::ReplyTooLarge);
     }
 
     #[test]
@@ -250,8 +250,8 @@ mod tests {
         recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
         recent.put(1, at(11 + KEPT_MS), &Write { id: id(2), reply: Some(b":2\r\n") });
         assert_eq!((recent.writes.len(), recent.replies.len()), (1, 4));
-        assert_eq!(recent.find(1, id(1), 10), Retried::Forgotten);
-        assert_eq!(recent.find(1, id(3), 11), Retried::NotExecuted);
+        assert_eq!(recent.find(1, id(1), 10), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, id(3), 11), RetryStatus::NotExecuted);
     }
 
     #[test]
@@ -259,10 +259,10 @@ mod tests {
         let mut recent = RecentWrites::default();
         recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
         recent.trim(at(10 + KEPT_MS));
-        assert_eq!(recent.find(1, id(1), 10), Retried::Done(b":1\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(1), 10), RetryStatus::Done(b":1\r\n".to_vec()));
         recent.trim(at(11 + KEPT_MS));
         assert_eq!((recent.writes.capacity(), recent.replies.capacity()), (0, 0));
-        assert_eq!(recent.find(1, id(1), 10), Retried::Forgotten);
+        assert_eq!(recent.find(1, id(1), 10), RetryStatus::Forgotten);
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
             recent.put(1, at(100 + number), &Write { id: id(number), reply: Some(&[b'x'; REPLY_LEN_MAX]) });
         }
         assert_eq!(recent.replies.len(), REPLIES_LEN_MAX);
-        assert_eq!(recent.find(1, id(0), 99), Retried::Forgotten);
+        assert_eq!(recent.find(1, id(0), 99), RetryStatus::Forgotten);
     }
 
     #[test]
@@ -281,7 +281,7 @@ mod tests {
         for number in 0..=LEN_MAX as u64 {
             recent.put(1, at(100 + number / LEN_MAX as u64), &Write { id: id(number), reply: Some(b"+OK\r\n") });
         }
-        assert_eq!(recent.find(1, id(0), 99), Retried::Forgotten);
-        assert_eq!(recent.find(1, id(9_999_999), 101), Retried::NotExecuted);
+        assert_eq!(recent.find(1, id(0), 99), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, id(9_999_999), 101), RetryStatus::NotExecuted);
     }
 }

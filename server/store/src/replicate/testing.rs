@@ -8,7 +8,7 @@ use rondache_protocol::bus::{
 };
 
 use super::{
-    ReplicaLink, Slots, Stage,
+    FillStage, ReplicaLink, Slots,
     content::{digest_parts, digest_value},
     index_of,
     outgoing::Outgoing,
@@ -58,7 +58,7 @@ pub fn digest_of(store: &Store, slot: u16) -> Option<u128> {
 
 /// One effect, as the slot's replicas apply it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ToldEffect {
+pub struct RecordedEffect {
     /// The slot of the effect's keys.
     pub slot: u16,
     /// The effect's epoch and sequence number.
@@ -83,11 +83,11 @@ impl EffectTap {
                 let link = ReplicaLink {
                     outgoing: outgoing.clone(),
                     generation: 0,
-                    stage: Stage::Complete,
-                    began: 0,
+                    stage: FillStage::Complete,
+                    start_position: 0,
                     last: 0,
                     is_listed: true,
-                    rare: None,
+                    extras: None,
                 };
                 slots.states[index_of(slot)].replicas.push(link);
             }
@@ -97,7 +97,7 @@ impl EffectTap {
     }
 
     /// The effects since the last call, in the order of execution.
-    pub fn drain(&self) -> Vec<ToldEffect> {
+    pub fn drain(&self) -> Vec<RecordedEffect> {
         let mut frames = Vec::new();
         self.0.take_frames(&mut frames, usize::MAX);
         let effects = frames.iter().flat_map(|frame| {
@@ -109,7 +109,7 @@ impl EffectTap {
                     effect.words.ranges(&mut ranges).expect("whole words");
                     let words = ranges.iter().map(|range| Box::from(range.of(effect.words.bytes())));
                     let head = effect.head;
-                    ToldEffect { slot: head.slot, at: head.at, db: usize::from(head.db), args: words.collect() }
+                    RecordedEffect { slot: head.slot, at: head.at, db: usize::from(head.db), args: words.collect() }
                 }
                 other => panic!("no effect: {other:?}"),
             })

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::miniatures::Sampled;
+use super::miniatures::SampledKey;
 
 /// The index of the catch-all family, which has the empty prefix.
 const OTHERS: u8 = 0;
@@ -69,7 +69,7 @@ impl Family {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct FamilyEntry {
     prefix: Box<str>,
     /// Whether families with longer prefixes were merged into this one.
     is_merged: bool,
@@ -77,7 +77,7 @@ struct Known {
     counts: [Family; 2],
 }
 
-impl Known {
+impl FamilyEntry {
     fn add(&mut self, other: &Self) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(sum, counts)| sum.add(counts));
     }
@@ -85,11 +85,11 @@ impl Known {
 
 /// The families that a node has seen. An index stays valid as long as a sampled key refers to it.
 #[derive(Debug)]
-pub(super) struct Families(Vec<Option<Known>>);
+pub(super) struct Families(Vec<Option<FamilyEntry>>);
 
 impl Default for Families {
     fn default() -> Self {
-        Self(vec![Some(Known::default())])
+        Self(vec![Some(FamilyEntry::default())])
     }
 }
 
@@ -139,12 +139,13 @@ fn parent_of(prefix: &str) -> &str {
 }
 
 impl Families {
-    fn known(&self) -> impl Iterator<Item = (u8, &Known)> {
+    fn known(&self) -> impl Iterator<Item = (u8, &FamilyEntry)> {
         self.0.iter().zip(0..).filter_map(|(known, index)| Some((index, known.as_ref()?)))
     }
 
     fn find(&self, prefix: &str) -> Option<u8> {
-        let has = |known: &Known| *known.prefix == *prefix || known.is_merged && prefix.starts_with(&*known.prefix);
+        let has =
+            |known: &FamilyEntry| *known.prefix == *prefix || known.is_merged && prefix.starts_with(&*known.prefix);
         self.known().find(|(_, known)| has(known)).map(|(index, _)| index)
     }
 
@@ -156,7 +157,7 @@ impl Families {
         if let Some(index) = self.find(prefix) {
             return index;
         }
-        let new = Some(Known { prefix: prefix.into(), ..Known::default() });
+        let new = Some(FamilyEntry { prefix: prefix.into(), ..FamilyEntry::default() });
         if let Some(free) = self.0.iter().position(Option::is_none) {
             self.0[free] = new;
             return free as u8;
@@ -172,7 +173,8 @@ impl Families {
         };
         let ancestor = ancestors.find(|ancestor| below(ancestor).len() >= SIBLINGS_MIN).unwrap_or_default();
         if ancestor.is_empty() {
-            let reads = |known: &Known| known.counts.iter().map(|counts| counts.hits + counts.misses).sum::<u64>();
+            let reads =
+                |known: &FamilyEntry| known.counts.iter().map(|counts| counts.hits + counts.misses).sum::<u64>();
             let least = may_displace.then(|| self.known().skip(1).min_by_key(|(index, known)| (reads(known), !*index)));
             let Some((index, _)) = least.flatten() else { return OTHERS };
             let displaced = std::mem::replace(&mut self.0[usize::from(index)], new);
@@ -184,7 +186,7 @@ impl Families {
             return index;
         }
         let (merged, mut parent) =
-            (below(ancestor), Known { prefix: ancestor.into(), is_merged: true, ..Known::default() });
+            (below(ancestor), FamilyEntry { prefix: ancestor.into(), is_merged: true, ..FamilyEntry::default() });
         for sibling in merged.iter().filter_map(|index| self.0[usize::from(*index)].take()) {
             parent.add(&sibling);
         }
@@ -224,7 +226,7 @@ impl Families {
     }
 
     /// The families that have keys or counts. Each sampled key stands for `weight` keys.
-    pub(super) fn report(&self, keys: impl Iterator<Item = Sampled>, weight: f64) -> Vec<Family> {
+    pub(super) fn report(&self, keys: impl Iterator<Item = SampledKey>, weight: f64) -> Vec<Family> {
         let mut families = vec![Family::default(); self.0.len()];
         for key in keys {
             let family = &mut families[usize::from(key.family)];
@@ -233,7 +235,7 @@ impl Families {
             family.keys_without_ttl += u64::from(!key.has_ttl);
             family.keys_never_read += u64::from(!key.was_read);
         }
-        let complete = |(index, known): (u8, &Known)| {
+        let complete = |(index, known): (u8, &FamilyEntry)| {
             let mut family = std::mem::take(&mut families[usize::from(index)]);
             for count in
                 [&mut family.keys, &mut family.bytes, &mut family.keys_without_ttl, &mut family.keys_never_read]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::miniatures::Id;
+use super::miniatures::KeyId;
 
 /// The number of counters. A key with more than `1 / COUNTERS` of the sampled reads is always found.
 const COUNTERS: usize = 48;
@@ -27,7 +27,7 @@ pub struct HotKey {
 
 #[derive(Debug)]
 struct Counter {
-    id: Id,
+    id: KeyId,
     name: Box<[u8]>,
     /// The count taken over from the keys that used this counter before: Space-Saving's error bound.
     inherited: u64,
@@ -44,7 +44,7 @@ pub(super) struct HotKeys {
 }
 
 impl HotKeys {
-    pub(super) fn count(&mut self, id: Id, key: &[u8], reads: u64) {
+    pub(super) fn count(&mut self, id: KeyId, key: &[u8], reads: u64) {
         if let Some(counter) = self.counters.iter_mut().find(|counter| counter.id == id) {
             (counter.reads, counter.samples) = (counter.reads + reads, counter.samples + 1);
         } else if key.len() <= HOT_KEY_LEN_MAX {

@@ -26,9 +26,9 @@ pub const SIZES: usize = 8;
 pub const UNLIMITED: usize = SIZES - 1;
 
 /// A set of miniatures (simulated cache sizes), with one bit for each.
-type Sizes = u8;
-const ALL: Sizes = Sizes::MAX;
-const LIMITED: Sizes = ALL & !(1 << UNLIMITED);
+type SizeSet = u8;
+const ALL: SizeSet = SizeSet::MAX;
+const LIMITED: SizeSet = ALL & !(1 << UNLIMITED);
 
 /// The keys of the real cache may take `1 / STORED_SHARE` of the records. The remaining records are for the larger
 /// miniatures, and for keys that only the unlimited one remembers.
@@ -58,9 +58,9 @@ impl Default for Policy {
 
 /// A key's hash, with its database in the lowest bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Id(u64);
+pub(super) struct KeyId(u64);
 
-impl Id {
+impl KeyId {
     pub(super) const fn new(hash: u64, db: usize) -> Self {
         Self(hash - hash % DATABASES as u64 + db as u64)
     }
@@ -81,13 +81,13 @@ impl Id {
 
 /// A key's size and deadline in the real cache.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stored {
+pub(super) struct SizeAndDeadline {
     pub(super) bytes: u32,
     pub(super) deadline_ms: Option<u64>,
 }
 
 /// The facts about a sampled key that its family's statistics need.
-pub(super) struct Sampled {
+pub(super) struct SampledKey {
     pub(super) family: u8,
     pub(super) bytes: u32,
     pub(super) has_ttl: bool,
@@ -96,7 +96,7 @@ pub(super) struct Sampled {
 
 #[derive(Clone, Debug, Default)]
 struct Record {
-    id: Id,
+    id: KeyId,
     bytes: u32,
     /// The key's TTL, or 0 if it has none.
     ttl_ms: u32,
@@ -108,15 +108,15 @@ struct Record {
     frequencies: [u8; SIZES],
     /// Bit sets of the miniatures that hold the key, that have it in their main queue, and that have it in their ghost
     /// queue.
-    present: Sizes,
-    promoted: Sizes,
-    ghosts: Sizes,
+    present: SizeSet,
+    promoted: SizeSet,
+    ghosts: SizeSet,
     /// The miniatures whose small or main queue contains this record's index. A removed key stays queued until it
     /// reaches the head.
-    in_small: Sizes,
-    in_main: Sizes,
+    in_small: SizeSet,
+    in_main: SizeSet,
     /// The miniatures to which the key's next write applies. After a real miss, only those that missed too.
-    loading: Sizes,
+    loading: SizeSet,
     family: u8,
     /// Why the key is missing even from the miniature that never evicts.
     cause: Cause,
@@ -126,7 +126,7 @@ struct Record {
     /// Whether the key was used since the search for a free record last came by.
     is_recent: bool,
     /// The number of scans of the real cache (censuses) since the key was last seen there.
-    censuses: u8,
+    missed_censuses: u8,
 }
 
 #[derive(Debug)]
@@ -160,7 +160,7 @@ pub(super) struct Miniatures {
 }
 
 /// The indexes of the miniatures in a set.
-pub(super) fn each(mut sizes: Sizes) -> impl Iterator<Item = usize> {
+pub(super) fn each(mut sizes: SizeSet) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let size = (sizes != 0).then(|| sizes.trailing_zeros() as usize % SIZES)?;
         sizes &= sizes - 1;
@@ -212,9 +212,14 @@ impl Miniatures {
         self.stored_len
     }
 
-    pub(super) fn stored(&self) -> impl Iterator<Item = Sampled> {
+    pub(super) fn stored(&self) -> impl Iterator<Item = SampledKey> {
         self.records.iter().filter(|record| record.is_stored).map(
-            |&Record { family, bytes, ttl_ms, was_read, .. }| Sampled { family, bytes, has_ttl: ttl_ms != 0, was_read },
+            |&Record { family, bytes, ttl_ms, was_read, .. }| SampledKey {
+                family,
+                bytes,
+                has_ttl: ttl_ms != 0,
+                was_read,
+            },
         )
     }
 
@@ -230,12 +235,12 @@ impl Miniatures {
     }
 
     #[inline]
-    pub(super) fn find(&self, id: Id) -> Option<usize> {
+    pub(super) fn find(&self, id: KeyId) -> Option<usize> {
         self.index.find(id.mixed(), |at| self.records[usize::from(*at)].id == id).map(|at| usize::from(*at))
     }
 
     /// Creates a record for a key that is in no miniature yet. Returns `None` if no record can be reused.
-    pub(super) fn add(&mut self, id: Id, family: u8) -> Option<usize> {
+    pub(super) fn add(&mut self, id: KeyId, family: u8) -> Option<usize> {
         if self.free.is_empty() && self.records.len() < self.len_max {
             if self.records.len() == self.records.capacity() {
                 self.records
@@ -272,7 +277,7 @@ impl Miniatures {
 
     /// Multiplies the miniatures' capacities by `factor`, after the sample has grown or shrunk by that much. Forgets
     /// the keys for which `stays` returns false.
-    pub(super) fn scale(&mut self, factor: f64, stays: impl Fn(Id) -> bool) {
+    pub(super) fn scale(&mut self, factor: f64, stays: impl Fn(KeyId) -> bool) {
         for at in 0..self.records.len() {
             if !stays(self.records[at].id) {
                 self.forget(at);
@@ -312,10 +317,10 @@ impl Miniatures {
     pub(super) fn read(
         &mut self,
         at: usize,
-        found: Option<impl FnOnce() -> Stored>,
+        found: Option<impl FnOnce() -> SizeAndDeadline>,
         touch: bool,
         now_ms: u64,
-    ) -> Sizes {
+    ) -> SizeSet {
         let is_hit = found.is_some();
         match found {
             Some(found) => self.confirm(at, found, now_ms),
@@ -344,15 +349,21 @@ impl Miniatures {
 
     /// Records that the real cache holds the key. If that was not known, simulates a write of the key.
     #[inline]
-    pub(super) fn confirm(&mut self, at: usize, found: impl FnOnce() -> Stored, now_ms: u64) {
-        self.records[at].censuses = 0;
+    pub(super) fn confirm(&mut self, at: usize, found: impl FnOnce() -> SizeAndDeadline, now_ms: u64) {
+        self.records[at].missed_censuses = 0;
         if !self.records[at].is_stored {
             self.write(at, found(), false, now_ms);
         }
     }
 
     /// Simulates a write of the key. It counts as an access if `touch` is set.
-    pub(super) fn write(&mut self, at: usize, Stored { bytes, deadline_ms }: Stored, touch: bool, now_ms: u64) {
+    pub(super) fn write(
+        &mut self,
+        at: usize,
+        SizeAndDeadline { bytes, deadline_ms }: SizeAndDeadline,
+        touch: bool,
+        now_ms: u64,
+    ) {
         self.expire(at, now_ms);
         let ttl_ms =
             deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms).clamp(1, TTL_MS_MAX) as u32);
@@ -366,7 +377,7 @@ impl Miniatures {
             (record.ttl_ms, record.deadline_ms) = (ttl_ms, deadline_ms);
             each(reached & record.present).for_each(|size| record.times[size] = ends_ms);
         }
-        (record.is_recent, record.censuses) = (true, 0);
+        (record.is_recent, record.missed_censuses) = (true, 0);
         let (present, unqueued) = (record.present, record.promoted & !record.in_main);
         self.touch(at, if touch { reached } else { 0 });
         each(unqueued & LIMITED).for_each(|size| self.promote(at, size));
@@ -393,7 +404,7 @@ impl Miniatures {
         self.remove(at, ALL, Cause::Deleted);
     }
 
-    pub(super) fn delete_all(&mut self, is_deleted: impl Fn(Id) -> bool) {
+    pub(super) fn delete_all(&mut self, is_deleted: impl Fn(KeyId) -> bool) {
         for at in 0..self.records.len() {
             if self.records[at].present != 0 && is_deleted(self.records[at].id) {
                 self.delete(at);
@@ -406,8 +417,8 @@ impl Miniatures {
     pub(super) fn end_census(&mut self) {
         for at in 0..self.records.len() {
             let record = &mut self.records[at];
-            record.censuses = record.censuses.saturating_add(1);
-            if record.is_stored && record.censuses > 2 {
+            record.missed_censuses = record.missed_censuses.saturating_add(1);
+            if record.is_stored && record.missed_censuses > 2 {
                 self.forget(at);
             }
         }
@@ -422,7 +433,7 @@ impl Miniatures {
         let record = &self.records[at];
         if record.ttl_ms != 0 && record.present != 0 {
             let is_over = |size: usize| record.times[size].wrapping_sub(now_ms as u32).cast_signed() <= 0;
-            let over = (0..SIZES).fold(0, |over, size| over | Sizes::from(is_over(size)) << size);
+            let over = (0..SIZES).fold(0, |over, size| over | SizeSet::from(is_over(size)) << size);
             if over & record.present != 0 {
                 self.remove(at, over, Cause::Expired);
             }
@@ -433,13 +444,13 @@ impl Miniatures {
 /// Eviction.
 impl Miniatures {
     #[inline]
-    fn touch(&mut self, at: usize, sizes: Sizes) {
+    fn touch(&mut self, at: usize, sizes: SizeSet) {
         for (size, frequency) in self.records[at].frequencies.iter_mut().enumerate() {
             *frequency = (*frequency + (sizes >> size & 1)).min(self.policy.frequency_max);
         }
     }
 
-    fn remove(&mut self, at: usize, sizes: Sizes, cause: Cause) {
+    fn remove(&mut self, at: usize, sizes: SizeSet, cause: Cause) {
         let record = &mut self.records[at];
         for size in each(sizes & record.present) {
             self.sizes[size].len -= 1;

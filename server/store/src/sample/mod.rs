@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     families::Families,
     hot::HotKeys,
-    miniatures::{Id, Miniatures, Stored},
+    miniatures::{KeyId, Miniatures, SizeAndDeadline},
 };
 pub use self::{
     families::{Cause, Family},
@@ -102,7 +102,7 @@ struct State {
 
 /// The settings and the time that the node passes to its sampler at each tick.
 #[derive(Clone, Copy, Debug)]
-pub struct Conditions {
+pub struct SamplerInputs {
     /// `maxmemory`. 0: no limit.
     pub limit_bytes: u64,
     /// The capacity of each miniature, relative to what the keys use now. It may be infinite.
@@ -141,7 +141,7 @@ impl Sampler {
     }
 
     /// Adapts the samples to the node and its traffic.
-    pub fn tick(&self, conditions: &Conditions) {
+    pub fn tick(&self, conditions: &SamplerInputs) {
         let state = &mut *self.state.lock();
         let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
         let keys_max = match conditions.limit_bytes {
@@ -209,7 +209,7 @@ impl Sampler {
     /// Adds reads that the node served without its store to the hot-key counts.
     pub fn count_hot(&self, db: usize, key: &Key<'_>, reads: u64) {
         if let Some(mut state) = self.state.try_lock() {
-            state.hot.count(Id::new(key.hash, db), key.bytes, reads);
+            state.hot.count(KeyId::new(key.hash, db), key.bytes, reads);
         }
     }
 
@@ -225,7 +225,7 @@ impl Sampler {
 
     /// Returns the index of a sampled key's record, and creates the record if needed. That may shrink the sample.
     /// `None`: the key is no longer in the sample, or no record is free.
-    fn record_of(&self, state: &mut State, id: Id, key: &[u8], now_ms: u64) -> Option<usize> {
+    fn record_of(&self, state: &mut State, id: KeyId, key: &[u8], now_ms: u64) -> Option<usize> {
         if let Some(at) = state.miniatures.find(id) {
             return Some(at);
         }
@@ -245,7 +245,7 @@ impl State {
 
 /// An entry's size and deadline. The size is uncompressed, because the miniatures' capacity already accounts for
 /// compression.
-fn stored(entry: EntryRef<'_>) -> Stored {
+fn stored(entry: EntryRef<'_>) -> SizeAndDeadline {
     /// The hash table's overhead per entry.
     const PLACE_BYTES: usize = 12;
     /// Measuring a collection with more elements would take too long.
@@ -256,7 +256,7 @@ fn stored(entry: EntryRef<'_>) -> Stored {
         Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ELEMENT_BYTES,
         _ => entry.memory_usage(),
     };
-    Stored { bytes: u32::try_from(bytes + PLACE_BYTES).unwrap_or(u32::MAX), deadline_ms: entry.deadline_ms() }
+    SizeAndDeadline { bytes: u32::try_from(bytes + PLACE_BYTES).unwrap_or(u32::MAX), deadline_ms: entry.deadline_ms() }
 }
 
 impl Keyspace<'_> {
@@ -288,7 +288,7 @@ impl Keyspace<'_> {
     fn record_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, is_drawn: bool) {
         let (sampler, circumstances) = (&self.store().sampler, &self.circumstances);
         let Some(mut state) = sampler.state.try_lock().filter(|_| circumstances.client_id != 0) else { return };
-        let (state, id) = (&mut *state, Id::new(key.hash, circumstances.db));
+        let (state, id) = (&mut *state, KeyId::new(key.hash, circumstances.db));
         if is_drawn {
             let weight = sampler.read_mask.load(Relaxed) + 1;
             let family = state.family_of(key.bytes, true);
@@ -342,7 +342,7 @@ impl Keyspace<'_> {
         let (sampler, now_ms) = (&self.store().sampler, self.now_ms());
         let found = self.stored(key).map(stored);
         let Some(mut state) = sampler.state.try_lock() else { return };
-        let (state, id) = (&mut *state, Id::new(key.hash, self.circumstances.db));
+        let (state, id) = (&mut *state, KeyId::new(key.hash, self.circumstances.db));
         state.events = state.events.saturating_add(1);
         if let Some(found) = found {
             if let Some(at) = sampler.record_of(state, id, key.bytes, now_ms) {
@@ -378,7 +378,7 @@ impl Store {
             let mut next = (0, 0);
             loop {
                 let Some(locked) = self.lock_for(shard, LOCK_PATIENCE) else { return };
-                match self.count_from(&locked, next, now_ms) {
+                match self.census_step(&locked, next, now_ms) {
                     Some(rest) => next = rest,
                     None => break,
                 }
@@ -389,7 +389,7 @@ impl Store {
 
     /// Adds the sampled keys in a few buckets to the census, from a database and a table position on. Returns the
     /// database and position at which to continue, or `None` if the shard is done.
-    fn count_from(
+    fn census_step(
         &self,
         shard: &crate::shard::Shard,
         (from, mut position): (usize, u32),
@@ -407,7 +407,7 @@ impl Store {
                 let hash = content.table.hash(entry.key());
                 if sampler.has(hash) && owned.has_key(content.database, entry.key()) {
                     let (found, state) = (stored(entry), &mut *sampler.state.lock());
-                    if let Some(at) = sampler.record_of(state, Id::new(hash, db), entry.key(), now_ms) {
+                    if let Some(at) = sampler.record_of(state, KeyId::new(hash, db), entry.key(), now_ms) {
                         state.miniatures.confirm(at, || found, now_ms);
                     }
                 }

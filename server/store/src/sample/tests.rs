@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     evict::{Candidates, Scope},
-    keyspace::{Circumstances, Options, Ttl},
+    keyspace::{CommandContext, Options, Ttl},
     observer::NoObserver,
 };
 
@@ -34,13 +34,13 @@ impl Cache {
             self.len = (0..SHARDS).map(|shard| self.store.lock(shard).len()).sum();
             let rooms = ROOMS.map(|room| room * self.len_max as f64 / self.len.max(1) as f64);
             let (limit_bytes, policy, now_ms) = (LIMIT_BYTES, Policy::default(), self.now_ms);
-            self.store.sampler.tick(&Conditions { limit_bytes, rooms, policy, now_ms });
-            let mut ks = Keyspace::new(&self.store, &NoObserver, Circumstances::at(now_ms));
+            self.store.sampler.tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
+            let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::at(now_ms));
             let mut sweeper = crate::expire::Sweeper::default();
             while !sweeper.step(&mut ks).ends_round {}
             self.len -= ks.counts().expired as usize;
         }
-        let circumstances = Circumstances { touch: true, client_id: 1, ..Circumstances::at(self.now_ms) };
+        let circumstances = CommandContext { touch: true, client_id: 1, ..CommandContext::at(self.now_ms) };
         let options = Options { random: self.rng.u64(..), ..Options::default() };
         let mut ks = Keyspace::with_options(&self.store, &NoObserver, circumstances, options);
         while self.len > self.len_max && ks.evict_s3fifo(Candidates::ALL, &mut self.rng) {

@@ -16,7 +16,7 @@
 
 use bitflags::bitflags;
 
-use super::rules::{LEASE_MS_MAX, Times};
+use super::rules::{LEASE_MS_MAX, RuleTimes};
 
 /// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
 /// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
@@ -31,11 +31,11 @@ pub const SHOWN_MS: u32 = 500;
 /// next caller has to use another connection.
 pub const PROBE_MS: u32 = 25;
 
-/// The low 32 bits of a Unix time in ms. A [`Load`] is forgotten long before the value wraps.
+/// The low 32 bits of a Unix time in ms. A [`LoadRecord`] is forgotten long before the value wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment(u32);
+pub struct WrappingTime(u32);
 
-impl Moment {
+impl WrappingTime {
     const NEVER: Self = Self(0);
 
     /// The moment at a Unix time in ms.
@@ -85,7 +85,7 @@ impl Moment {
 
 bitflags! {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    struct Marks: u8 {
+    struct LoadFlags: u8 {
         /// A lease was given, and no value has arrived since.
         const LEASED = 1;
         /// The lease was granted by FETCH and has a token. Only FILL completes its load.
@@ -95,11 +95,11 @@ bitflags! {
         /// The holder of the lease has asked a second time.
         const ASKED_TWICE = 1 << 3;
         /// A SET has arrived since the last nil. A further SET does not complete that load.
-        const SPENT = 1 << 4;
+        const SET_SINCE_NIL = 1 << 4;
         /// The origin has no value. `holder` is the moment until which this holds.
         const ABSENT = 1 << 5;
         /// The last change happened while a load may have been under way.
-        const OVERTAKEN = 1 << 6;
+        const CHANGED_DURING_LOAD = 1 << 6;
         /// The last nil was that of a GET, and not of EXISTS or a read of a hash.
         const WANTS_STRING = 1 << 7;
     }
@@ -107,28 +107,28 @@ bitflags! {
 
 /// The shield's load record for one key: its lease, and its recent misses and changes. It takes 36 bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Load {
+pub struct LoadRecord {
     /// When the last lease was granted, or when a miss began a load without a lease.
-    leased: Moment,
+    leased_at: WrappingTime,
     /// When nil was last returned to a client that may load and SET. For a blocked client: the end of its wait.
-    nil: Moment,
+    nil_at: WrappingTime,
     /// The time of the last nil reply whose client may have loaded a value from before the last change.
-    old_nil: Moment,
+    outdated_nil_at: WrappingTime,
     /// Loads that begin at or after this time see the last deletion or overwrite.
-    settled: Moment,
+    change_visible_at: WrappingTime,
     /// When a reply last showed that the key exists: see [`SHOWN_MS`].
-    shown: Moment,
+    shown_at: WrappingTime,
     /// The connection id of the lease holder. While `ABSENT` is set: the time until which the absence is cached.
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
     version: u32,
     /// The time from the first to the latest of consecutive leases, if the earlier ones expired without a value (ms).
     fruitless_ms: u16,
-    /// The end of the holder's own wait, in ms after `leased`. 0: it has not waited.
+    /// The end of the holder's own wait, in ms after `leased_at`. 0: it has not waited.
     probe_ends_ms: u16,
     /// The number of the last INVALIDATE that this state has taken into account.
     pub(super) invalidation: u16,
-    marks: Marks,
+    marks: LoadFlags,
 }
 
 /// The proof that a load began after the last write of its key.
@@ -137,8 +137,8 @@ pub struct Token(pub u64);
 
 impl Token {
     /// When the token's lease was granted.
-    pub(crate) fn leased(self) -> Moment {
-        Moment((self.0 >> 32) as u32)
+    pub(crate) fn leased_at(self) -> WrappingTime {
+        WrappingTime((self.0 >> 32) as u32)
     }
 
     fn version(self) -> u32 {
@@ -148,7 +148,7 @@ impl Token {
 
 /// The state in which a read has found a protected key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum KeyState {
     /// The key is missing.
     Nothing,
     /// The value is near expiry, or stale.
@@ -189,14 +189,14 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// When the lease was granted.
-    pub given: Moment,
+    pub given: WrappingTime,
     /// Whether the lease had a token, which means that FETCH granted it.
     pub has_token: bool,
 }
 
 /// What the shield concludes from a SET: whether the value may be outdated, and which load it completes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fill {
+pub struct FillOutcome {
     /// For how long a load may still bring an outdated value (ms). 0: the new value is known to be current.
     pub doubt_ms: u32,
     /// The lease that the SET ends.
@@ -205,7 +205,7 @@ pub struct Fill {
     pub load_ms: Option<u32>,
 }
 
-impl Load {
+impl LoadRecord {
     /// Creates a record. Its version starts at `random`, so that tokens from an earlier record or another node do not
     /// match.
     #[must_use]
@@ -215,60 +215,60 @@ impl Load {
 
     /// Whether a client is loading the key.
     #[must_use]
-    pub fn is_leased(&self, lease_ms: u32, now: Moment) -> bool {
-        self.marks.contains(Marks::LEASED) && self.leased.is_within(lease_ms, now)
+    pub fn is_leased(&self, lease_ms: u32, now: WrappingTime) -> bool {
+        self.marks.contains(LoadFlags::LEASED) && self.leased_at.is_within(lease_ms, now)
     }
 
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
-    pub fn is_expected(&self, lease_ms: u32, now: Moment) -> bool {
-        !self.marks.contains(Marks::SPENT) && self.nil.is_within(lease_ms, now)
+    pub fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {
+        !self.marks.contains(LoadFlags::SET_SINCE_NIL) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether a GET has returned nil so recently that its client's SET may still come.
     #[must_use]
-    pub fn may_be_loading_string(&self, lease_ms: u32, now: Moment) -> bool {
-        self.marks.contains(Marks::WANTS_STRING) && self.nil.is_within(lease_ms, now)
+    pub fn may_be_loading_string(&self, lease_ms: u32, now: WrappingTime) -> bool {
+        self.marks.contains(LoadFlags::WANTS_STRING) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether the origin is known to have no value.
     #[must_use]
-    pub fn is_absent(&self, now: Moment) -> bool {
-        self.marks.contains(Marks::ABSENT) && Moment(self.holder).is_after(now)
+    pub fn is_absent(&self, now: WrappingTime) -> bool {
+        self.marks.contains(LoadFlags::ABSENT) && WrappingTime(self.holder).is_after(now)
     }
 
     /// Records that a reply has shown that the key exists.
-    pub fn note_shown(&mut self, now: Moment) {
-        self.shown = now;
+    pub fn note_shown(&mut self, now: WrappingTime) {
+        self.shown_at = now;
     }
 
     /// Whether a recent reply has shown that the key exists, so that a client may rely on it.
     #[must_use]
-    pub fn is_shown(&self, now: Moment) -> bool {
-        self.shown.is_within(SHOWN_MS, now)
+    pub fn is_shown(&self, now: WrappingTime) -> bool {
+        self.shown_at.is_within(SHOWN_MS, now)
     }
 
     /// Whether the next SET ends a load that may have missed a change, even if its `LEASE` is over.
     #[must_use]
-    pub fn expects_outdated(&self, now: Moment) -> bool {
-        self.is_expected(LEASE_MS_MAX, now) && self.old_nil == self.nil
+    pub fn expects_outdated(&self, now: WrappingTime) -> bool {
+        self.expects_set(LEASE_MS_MAX, now) && self.outdated_nil_at == self.nil_at
     }
 
     /// Decides what a read returns. `may_load` is called only if the client would get the lease, and says whether the
     /// `LOADS` limit allows another load.
     pub fn read(
         &mut self,
-        found: Found,
+        found: KeyState,
         reader: Reader,
-        times: Times,
-        now: Moment,
+        times: RuleTimes,
+        now: WrappingTime,
         may_load: impl FnOnce() -> bool,
     ) -> Verdict {
         if reader.has_token && self.is_absent(now) {
             return Verdict::Absent(self.holder.wrapping_sub(now.0));
         }
-        let is_promised = found != Found::Nothing && !reader.has_token && self.is_shown(now);
-        if found == Found::InDoubt && self.old_nil.is_within(times.lease_ms, now) || is_promised {
+        let is_promised = found != KeyState::Nothing && !reader.has_token && self.is_shown(now);
+        if found == KeyState::InDoubt && self.outdated_nil_at.is_within(times.lease_ms, now) || is_promised {
             return Verdict::Value;
         }
         let is_leased = self.is_leased(times.lease_ms, now);
@@ -276,12 +276,12 @@ impl Load {
             self.give_lease(reader, times.lease_ms, now);
             return Verdict::Lease;
         }
-        if is_leased && self.is_second_look(found, reader) {
-            self.marks |= Marks::ASKED_TWICE;
+        if is_leased && self.is_holders_second_read(found, reader) {
+            self.marks |= LoadFlags::ASKED_TWICE;
             self.note_nil(now, now);
             return Verdict::Lease;
         }
-        if found != Found::Nothing {
+        if found != KeyState::Nothing {
             return Verdict::Value;
         }
         let wait_ms = reader.wait_ms.min(self.useful_wait_ms(reader, times, now));
@@ -294,10 +294,10 @@ impl Load {
     /// Whether the lease holder gets nil a second time, because some libraries (Spring) read twice before they load. On
     /// a shared connection that causes a second load. So it is refused for a possibly outdated value, and after a
     /// failed load, when the origin may be down.
-    fn is_second_look(&self, found: Found, reader: Reader) -> bool {
+    fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
-            && !self.marks.intersects(Marks::ASKED_TWICE | Marks::TOKEN)
-            && found != Found::InDoubt
+            && !self.marks.intersects(LoadFlags::ASKED_TWICE | LoadFlags::TOKEN)
+            && found != KeyState::InDoubt
             && self.fruitless_ms == 0
     }
 
@@ -306,42 +306,42 @@ impl Load {
     }
 
     /// Whether the last lease has recently expired without a value.
-    fn has_lapsed(&self, lease_ms: u32, now: Moment) -> bool {
+    fn has_lapsed(&self, lease_ms: u32, now: WrappingTime) -> bool {
         self.is_leased(lease_ms.saturating_mul(4), now) && !self.is_leased(lease_ms, now)
     }
 
     /// Returns how long a missing key is worth waiting for (ms), and records whether other connections want the key.
     /// FETCH waits until the lease expires. A plain client never reports that the origin has no value. So plain reads
     /// wait until `WAIT` after the lease was granted at most, and not at all after a lease that brought no value.
-    fn useful_wait_ms(&mut self, reader: Reader, times: Times, now: Moment) -> u32 {
+    fn useful_wait_ms(&mut self, reader: Reader, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
             // The client waits for its turn under the limit on loads.
             return if self.has_lapsed(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
         }
         if reader.has_token {
-            return self.leased.left_ms(times.lease_ms, now);
+            return self.leased_at.left_ms(times.lease_ms, now);
         }
         if self.fruitless_ms > 0 {
             return 0;
         }
-        self.marks.set(Marks::CONTENDED, self.marks.contains(Marks::CONTENDED) || !self.is_held_by(reader));
-        if self.marks.contains(Marks::CONTENDED) {
-            return self.leased.left_ms(times.wait_ms, now);
+        self.marks.set(LoadFlags::CONTENDED, self.marks.contains(LoadFlags::CONTENDED) || !self.is_held_by(reader));
+        if self.marks.contains(LoadFlags::CONTENDED) {
+            return self.leased_at.left_ms(times.wait_ms, now);
         }
         if self.probe_ends_ms == 0 {
-            self.probe_ends_ms = saturated(now.since_ms(self.leased) + PROBE_MS);
+            self.probe_ends_ms = saturated(now.since_ms(self.leased_at) + PROBE_MS);
         }
-        self.leased.left_ms(times.wait_ms.min(self.probe_ends_ms.into()), now)
+        self.leased_at.left_ms(times.wait_ms.min(self.probe_ends_ms.into()), now)
     }
 
-    fn give_lease(&mut self, reader: Reader, lease_ms: u32, now: Moment) {
-        let since_first_ms = u32::from(self.fruitless_ms) + now.since_ms(self.leased);
+    fn give_lease(&mut self, reader: Reader, lease_ms: u32, now: WrappingTime) {
+        let since_first_ms = u32::from(self.fruitless_ms) + now.since_ms(self.leased_at);
         self.fruitless_ms = if self.has_lapsed(lease_ms, now) { saturated(since_first_ms) } else { 0 };
-        self.marks -= Marks::CONTENDED | Marks::ASKED_TWICE | Marks::ABSENT;
-        self.marks |= Marks::LEASED;
-        self.marks.set(Marks::TOKEN, reader.has_token);
+        self.marks -= LoadFlags::CONTENDED | LoadFlags::ASKED_TWICE | LoadFlags::ABSENT;
+        self.marks |= LoadFlags::LEASED;
+        self.marks.set(LoadFlags::TOKEN, reader.has_token);
         // Give each lease a distinct timestamp, so that its token differs from the previous one.
-        self.leased = if now.is_after(self.leased) { now } else { self.leased.after_ms(1) };
+        self.leased_at = if now.is_after(self.leased_at) { now } else { self.leased_at.after_ms(1) };
         (self.holder, self.probe_ends_ms) = (reader.id, 0);
         if !reader.has_token {
             self.note_nil(now, now);
@@ -352,46 +352,46 @@ impl Load {
     /// own lease.
     pub fn take_plain_lease(&mut self) -> Option<Lease> {
         let lease = self.lease().filter(|lease| !lease.has_token)?;
-        self.marks -= Marks::LEASED;
+        self.marks -= LoadFlags::LEASED;
         Some(lease)
     }
 
     /// Ends and returns the lease if a deletion makes it useless: its token becomes invalid, or clients have stopped
     /// waiting for it. The next read then gets a new lease.
-    pub fn take_useless_lease(&mut self, times: Times, now: Moment) -> Option<Lease> {
-        let is_overdue = self.fruitless_ms > 0 || !self.leased.is_within(times.wait_ms, now);
+    pub fn take_useless_lease(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
+        let is_overdue = self.fruitless_ms > 0 || !self.leased_at.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
-        self.marks -= Marks::LEASED | Marks::TOKEN;
+        self.marks -= LoadFlags::LEASED | LoadFlags::TOKEN;
         Some(lease)
     }
 
     /// Records the nil of a GET, after which the client may load the key and SET it. `until` is the end of its wait.
-    pub fn note_nil(&mut self, until: Moment, now: Moment) {
+    pub fn note_nil(&mut self, until: WrappingTime, now: WrappingTime) {
         self.note_miss(until, now);
-        self.marks |= Marks::WANTS_STRING;
+        self.marks |= LoadFlags::WANTS_STRING;
     }
 
     /// Records a miss of any read, after which the client may load the key. `until` is the end of its wait.
-    pub fn note_miss(&mut self, until: Moment, now: Moment) {
-        if !self.is_expected(LEASE_MS_MAX, now) && self.lease().is_none() {
-            self.leased = self.leased.later(now);
+    pub fn note_miss(&mut self, until: WrappingTime, now: WrappingTime) {
+        if !self.expects_set(LEASE_MS_MAX, now) && self.lease().is_none() {
+            self.leased_at = self.leased_at.later(now);
         }
-        if self.marks.contains(Marks::SPENT) {
-            self.marks -= Marks::SPENT | Marks::WANTS_STRING;
+        if self.marks.contains(LoadFlags::SET_SINCE_NIL) {
+            self.marks -= LoadFlags::SET_SINCE_NIL | LoadFlags::WANTS_STRING;
         }
-        self.nil = self.nil.later(until);
-        if self.settled.is_after(now) {
-            self.old_nil = self.old_nil.later(until);
+        self.nil_at = self.nil_at.later(until);
+        if self.change_visible_at.is_after(now) {
+            self.outdated_nil_at = self.outdated_nil_at.later(until);
         }
     }
 
     /// Records that the key was deleted or changed, so that running loads may carry the old value. Invalidates all
     /// tokens, and forgets a cached absence.
-    pub fn note_change(&mut self, times: Times, now: Moment) {
-        self.old_nil = self.nil;
-        self.settled = self.settled.later(times.settled(now));
-        self.marks -= Marks::ABSENT;
-        self.marks.set(Marks::OVERTAKEN, self.nil.is_within(times.lease_ms, now));
+    pub fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
+        self.outdated_nil_at = self.nil_at;
+        self.change_visible_at = self.change_visible_at.later(times.change_visible_at(now));
+        self.marks -= LoadFlags::ABSENT;
+        self.marks.set(LoadFlags::CHANGED_DURING_LOAD, self.nil_at.is_within(times.lease_ms, now));
         self.void_tokens();
     }
 
@@ -402,118 +402,122 @@ impl Load {
 
     /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load counts as a change,
     /// unless it stores the value that the key already has (`is_same`).
-    pub fn fill(&mut self, is_same: bool, times: Times, now: Moment) -> Fill {
+    pub fn fill(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         // Clients that were waiting get the value. They do not load.
-        self.nil = self.nil.earlier(now);
-        self.old_nil = self.old_nil.earlier(now);
+        self.nil_at = self.nil_at.earlier(now);
+        self.outdated_nil_at = self.outdated_nil_at.earlier(now);
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
             // After several leases timed out, the first SET may come from the oldest one, and its load looks too short.
             // The later SETs reveal the real duration.
-            None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil).min(self.fruitless_ms.into())),
+            None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil_at).min(self.fruitless_ms.into())),
         };
-        if !self.is_expected(times.lease_ms, now) && !is_same {
+        if !self.expects_set(times.lease_ms, now) && !is_same {
             // One load but two SETs: either SET may be an update from a writer, so treat this one as a change.
             self.note_change(times, now);
-        } else if times.lag_ms > 0 && !self.is_expected(times.lease_ms, now) {
+        } else if times.lag_ms > 0 && !self.expects_set(times.lease_ms, now) {
             // The previous SET may have been an update that this load has already seen. With a lagging origin, the next
             // load may still miss it.
-            self.settled = self.settled.later(times.settled(now));
+            self.change_visible_at = self.change_visible_at.later(times.change_visible_at(now));
         }
         self.void_tokens();
-        let doubt_ms =
-            if self.nil.is_within(times.lease_ms, now) { self.old_nil.left_ms(times.lease_ms, now) } else { 0 };
-        Fill { doubt_ms, lease: self.end_lease(), load_ms }
+        let doubt_ms = if self.nil_at.is_within(times.lease_ms, now) {
+            self.outdated_nil_at.left_ms(times.lease_ms, now)
+        } else {
+            0
+        };
+        FillOutcome { doubt_ms, lease: self.end_lease(), load_ms }
     }
 
     /// For how long the value loaded with `token` is in doubt (ms). 0: its load began late enough to see the last
     /// change.
     #[must_use]
-    pub fn token_doubt_ms(&self, token: Token, times: Times, now: Moment) -> u32 {
-        if !self.settled.is_after(token.leased()) {
+    pub fn token_doubt_ms(&self, token: Token, times: RuleTimes, now: WrappingTime) -> u32 {
+        if !self.change_visible_at.is_after(token.leased_at()) {
             return 0;
         }
-        token.leased().left_ms(times.lease_ms, now).max(1)
+        token.leased_at().left_ms(times.lease_ms, now).max(1)
     }
 
     /// The time until a new load is sure to see the last change at the origin (ms).
-    pub(super) fn unsettled_ms(&self, now: Moment) -> u32 {
-        if self.settled.is_after(now) { self.settled.since_ms(now) } else { 0 }
+    pub(super) fn unsettled_ms(&self, now: WrappingTime) -> u32 {
+        if self.change_visible_at.is_after(now) { self.change_visible_at.since_ms(now) } else { 0 }
     }
 
     /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write does not count
     /// as a change. The hash may be outdated only if it was deleted during a load, or a load began within `LAG` after a
     /// change.
-    pub fn fill_hash(&mut self, times: Times, now: Moment) -> Fill {
-        let is_first = !self.marks.contains(Marks::SPENT) && self.leased.is_within(LEASE_MS_MAX, now);
-        let may_be_outdated = self.marks.contains(Marks::OVERTAKEN) || times.lag_ms > 0;
-        let doubt_ms = if may_be_outdated { self.old_nil.left_ms(times.lease_ms, now) } else { 0 };
+    pub fn fill_hash(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
+        let is_first = !self.marks.contains(LoadFlags::SET_SINCE_NIL) && self.leased_at.is_within(LEASE_MS_MAX, now);
+        let may_be_outdated = self.marks.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
+        let doubt_ms = if may_be_outdated { self.outdated_nil_at.left_ms(times.lease_ms, now) } else { 0 };
         self.void_tokens();
-        Fill { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased)) }
+        FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased_at)) }
     }
 
     /// Records a FILL. `None`: the key was written since the token was given. Otherwise the value is in doubt only
     /// if its load began too soon after a change.
-    pub fn fill_with_token(&mut self, token: Token, times: Times, now: Moment) -> Option<Fill> {
+    pub fn fill_with_token(&mut self, token: Token, times: RuleTimes, now: WrappingTime) -> Option<FillOutcome> {
         if !self.accepts(token) {
             return None;
         }
-        let (leased, doubt_ms) = (token.leased(), self.token_doubt_ms(token, times, now));
+        let (leased_at, doubt_ms) = (token.leased_at(), self.token_doubt_ms(token, times, now));
         if doubt_ms > 0 {
-            self.old_nil = self.old_nil.later(leased);
+            self.outdated_nil_at = self.outdated_nil_at.later(leased_at);
         }
         self.void_tokens();
-        Some(Fill { doubt_ms, lease: self.end_lease(), load_ms: Some(now.since_ms(leased)) })
+        Some(FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: Some(now.since_ms(leased_at)) })
     }
 
     /// Whether the key has not been written since the token was given. Its lease may be over.
     #[must_use]
     pub fn accepts(&self, token: Token) -> bool {
-        token.version() == self.version && !token.leased().is_after(self.leased)
+        token.version() == self.version && !token.leased_at().is_after(self.leased_at)
     }
 
     /// Records until when the origin has no value for the key.
-    pub fn note_absent(&mut self, until: Moment) {
-        self.marks |= Marks::ABSENT;
+    pub fn note_absent(&mut self, until: WrappingTime) {
+        self.marks |= LoadFlags::ABSENT;
         self.holder = until.0;
     }
 
     /// Ends and returns the present lease if the token belongs to it, even if a write has invalidated the token.
     pub fn release(&mut self, token: Token) -> Option<Lease> {
-        self.lease().filter(|lease| lease.has_token && lease.given == token.leased())?;
+        self.lease().filter(|lease| lease.has_token && lease.given == token.leased_at())?;
         self.end_lease()
     }
 
     /// The last lease, unless it was ended. It may have timed out.
     #[must_use]
     pub fn lease(&self) -> Option<Lease> {
-        let has_token = self.marks.contains(Marks::TOKEN);
-        self.marks.contains(Marks::LEASED).then_some(Lease { given: self.leased, has_token })
+        let has_token = self.marks.contains(LoadFlags::TOKEN);
+        self.marks.contains(LoadFlags::LEASED).then_some(Lease { given: self.leased_at, has_token })
     }
 
     fn end_lease(&mut self) -> Option<Lease> {
         let lease = self.lease();
-        self.marks = (self.marks - (Marks::LEASED | Marks::TOKEN | Marks::ABSENT)) | Marks::SPENT;
+        self.marks =
+            (self.marks - (LoadFlags::LEASED | LoadFlags::TOKEN | LoadFlags::ABSENT)) | LoadFlags::SET_SINCE_NIL;
         lease
     }
 
     /// The token for the lease that was just given.
     #[must_use]
     pub fn token(&self) -> Token {
-        Token(u64::from(self.leased.0) << 32 | u64::from(self.version))
+        Token(u64::from(self.leased_at.0) << 32 | u64::from(self.version))
     }
 
     /// Whether a load began within the last `window_ms` and has not stored a value yet.
     #[must_use]
-    pub fn is_open(&self, window_ms: u32, now: Moment) -> bool {
-        self.is_leased(window_ms, now) || self.is_expected(window_ms, now)
+    pub fn is_open(&self, window_ms: u32, now: WrappingTime) -> bool {
+        self.is_leased(window_ms, now) || self.expects_set(window_ms, now)
     }
 
     /// Whether the record is still needed: a miss or a lease happened within `kept_ms`, or a reply has just shown the
     /// key.
     #[must_use]
-    pub fn is_recent(&self, kept_ms: u32, now: Moment) -> bool {
-        self.nil.is_within(kept_ms, now) || self.leased.is_within(kept_ms, now) || self.is_shown(now)
+    pub fn is_recent(&self, kept_ms: u32, now: WrappingTime) -> bool {
+        self.nil_at.is_within(kept_ms, now) || self.leased_at.is_within(kept_ms, now) || self.is_shown(now)
     }
 }
 
@@ -525,53 +529,53 @@ fn saturated(ms: u32) -> u16 {
 mod tests {
     use super::*;
 
-    const TIMES: Times = Times { lease_ms: 3000, wait_ms: 500, lag_ms: 0 };
+    const TIMES: RuleTimes = RuleTimes { lease_ms: 3000, wait_ms: 500, lag_ms: 0 };
     const READER: Reader = Reader { id: 1, wait_ms: 500, blocks: true, has_token: false };
 
-    fn at(ms: u64) -> Moment {
-        Moment::at(1_700_000_000_000 + ms)
+    fn at(ms: u64) -> WrappingTime {
+        WrappingTime::at(1_700_000_000_000 + ms)
     }
 
     /// A client reads the missing key.
-    fn read(load: &mut Load, id: u32, ms: u64) -> Verdict {
-        load.read(Found::Nothing, Reader { id, ..READER }, TIMES, at(ms), || true)
+    fn read(load: &mut LoadRecord, id: u32, ms: u64) -> Verdict {
+        load.read(KeyState::Nothing, Reader { id, ..READER }, TIMES, at(ms), || true)
     }
 
-    fn fetch(load: &mut Load, ms: u64) -> Token {
+    fn fetch(load: &mut LoadRecord, ms: u64) -> Token {
         let reader = Reader { has_token: true, ..READER };
-        assert_eq!(load.read(Found::Nothing, reader, TIMES, at(ms), || true), Verdict::Lease);
+        assert_eq!(load.read(KeyState::Nothing, reader, TIMES, at(ms), || true), Verdict::Lease);
         load.token()
     }
 
-    fn set(load: &mut Load, ms: u64) -> Fill {
+    fn set(load: &mut LoadRecord, ms: u64) -> FillOutcome {
         load.fill(false, TIMES, at(ms))
     }
 
     #[test]
     fn state_has_36_bytes() {
-        assert_eq!(size_of::<Load>(), 36);
+        assert_eq!(size_of::<LoadRecord>(), 36);
     }
 
     #[test]
     fn moment_before_the_low_bits_start_again_is_earlier() {
-        let (before, after) = (Moment::at((7 << 32) - 10), Moment::at((7 << 32) + 20));
+        let (before, after) = (WrappingTime::at((7 << 32) - 10), WrappingTime::at((7 << 32) + 20));
         assert!(after.is_after(before) && !before.is_after(after));
         assert_eq!((after.since_ms(before), before.since_ms(after)), (30, 0));
-        assert!(!Moment::NEVER.is_within(u32::MAX, after) && after.is_after(Moment::NEVER));
+        assert!(!WrappingTime::NEVER.is_within(u32::MAX, after) && after.is_after(WrappingTime::NEVER));
     }
 
     #[test]
     fn limit_on_loads_lets_a_client_wait_without_a_lease() {
-        let mut load = Load::default();
-        assert_eq!(load.read(Found::Nothing, READER, TIMES, at(0), || false), Verdict::Wait(500));
-        assert_eq!(load.read(Found::Due, READER, TIMES, at(0), || false), Verdict::Value);
+        let mut load = LoadRecord::default();
+        assert_eq!(load.read(KeyState::Nothing, READER, TIMES, at(0), || false), Verdict::Wait(500));
+        assert_eq!(load.read(KeyState::Due, READER, TIMES, at(0), || false), Verdict::Value);
         assert!(!load.is_leased(TIMES.lease_ms, at(0)));
         assert_eq!(read(&mut load, 1, 1), Verdict::Lease);
     }
 
     #[test]
     fn one_load_makes_one_set_certain() {
-        let mut load = Load::default();
+        let mut load = LoadRecord::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
         assert_eq!(set(&mut load, 50).doubt_ms, 0);
         assert_eq!(set(&mut load, 1000).doubt_ms, 2000, "either is from a client that has changed the origin");
@@ -580,7 +584,7 @@ mod tests {
 
     #[test]
     fn set_of_the_same_value_is_no_change() {
-        let mut load = Load::default();
+        let mut load = LoadRecord::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
         assert_eq!(set(&mut load, 50).doubt_ms, 0);
         assert_eq!(load.fill(true, TIMES, at(60)).doubt_ms, 0);
@@ -589,7 +593,7 @@ mod tests {
     #[test]
     fn load_that_begins_right_after_a_deletion_may_be_too_early() {
         for (begins_ms, is_certain) in [(SKEW_MS - 1, false), (SKEW_MS, true)] {
-            let mut load = Load::default();
+            let mut load = LoadRecord::default();
             load.note_change(TIMES, at(0));
             assert_eq!(read(&mut load, 1, begins_ms.into()), Verdict::Lease);
             assert_eq!(set(&mut load, 500).doubt_ms == 0, is_certain, "{begins_ms}");
@@ -598,7 +602,7 @@ mod tests {
 
     #[test]
     fn client_that_waited_in_vain_counts_as_loading_from_then_on() {
-        let mut load = Load::default();
+        let mut load = LoadRecord::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
         assert_eq!(read(&mut load, 2, 100), Verdict::Wait(400));
         load.note_change(TIMES, at(800));
@@ -608,7 +612,7 @@ mod tests {
     #[test]
     fn holder_waits_in_earnest_only_if_another_connection_asks_too() {
         for (is_pool, verdict) in [(false, Verdict::Nil), (true, Verdict::Wait(450))] {
-            let mut load = Load::default();
+            let mut load = LoadRecord::default();
             assert_eq!([read(&mut load, 1, 0), read(&mut load, 1, 1)], [Verdict::Lease; 2]);
             assert_eq!(read(&mut load, 1, 2), Verdict::Wait(PROBE_MS));
             if is_pool {
@@ -620,7 +624,7 @@ mod tests {
 
     #[test]
     fn late_sets_show_how_long_loads_take() {
-        let mut load = Load::default();
+        let mut load = LoadRecord::default();
         for ms in [0, 3000, 6000] {
             assert_eq!(read(&mut load, 1, ms), Verdict::Lease);
         }
@@ -629,16 +633,16 @@ mod tests {
 
     #[test]
     fn set_of_a_writer_is_no_sample() {
-        let mut load = Load::default();
+        let mut load = LoadRecord::default();
         assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
         assert_eq!([5, 2500].map(|ms| set(&mut load, ms).load_ms), [Some(5), None]);
     }
 
     #[test]
     fn token_outlasts_its_lease_but_no_write() {
-        let mut load = Load::new(7);
+        let mut load = LoadRecord::new(7);
         let (first, second) = (fetch(&mut load, 0), fetch(&mut load, 3000));
-        assert!(!Load::new(8).accepts(first) && load.release(first).is_none());
+        assert!(!LoadRecord::new(8).accepts(first) && load.release(first).is_none());
         let fill = load.fill_with_token(first, TIMES, at(4000)).unwrap();
         assert_eq!((fill.doubt_ms, fill.load_ms), (0, Some(4000)));
         assert!(!load.accepts(first) && !load.accepts(second));

@@ -11,8 +11,8 @@ use std::{
 use parking_lot::RwLock;
 
 use super::{
-    load::{Load, Moment},
-    rules::Times,
+    load::{LoadRecord, WrappingTime},
+    rules::RuleTimes,
 };
 
 /// The maximum number of remembered prefixes. A load record that has missed more invalidations counts as invalidated.
@@ -46,9 +46,9 @@ impl InvalidatedPrefixes {
         self.last.fetch_add(1, Ordering::Release);
     }
 
-    /// Creates a load record: see [`Load::new`]. Invalidations within the last `LAG` will still be applied to it.
-    pub(crate) fn new_load(&self, random: u32, lag_ms: u32, now_ms: u64) -> Load {
-        let mut load = Load::new(random);
+    /// Creates a load record: see [`LoadRecord::new`]. Invalidations within the last `LAG` will still be applied to it.
+    pub(crate) fn new_load(&self, random: u32, lag_ms: u32, now_ms: u64) -> LoadRecord {
+        let mut load = LoadRecord::new(random);
         load.invalidation = self.last.load(Ordering::Acquire);
         if lag_ms > 0 {
             let recent = self.prefixes.read().partition_point(|prefix| prefix.at_ms + u64::from(lag_ms) > now_ms);
@@ -59,7 +59,7 @@ impl InvalidatedPrefixes {
     }
 
     /// Records a change of the key if an invalidation has covered it since the last call.
-    pub(crate) fn apply(&self, load: &mut Load, db: usize, key: &[u8], times: Times) {
+    pub(crate) fn apply(&self, load: &mut LoadRecord, db: usize, key: &[u8], times: RuleTimes) {
         if load.invalidation == self.last.load(Ordering::Acquire) {
             return;
         }
@@ -68,7 +68,7 @@ impl InvalidatedPrefixes {
         let missed = usize::from(last.wrapping_sub(std::mem::replace(&mut load.invalidation, last)));
         let covers = |prefix: &&Prefix| missed > PREFIXES_MAX || prefix.db == db && key.starts_with(&prefix.bytes);
         if let Some(prefix) = prefixes.iter().take(missed).find(covers) {
-            load.note_change(times, Moment::at(prefix.at_ms));
+            load.note_change(times, WrappingTime::at(prefix.at_ms));
         }
     }
 }

@@ -8,8 +8,8 @@ use std::{
 use hashbrown::{HashMap, hash_map::Entry};
 
 use super::{
-    load::{Load, Moment, SKEW_MS},
-    rules::{LAG_MS_MAX, LEASE_MS_MAX, Rule, Times},
+    load::{LoadRecord, SKEW_MS, WrappingTime},
+    rules::{LAG_MS_MAX, LEASE_MS_MAX, Rule, RuleTimes},
 };
 use crate::key::Key;
 
@@ -24,7 +24,7 @@ const WIDE_SHARDS_MAX: usize = 16;
 /// Counts the shards that use the higher limit `WIDE_KEYS_MAX`. Each holds a clone, so the reference count is the
 /// counter.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct WideShards(Arc<()>);
+pub(crate) struct EnlargedShards(Arc<()>);
 
 /// Below this many records, insertions do not clean up expired ones. Only the sweep does.
 const CLEAN_LEN_MIN: usize = 64;
@@ -34,20 +34,20 @@ const CLEAN_INTERVAL_MS: u32 = 100;
 
 /// An identity hasher: the map's keys are already hashes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Hashed;
+struct IdentityHashBuilder;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct HashedKey(u64);
+struct IdentityHasher(u64);
 
-impl BuildHasher for Hashed {
-    type Hasher = HashedKey;
+impl BuildHasher for IdentityHashBuilder {
+    type Hasher = IdentityHasher;
 
-    fn build_hasher(&self) -> HashedKey {
-        HashedKey(0)
+    fn build_hasher(&self) -> IdentityHasher {
+        IdentityHasher(0)
     }
 }
 
-impl Hasher for HashedKey {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -62,7 +62,7 @@ impl Hasher for HashedKey {
 /// The id of a key's load record: the key's hash mixed with its database. On a collision the shield confuses two keys
 /// for a few seconds, which costs at most one load.
 #[must_use]
-pub(crate) fn name_of(db: usize, key: &Key<'_>) -> u64 {
+pub(crate) fn record_id(db: usize, key: &Key<'_>) -> u64 {
     key.hash ^ (db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -71,19 +71,19 @@ pub(crate) fn name_of(db: usize, key: &Key<'_>) -> u64 {
 /// Bound: `KEYS_MAX` keys, or `WIDE_KEYS_MAX`.
 #[derive(Debug, Default)]
 pub struct Records {
-    by_key: HashMap<u64, Load, Hashed>,
+    by_key: HashMap<u64, LoadRecord, IdentityHashBuilder>,
     /// The longest `LEASE` of the keys (ms). After this time no recorded load can still be running.
     lease_ms: u32,
     /// The number of records that triggers the next cleanup.
     clean_at: usize,
     /// When the last cleanup ran.
-    cleaned: Moment,
+    cleaned_at: WrappingTime,
     /// When loads last went untracked, because the table was full or another node owned the keys. Those loads may still
     /// be running.
-    gap: Option<Moment>,
+    untracked_at: Option<WrappingTime>,
     /// When keys without a record may last have changed. Only rules with a `LAG` need that.
-    unlisted_change: Option<Moment>,
-    wide: Option<WideShards>,
+    unlisted_change: Option<WrappingTime>,
+    wide: Option<EnlargedShards>,
 }
 
 impl Records {
@@ -92,7 +92,7 @@ impl Records {
     }
 
     /// Raises a full shard's limit to `WIDE_KEYS_MAX`, unless too many shards already use that limit.
-    pub(crate) fn widen_if_full(&mut self, shards: &WideShards) {
+    pub(crate) fn widen_if_full(&mut self, shards: &EnlargedShards) {
         if self.wide.is_none() && self.by_key.len() >= KEYS_MAX {
             // The store's own reference is counted, too.
             self.wide = Some(shards.clone()).filter(|shards| Arc::strong_count(&shards.0) <= WIDE_SHARDS_MAX + 1);
@@ -101,16 +101,22 @@ impl Records {
 
     /// Returns a key's load record, and creates it if needed. If there is no room, returns `None`, and records that
     /// loads and changes of this shard have gone untracked.
-    pub fn get_or_add(&mut self, name: u64, rule: &Rule, new: impl FnOnce() -> Load, now: Moment) -> Option<&mut Load> {
+    pub fn get_or_add(
+        &mut self,
+        name: u64,
+        rule: &Rule,
+        new: impl FnOnce() -> LoadRecord,
+        now: WrappingTime,
+    ) -> Option<&mut LoadRecord> {
         self.lease_ms = self.lease_ms.max(rule.times().lease_ms).max(SKEW_MS);
-        if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned.is_within(CLEAN_INTERVAL_MS, now) {
+        if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned_at.is_within(CLEAN_INTERVAL_MS, now) {
             self.clean(now);
         }
         let is_full = self.by_key.len() >= self.keys_max();
         match self.by_key.entry(name) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
-                (self.gap, self.unlisted_change) = (Some(now), Some(now));
+                (self.untracked_at, self.unlisted_change) = (Some(now), Some(now));
                 None
             }
             Entry::Vacant(place) => Some(place.insert(new())),
@@ -118,52 +124,55 @@ impl Records {
     }
 
     /// Returns a key's load record.
-    pub fn get(&mut self, name: u64) -> Option<&mut Load> {
+    pub fn get(&mut self, name: u64) -> Option<&mut LoadRecord> {
         self.by_key.get_mut(&name)
     }
 
     /// How much longer untracked loads may be running (ms). Until then every SET counts as possibly outdated.
     #[must_use]
-    pub fn gap_ms(&self, times: Times, now: Moment) -> u32 {
-        self.gap.map_or(0, |gap| gap.left_ms(times.lease_ms, now)).max(self.lag_gap_ms(times, now))
+    pub fn gap_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
+        self.untracked_at
+            .map_or(0, |untracked_at| untracked_at.left_ms(times.lease_ms, now))
+            .max(self.lag_gap_ms(times, now))
     }
 
     /// For how long a value may still arrive whose load began within `LAG` after an untracked change (ms). Even a value
     /// with a valid token is in doubt until then. 0 without a `LAG`.
     #[must_use]
-    pub fn lag_gap_ms(&self, times: Times, now: Moment) -> u32 {
+    pub fn lag_gap_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.unlisted_change.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
     /// Records that another node has served some keys, so that loads and writes are untracked. Invalidates all tokens.
-    pub fn note_gap(&mut self, now: Moment) {
-        (self.gap, self.unlisted_change) = (Some(now), Some(now));
-        self.by_key.values_mut().for_each(Load::void_tokens);
+    pub fn note_gap(&mut self, now: WrappingTime) {
+        (self.untracked_at, self.unlisted_change) = (Some(now), Some(now));
+        self.by_key.values_mut().for_each(LoadRecord::void_tokens);
     }
 
     /// Records that all keys were deleted.
-    pub fn note_flush(&mut self, now: Moment) {
-        let times = Times { lease_ms: self.lease_ms, ..Times::default() };
+    pub fn note_flush(&mut self, now: WrappingTime) {
+        let times = RuleTimes { lease_ms: self.lease_ms, ..RuleTimes::default() };
         self.by_key.values_mut().for_each(|load| load.note_change(times, now));
         self.unlisted_change = Some(now);
     }
 
     /// Runs [`Records::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no state.
-    /// The sweep calls this regularly, because a [`Moment`] wraps after some weeks.
-    pub fn clean_sometimes(&mut self, now: Moment) -> bool {
-        !self.cleaned.is_within(self.lease_ms, now) && self.clean(now)
+    /// The sweep calls this regularly, because a [`WrappingTime`] wraps after some weeks.
+    pub fn clean_sometimes(&mut self, now: WrappingTime) -> bool {
+        !self.cleaned_at.is_within(self.lease_ms, now) && self.clean(now)
     }
 
     /// Removes expired records, and unexpired ones if room is short. A half-full table drops cached absences and loads
     /// that are older than their `LEASE`. A full table also drops the records that only wait for a `LAG` to pass.
     /// Returns whether no state is left, so that the caller can drop `self`.
-    pub fn clean(&mut self, now: Moment) -> bool {
+    pub fn clean(&mut self, now: WrappingTime) -> bool {
         // Older records serve late SETs and negative caching. Keep them only while the table is less than half full, to
         // leave room for new loads.
         let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.keys_max() / 2);
-        let is_useful =
-            |load: &Load| load.is_recent(2 * lease_ms, now) || load.is_open(LEASE_MS_MAX, now) || load.is_absent(now);
+        let is_useful = |load: &LoadRecord| {
+            load.is_recent(2 * lease_ms, now) || load.is_open(LEASE_MS_MAX, now) || load.is_absent(now)
+        };
         let is_full = self.by_key.len() >= self.keys_max();
         self.by_key.retain(|_, load| match load.unsettled_ms(now) {
             _ if load.is_recent(lease_ms, now) => true,
@@ -180,8 +189,8 @@ impl Records {
             self.wide = None;
         }
         self.clean_at = (2 * self.by_key.len()).min(self.keys_max());
-        self.cleaned = now;
-        self.gap = self.gap.filter(|gap| gap.is_within(LEASE_MS_MAX, now));
+        self.cleaned_at = now;
+        self.untracked_at = self.untracked_at.filter(|untracked_at| untracked_at.is_within(LEASE_MS_MAX, now));
         self.unlisted_change = self.unlisted_change.filter(|at| at.is_within(LAG_MS_MAX + LEASE_MS_MAX, now));
         self.by_key.shrink_to(self.clean_at);
         self.by_key.is_empty() && self.unlisted_change.is_none()
@@ -192,43 +201,43 @@ impl Records {
 mod tests {
     use super::{super::rules::Rules, *};
 
-    const TIMES: Times = Times { lease_ms: 3000, wait_ms: 0, lag_ms: 0 };
-    const LAGGING: Times = Times { lag_ms: 100_000, ..TIMES };
+    const TIMES: RuleTimes = RuleTimes { lease_ms: 3000, wait_ms: 0, lag_ms: 0 };
+    const LAGGING: RuleTimes = RuleTimes { lag_ms: 100_000, ..TIMES };
 
-    fn add<'l>(loads: &'l mut Records, name: &str, ms: u64) -> Option<&'l mut Load> {
-        let name = name_of(0, &Key::new(Default::default(), name.as_bytes(), 7));
-        loads.get_or_add(name, Rules::default().of_fetched(b""), Load::default, Moment::at(ms))
+    fn add<'l>(loads: &'l mut Records, name: &str, ms: u64) -> Option<&'l mut LoadRecord> {
+        let name = record_id(0, &Key::new(Default::default(), name.as_bytes(), 7));
+        loads.get_or_add(name, Rules::default().of_fetched(b""), LoadRecord::default, WrappingTime::at(ms))
     }
 
     #[test]
     fn too_many_keys_leave_a_gap_until_their_loads_have_ended() {
         let mut loads = Records::default();
         let add = |loads: &mut Records, name: String, ms| {
-            add(loads, &name, ms)?.note_nil(Moment::at(ms), Moment::at(ms));
+            add(loads, &name, ms)?.note_nil(WrappingTime::at(ms), WrappingTime::at(ms));
             Some(())
         };
         for index in 0..KEYS_MAX {
             assert_eq!(add(&mut loads, format!("k{index}"), 1000), Some(()));
         }
-        assert_eq!((loads.gap_ms(TIMES, Moment::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
-        assert_eq!(loads.gap_ms(TIMES, Moment::at(2500)), 2500);
+        assert_eq!((loads.gap_ms(TIMES, WrappingTime::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
+        assert_eq!(loads.gap_ms(TIMES, WrappingTime::at(2500)), 2500);
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
-        assert!(!loads.clean(Moment::at(7000)) && loads.by_key.len() == 1);
-        assert!(loads.clean(Moment::at(700_000)));
+        assert!(!loads.clean(WrappingTime::at(7000)) && loads.by_key.len() == 1);
+        assert!(loads.clean(WrappingTime::at(700_000)));
     }
 
     #[test]
     fn unknown_changes_leave_a_gap_of_lag_and_lease() {
-        let overflow = |loads: &mut Records, now: Moment| {
+        let overflow = |loads: &mut Records, now: WrappingTime| {
             for index in 0..KEYS_MAX {
                 add(loads, &index.to_string(), 500).unwrap().note_change(LAGGING, now);
             }
             assert!(add(loads, "loaded", 1000).is_some(), "changes make room for loads");
         };
-        let causes: [fn(&mut Records, Moment); 3] = [Records::note_gap, Records::note_flush, overflow];
+        let causes: [fn(&mut Records, WrappingTime); 3] = [Records::note_gap, Records::note_flush, overflow];
         for cause in causes {
-            let (mut loads, later) = (Records::default(), Moment::at(101_000));
-            cause(&mut loads, Moment::at(1000));
+            let (mut loads, later) = (Records::default(), WrappingTime::at(101_000));
+            cause(&mut loads, WrappingTime::at(1000));
             assert!(!loads.clean(later));
             assert_eq!([loads.gap_ms(LAGGING, later), loads.gap_ms(TIMES, later)], [3000, 0]);
         }
@@ -238,7 +247,7 @@ mod tests {
     fn full_of_absent_keys() -> Records {
         let mut loads = Records::default();
         for index in 0..KEYS_MAX {
-            add(&mut loads, &index.to_string(), 1000).unwrap().note_absent(Moment::at(3_600_000));
+            add(&mut loads, &index.to_string(), 1000).unwrap().note_absent(WrappingTime::at(3_600_000));
         }
         loads
     }
@@ -250,11 +259,11 @@ mod tests {
 
     #[test]
     fn only_a_few_shards_are_wide_at_a_time() {
-        let shards = WideShards::default();
+        let shards = EnlargedShards::default();
         let mut all: Vec<Records> = (0..=WIDE_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
         all.iter_mut().for_each(|loads| loads.widen_if_full(&shards));
         assert_eq!(all.iter().position(|loads| loads.keys_max() == KEYS_MAX), Some(WIDE_SHARDS_MAX));
-        all[0].clean(Moment::at(4_000_000));
+        all[0].clean(WrappingTime::at(4_000_000));
         all[WIDE_SHARDS_MAX].widen_if_full(&shards);
         assert_eq!(all[WIDE_SHARDS_MAX].keys_max(), WIDE_KEYS_MAX);
     }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    load::{Moment, SKEW_MS},
-    tally::{Pace, Report, Tally},
+    load::{SKEW_MS, WrappingTime},
+    tally::{LoadPercentiles, Report, RuleStats},
 };
 
 /// The longest `LEASE`.
@@ -67,8 +67,8 @@ impl Options {
 
     /// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved from the measured load times.
     #[must_use]
-    pub fn times(&self, pace: Pace) -> Times {
-        Times {
+    pub fn times(&self, pace: LoadPercentiles) -> RuleTimes {
+        RuleTimes {
             lease_ms: self.lease_ms.unwrap_or(pace.slow_ms.saturating_mul(2).clamp(AUTO_LEASE_MS_MIN, LEASE_MS_MAX)),
             wait_ms: self.wait_ms.unwrap_or(if pace.median_ms > AUTO_WAIT_MS { 0 } else { AUTO_WAIT_MS }),
             lag_ms: self.lag_ms,
@@ -77,14 +77,14 @@ impl Options {
 
     /// How long a client waits for its turn under `LOADS` (ms).
     #[must_use]
-    pub fn turn_ms(&self) -> u32 {
+    pub fn queue_wait_ms(&self) -> u32 {
         self.wait_ms.unwrap_or(AUTO_WAIT_MS)
     }
 }
 
 /// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct RuleTimes {
     /// `LEASE`: the time in which a client should load a value and SET it (ms).
     pub lease_ms: u32,
     /// `WAIT`: the longest time that a read waits for another client's load (ms).
@@ -93,9 +93,9 @@ pub struct Times {
     pub lag_ms: u32,
 }
 
-impl Times {
+impl RuleTimes {
     /// The time from which a new load is sure to see a change made at `changed`.
-    pub(super) fn settled(self, changed: Moment) -> Moment {
+    pub(super) fn change_visible_at(self, changed: WrappingTime) -> WrappingTime {
         changed.after_ms(self.lag_ms.max(SKEW_MS))
     }
 
@@ -115,7 +115,7 @@ pub struct Rule {
     /// How the rule protects its keys.
     pub options: Options,
     /// The rule's counters on this node.
-    pub tally: Arc<Tally>,
+    pub tally: Arc<RuleStats>,
     /// The index of the rule with the longest proper prefix of this rule's prefix.
     parent: Option<usize>,
 }
@@ -123,7 +123,7 @@ pub struct Rule {
 impl Rule {
     /// The rule's effective `LEASE`, `WAIT` and `LAG` on this node.
     #[must_use]
-    pub fn times(&self) -> Times {
+    pub fn times(&self) -> RuleTimes {
         self.options.times(self.tally.pace())
     }
 
@@ -139,7 +139,7 @@ impl Rule {
     /// The counters at this node.
     #[must_use]
     pub fn report(&self, now_ms: u64) -> Report {
-        self.tally.report(self.times(), Moment::at(now_ms))
+        self.tally.report(self.times(), WrappingTime::at(now_ms))
     }
 }
 
@@ -148,7 +148,7 @@ impl Rule {
 pub struct Rules {
     /// Sorted by prefix.
     rules: Vec<Rule>,
-    near_end_ms: u64,
+    due_window_ms: u64,
     /// The default rule for FETCH of keys that match no other rule.
     fallback: Rule,
 }
@@ -157,7 +157,7 @@ impl Default for Rules {
     fn default() -> Self {
         let options = Options { early_ms: 0, ..Options::default() };
         let fallback = Rule { prefix: Box::default(), options, tally: Arc::default(), parent: None };
-        Self { rules: Vec::new(), near_end_ms: 0, fallback }
+        Self { rules: Vec::new(), due_window_ms: 0, fallback }
     }
 }
 
@@ -181,19 +181,19 @@ impl Rules {
         for index in 1..rules.len() {
             rules[index].parent = longest_match(&rules[..index], &rules[index].prefix);
         }
-        let near_end_ms = |rule: &Rule| match rule.options {
+        let due_window_ms = |rule: &Rule| match rule.options {
             Options { lease_ms: Some(0), .. } => 0,
             Options { early_ms, .. } => early_ms.max(1),
         };
-        let near_end_ms = rules.iter().map(near_end_ms).max().unwrap_or(0).into();
-        Self { rules, near_end_ms, fallback: before.fallback.clone() }
+        let due_window_ms = rules.iter().map(due_window_ms).max().unwrap_or(0).into();
+        Self { rules, due_window_ms, fallback: before.fallback.clone() }
     }
 
     /// A key with more TTL left than this (ms) is not due under any rule.
     #[inline]
     #[must_use]
-    pub fn near_end_ms(&self) -> u64 {
-        self.near_end_ms
+    pub fn due_window_ms(&self) -> u64 {
+        self.due_window_ms
     }
 
     /// The rule with the longest prefix of the key, even if its `LEASE 0` turns the shield off.
@@ -284,13 +284,13 @@ mod tests {
         let rules =
             Rules::new([(b"page:"[..].into(), Options::default()), (b"page:lock:"[..].into(), off)], &Rules::default());
         assert!(rules.protecting(b"page:1").is_some() && rules.protecting(b"page:lock:1").is_none());
-        assert_eq!(Rules::new([(b"x"[..].into(), off)], &rules).near_end_ms(), 0);
+        assert_eq!(Rules::new([(b"x"[..].into(), off)], &rules).due_window_ms(), 0);
     }
 
     #[test]
     fn automatic_times_follow_the_loads_within_their_limits() {
-        let times =
-            [0, 100, 600, 8000, u32::MAX].map(|ms| Options::default().times(Pace { median_ms: ms, slow_ms: ms }));
+        let times = [0, 100, 600, 8000, u32::MAX]
+            .map(|ms| Options::default().times(LoadPercentiles { median_ms: ms, slow_ms: ms }));
         assert_eq!(times.map(|times| times.wait_ms), [100, 100, 0, 0, 0]);
         assert_eq!(times.map(|times| times.lease_ms), [3000, 3000, 3000, 16_000, LEASE_MS_MAX]);
     }

@@ -7,9 +7,9 @@
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use super::{
-    load::{Fill, Found, Load, Moment, Reader, Token, Verdict},
-    rules::{Options, Times},
-    tally::Pace,
+    load::{FillOutcome, KeyState, LoadRecord, Reader, Token, Verdict, WrappingTime},
+    rules::{Options, RuleTimes},
+    tally::LoadPercentiles,
 };
 
 const TTL_MS: u64 = 600_000;
@@ -57,7 +57,7 @@ enum Event {
         then_ms: u64,
         ticket: Option<Token>,
     },
-    Fill {
+    FillOutcome {
         value: u32,
         ticket: Option<Token>,
     },
@@ -81,7 +81,7 @@ struct Cached {
 struct World {
     random: fastrand::Rng,
     clients: Clients,
-    times: Times,
+    times: RuleTimes,
     /// Whether the store follows the rule, or is a plain cache.
     is_shielded: bool,
     now_ms: u64,
@@ -91,7 +91,7 @@ struct World {
     /// When the origin was changed.
     written_ms: Vec<u64>,
     cached: Option<Cached>,
-    load: Load,
+    load: LoadRecord,
     loads: u32,
     /// How often a possibly outdated value became due for a reload.
     doubts: u32,
@@ -107,7 +107,7 @@ struct Outcome {
 
 impl World {
     fn run(seed: u64, clients: Clients, is_shielded: bool) -> Outcome {
-        let pace = Pace { median_ms: clients.load_ms as u32, slow_ms: clients.load_ms_max };
+        let pace = LoadPercentiles { median_ms: clients.load_ms as u32, slow_ms: clients.load_ms_max };
         let times = Options { wait_ms: clients.wait_ms, lag_ms: clients.lag_ms, ..Options::default() }.times(pace);
         let writing_ms = u64::from(times.lease_ms) * 4 / 3;
         let settled_ms = writing_ms + 150 + u64::from(times.lag_ms + 3 * times.lease_ms);
@@ -123,7 +123,7 @@ impl World {
             origin: 0,
             written_ms: Vec::new(),
             cached: None,
-            load: Load::default(),
+            load: LoadRecord::default(),
             loads: 0,
         };
         // Writers do not overlap: no cache can know the order of two that SET.
@@ -162,8 +162,8 @@ impl World {
         (-average * (1.0 - self.random.f64()).ln()) as u64
     }
 
-    fn now(&self) -> Moment {
-        Moment::at(START_MS + self.now_ms)
+    fn now(&self) -> WrappingTime {
+        WrappingTime::at(START_MS + self.now_ms)
     }
 
     fn present(&self) -> Option<Cached> {
@@ -178,10 +178,10 @@ impl World {
             Event::ReadOrigin { then_ms, ticket } => {
                 let behind_ms = if self.clients.lag_ms > 0 && self.random.bool() { self.clients.lag_ms } else { 0 };
                 let value = self.written_ms.partition_point(|at_ms| at_ms + u64::from(behind_ms) <= self.now_ms) as u32;
-                self.schedule(self.now_ms + then_ms, Event::Fill { value, ticket });
+                self.schedule(self.now_ms + then_ms, Event::FillOutcome { value, ticket });
             }
-            Event::Fill { value, ticket: None } | Event::Set { value } => self.set(value),
-            Event::Fill { value, ticket: Some(token) } => {
+            Event::FillOutcome { value, ticket: None } | Event::Set { value } => self.set(value),
+            Event::FillOutcome { value, ticket: Some(token) } => {
                 match self.load.fill_with_token(token, self.times, self.now()) {
                     Some(fill) => self.store(value, fill),
                     None => _ = self.load.release(token),
@@ -204,15 +204,15 @@ impl World {
     fn get(&mut self) {
         let found = match self.present() {
             Some(Cached { is_in_doubt: false, .. }) => return,
-            Some(_) => Found::InDoubt,
+            Some(_) => KeyState::InDoubt,
             None if !self.is_shielded => return self.load(None),
-            None => Found::Nothing,
+            None => KeyState::Nothing,
         };
         let wait_ms = if self.random.f64() < self.clients.hurried { 0 } else { self.times.wait_ms };
         let reader = Reader { id: self.random.u32(1..20), wait_ms, blocks: true, has_token: self.clients.has_tokens };
         match self.load.read(found, reader, self.times, self.now(), || true) {
             Verdict::Lease => {
-                self.doubts += u32::from(found == Found::InDoubt);
+                self.doubts += u32::from(found == KeyState::InDoubt);
                 self.load(reader.has_token.then(|| self.load.token()));
             }
             Verdict::Nil if !reader.has_token => self.load(None),
@@ -240,7 +240,7 @@ impl World {
         self.store(value, fill);
     }
 
-    fn store(&mut self, value: u32, fill: Fill) {
+    fn store(&mut self, value: u32, fill: FillOutcome) {
         let is_in_doubt = self.is_shielded && fill.doubt_ms > 0;
         let life_ms = if is_in_doubt { self.times.life_in_doubt_ms(fill.doubt_ms) } else { TTL_MS };
         self.cached = Some(Cached { value, deadline_ms: self.now_ms + life_ms, is_in_doubt });

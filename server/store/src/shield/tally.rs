@@ -14,8 +14,8 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    load::{Lease, Moment},
-    rules::Times,
+    load::{Lease, WrappingTime},
+    rules::RuleTimes,
 };
 
 /// Only one hit in this many is counted, with this weight, to keep hits cheap.
@@ -30,7 +30,7 @@ const LOAD_SLACK_MS: u32 = 50;
 
 /// The state of one rule that all threads share.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct RuleStats {
     hits: AtomicU64,
     saved: AtomicU64,
     in_doubt: AtomicU64,
@@ -41,30 +41,30 @@ pub struct Tally {
     slow_ms: AtomicU32,
     /// Guards the leases. Locked when a load begins or ends, and while a shard is locked. No other lock is taken
     /// meanwhile.
-    loads: Mutex<Loads>,
+    loads: Mutex<Leases>,
 }
 
 /// The outstanding leases of a rule.
 #[derive(Debug, Default)]
-struct Loads {
+struct Leases {
     /// The number of leases granted at each moment, oldest first. Index 0 counts leases without a token, index 1 those
     /// with one.
-    given: [VecDeque<(Moment, u32)>; 2],
-    out: u32,
+    given: [VecDeque<(WrappingTime, u32)>; 2],
+    outstanding: u32,
     begun: u64,
     loaded: u64,
     times: LoadTimes,
     /// The 90th percentile of the load times (ms).
-    usual_ms: Option<u32>,
+    p90_ms: Option<u32>,
     /// Keys whose clients wait because of the `LOADS` limit, with the end of their wait.
     ///
     /// Bound: the waiting clients, and those that have stopped to wait within the last `WAIT`.
-    queue: VecDeque<(Moment, usize, Box<[u8]>)>,
+    queue: VecDeque<(WrappingTime, usize, Box<[u8]>)>,
 }
 
 /// How long recent loads have taken. 0: none was measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub struct LoadPercentiles {
     /// The median load time.
     pub median_ms: u32,
     /// The 99th percentile of the load times. With several loads, the slowest is always left out: a key that is missed,
@@ -114,7 +114,7 @@ pub struct Report {
 
 /// A guard that counts one waiting client until it is dropped.
 #[derive(Debug)]
-pub struct Wait(Arc<Tally>);
+pub struct Wait(Arc<RuleStats>);
 
 impl Wait {
     /// Counts a wait that has ended with nil.
@@ -129,7 +129,7 @@ impl Drop for Wait {
     }
 }
 
-impl Tally {
+impl RuleStats {
     /// Counts a sampled hit.
     pub(crate) fn count_sampled_hit(&self) {
         self.hits.fetch_add(HITS_SAMPLED, Relaxed);
@@ -151,16 +151,16 @@ impl Tally {
     }
 
     /// How long recent loads have taken.
-    pub(crate) fn pace(&self) -> Pace {
-        Pace { median_ms: self.median_ms.load(Relaxed), slow_ms: self.slow_ms.load(Relaxed) }
+    pub(crate) fn pace(&self) -> LoadPercentiles {
+        LoadPercentiles { median_ms: self.median_ms.load(Relaxed), slow_ms: self.slow_ms.load(Relaxed) }
     }
 
     /// Records how long a load has taken.
-    pub(crate) fn record_load(&self, load_ms: u32, now: Moment) {
+    pub(crate) fn record_load(&self, load_ms: u32, now: WrappingTime) {
         let loads = &mut *self.loads.lock();
         let times = &mut loads.times;
         times.record(load_ms, now);
-        loads.usual_ms = Some(times.percentile_ms(90));
+        loads.p90_ms = Some(times.percentile_ms(90));
         self.median_ms.store(times.percentile_ms(50), Relaxed);
         self.slow_ms.store(times.ranked_ms(times.total() * 99 / 100), Relaxed);
     }
@@ -173,10 +173,10 @@ impl Tally {
     }
 
     /// Grants a lease and returns `true`, unless `share` leases are already outstanding. A `share` of 0 means no limit.
-    pub(crate) fn begin_load(&self, share: u32, has_token: bool, lease_ms: u32, now: Moment) -> bool {
+    pub(crate) fn begin_load(&self, share: u32, has_token: bool, lease_ms: u32, now: WrappingTime) -> bool {
         let mut loads = self.loads.lock();
         loads.forget_expired(lease_ms, now);
-        if share > 0 && loads.out >= share {
+        if share > 0 && loads.outstanding >= share {
             return false;
         }
         let given = &mut loads.given[usize::from(has_token)];
@@ -184,13 +184,13 @@ impl Tally {
             Some((at, count)) if *at == now => *count += 1,
             _ => given.push_back((now, 1)),
         }
-        loads.out += 1;
+        loads.outstanding += 1;
         loads.begun += 1;
         true
     }
 
     /// Records that a lease has ended.
-    pub(crate) fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: Moment) {
+    pub(crate) fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: WrappingTime) {
         let loads = &mut *self.loads.lock();
         loads.forget_expired(lease_ms, now);
         // Also accept an earlier moment: a key's second lease within one ms carries a later timestamp than the one
@@ -198,7 +198,7 @@ impl Tally {
         let mut given = loads.given[usize::from(lease.has_token)].iter_mut().rev();
         if let Some((_, count)) = given.find(|(at, count)| !at.is_after(lease.given) && *count > 0) {
             *count -= 1;
-            loads.out -= 1;
+            loads.outstanding -= 1;
         }
         match end {
             LoadEnd::Loaded => loads.loaded += 1,
@@ -208,7 +208,7 @@ impl Tally {
     }
 
     /// Queues a key for the next free lease. Its wait ends at `until`.
-    pub(crate) fn queue(&self, db: usize, key: &[u8], until: Moment, now: Moment) {
+    pub(crate) fn queue(&self, db: usize, key: &[u8], until: WrappingTime, now: WrappingTime) {
         let queue = &mut self.loads.lock().queue;
         while queue.front().is_some_and(|(until, ..)| !until.is_after(now)) {
             queue.pop_front();
@@ -217,10 +217,10 @@ impl Tally {
     }
 
     /// Takes the key that has waited longest, if a lease is free for it.
-    pub(crate) fn next_queued(&self, share: u32, lease_ms: u32, now: Moment) -> Option<(usize, Box<[u8]>)> {
+    pub(crate) fn next_queued(&self, share: u32, lease_ms: u32, now: WrappingTime) -> Option<(usize, Box<[u8]>)> {
         let mut loads = self.loads.lock();
         loads.forget_expired(lease_ms, now);
-        while share == 0 || loads.out < share {
+        while share == 0 || loads.outstanding < share {
             let (until, db, key) = loads.queue.pop_front()?;
             if until.is_after(now) {
                 return Some((db, key));
@@ -230,7 +230,7 @@ impl Tally {
     }
 
     /// The counters.
-    pub(crate) fn report(&self, times: Times, now: Moment) -> Report {
+    pub(crate) fn report(&self, times: RuleTimes, now: WrappingTime) -> Report {
         let mut loads = self.loads.lock();
         loads.forget_expired(times.lease_ms, now);
         Report {
@@ -238,10 +238,10 @@ impl Tally {
             loads: loads.begun,
             saved: self.saved.load(Relaxed),
             unleased: self.unleased.load(Relaxed),
-            fruitless: loads.begun.saturating_sub(loads.loaded + u64::from(loads.out)),
+            fruitless: loads.begun.saturating_sub(loads.loaded + u64::from(loads.outstanding)),
             in_doubt: self.in_doubt.load(Relaxed),
             waiting: self.waiting.load(Relaxed),
-            loading: loads.out.into(),
+            loading: loads.outstanding.into(),
             load_p50_ms: loads.times.percentile_ms(50).into(),
             load_p99_ms: loads.times.percentile_ms(99).into(),
             lease_ms: times.lease_ms.into(),
@@ -250,14 +250,14 @@ impl Tally {
     }
 }
 
-impl Loads {
+impl Leases {
     /// Drops the leases that have timed out. A client without a token never reports that the origin has no value, so
     /// its lease times out after a typical load time.
-    fn forget_expired(&mut self, lease_ms: u32, now: Moment) {
-        let plain_ms = self.usual_ms.map_or(UNMEASURED_LOAD_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
+    fn forget_expired(&mut self, lease_ms: u32, now: WrappingTime) {
+        let plain_ms = self.p90_ms.map_or(UNMEASURED_LOAD_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
         for (given, lasts_ms) in self.given.iter_mut().zip([plain_ms, lease_ms]) {
             while let Some((_, count)) = given.pop_front_if(|(at, count)| *count == 0 || !at.is_within(lasts_ms, now)) {
-                self.out -= count;
+                self.outstanding -= count;
             }
         }
     }
@@ -279,17 +279,17 @@ const HALF_LIFE_MS: u32 = 3_600_000;
 struct LoadTimes {
     counts: [u32; BUCKETS],
     longest_ms: u32,
-    halved: Moment,
+    halved_at: WrappingTime,
 }
 
 impl Default for LoadTimes {
     fn default() -> Self {
-        Self { counts: [0; BUCKETS], longest_ms: 0, halved: Moment::default() }
+        Self { counts: [0; BUCKETS], longest_ms: 0, halved_at: WrappingTime::default() }
     }
 }
 
 impl LoadTimes {
-    fn record(&mut self, ms: u32, now: Moment) {
+    fn record(&mut self, ms: u32, now: WrappingTime) {
         let bucket = match ms.checked_ilog2() {
             Some(exponent) if exponent >= SUB_BITS => {
                 let sub = (ms >> (exponent - SUB_BITS)) & (SUB - 1);
@@ -297,9 +297,9 @@ impl LoadTimes {
             }
             _ => ms,
         };
-        if self.total() >= SAMPLES_MAX || !self.halved.is_within(HALF_LIFE_MS, now) {
+        if self.total() >= SAMPLES_MAX || !self.halved_at.is_within(HALF_LIFE_MS, now) {
             self.counts.iter_mut().for_each(|count| *count /= 2);
-            self.halved = now;
+            self.halved_at = now;
         }
         self.counts[bucket as usize] += 1;
         self.longest_ms = self.longest_ms.max(ms);
@@ -335,29 +335,29 @@ mod tests {
 
     const LEASE_MS: u32 = 3000;
 
-    fn at(ms: u64) -> Moment {
-        Moment::at(1_700_000_000_000 + ms)
+    fn at(ms: u64) -> WrappingTime {
+        WrappingTime::at(1_700_000_000_000 + ms)
     }
 
-    fn end(tally: &Tally, given_ms: u64, now_ms: u64) {
+    fn end(tally: &RuleStats, given_ms: u64, now_ms: u64) {
         tally.end_load(Lease { given: at(given_ms), has_token: true }, LoadEnd::Loaded, LEASE_MS, at(now_ms));
     }
 
     #[test]
     fn leases_are_limited_until_one_ends_or_expires() {
-        let tally = Tally::default();
+        let tally = RuleStats::default();
         let begin = |ms| tally.begin_load(2, true, LEASE_MS, at(ms));
         assert!(begin(0) && begin(0) && !begin(10));
         end(&tally, 0, 50);
         assert!(begin(50) && !begin(60));
         assert!(begin(3000), "the first lease has expired");
-        let report = tally.report(Times { lease_ms: LEASE_MS, ..Times::default() }, at(3000));
+        let report = tally.report(RuleTimes { lease_ms: LEASE_MS, ..RuleTimes::default() }, at(3000));
         assert_eq!((report.loads, report.fruitless, report.loading), (4, 1, 2));
     }
 
     #[test]
     fn lease_without_a_token_counts_for_as_long_as_a_load_takes() {
-        let tally = Tally::default();
+        let tally = RuleStats::default();
         tally.record_load(5, at(0));
         let begin = |ms| tally.begin_load(1, false, LEASE_MS, at(ms));
         assert!(begin(0) && !begin(54) && begin(55));
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn lease_that_has_expired_ends_only_once() {
-        let tally = Tally::default();
+        let tally = RuleStats::default();
         let begin = |ms| tally.begin_load(1, true, LEASE_MS, at(ms));
         assert!(begin(0) && begin(4000));
         end(&tally, 0, 4001);
@@ -374,7 +374,7 @@ mod tests {
 
     #[test]
     fn keys_wait_in_order_for_a_free_lease() {
-        let tally = Tally::default();
+        let tally = RuleStats::default();
         assert!(tally.begin_load(1, true, LEASE_MS, at(0)));
         tally.queue(0, b"late", at(100), at(1));
         tally.queue(1, b"a", at(500), at(1));
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn slow_loads_count_only_if_they_are_no_exception() {
         for (quick, slow, slow_ms) in [(1000, 1, 5), (1000, 10, 5), (3, 1, 5), (0, 1, 31_000), (900, 20, 31_000)] {
-            let tally = Tally::default();
+            let tally = RuleStats::default();
             (0..quick).for_each(|_| tally.record_load(5, at(0)));
             (0..slow).for_each(|_| tally.record_load(31_000, at(0)));
             assert_eq!(tally.pace().slow_ms, slow_ms, "{quick} {slow}");

@@ -44,7 +44,7 @@ pub fn lower_thread_priority() {
 ///
 /// # Errors
 /// The system's error.
-pub fn limit_silence(socket: &Socket, limit: Duration) -> io::Result<()> {
+pub fn set_user_timeout(socket: &Socket, limit: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(limit))
 }
 

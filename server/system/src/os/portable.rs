@@ -30,7 +30,7 @@ pub fn allow_huge_pages(_are_allowed: bool) -> bool {
 ///
 /// # Errors
 /// None.
-pub fn limit_silence(_socket: &Socket, _limit: Duration) -> io::Result<()> {
+pub fn set_user_timeout(_socket: &Socket, _limit: Duration) -> io::Result<()> {
     Ok(())
 }
 

@@ -202,7 +202,7 @@ impl World {
             policy: config.policy,
             has_departed: false,
             witnesses: &self.nodes[at].witnesses.clone(),
-            is_heir: self.planned(config, at)[0] == me,
+            is_planned_owner: self.planned(config, at)[0] == me,
             is_whole_database: config.is_whole_database,
             held: At(&self.nodes[at].storage, now).held(0),
         };
@@ -214,7 +214,10 @@ impl World {
         if !node.slot.lacks_proof() {
             node.witnesses = Witnesses::default();
         }
-        assert!(node.row.is_sound() && (node.row == before || supersedes(&node.row, &before)), "{before:?} {node:?}");
+        assert!(
+            node.row.is_well_formed() && (node.row == before || supersedes(&node.row, &before)),
+            "{before:?} {node:?}"
+        );
         if is_timer && before.owner != node.row.owner {
             // Holders that did not answer in time have become learners, and count as faulty.
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
@@ -405,14 +408,15 @@ impl World {
         let (number, mut sent) = (self.now() as u8 + 1, Vec::new());
         let (value, row) = (is_set.then_some(number), self.nodes[executor].row.clone());
         self.nodes[executor].storage.write(value, number.into(), &mut sent);
-        let is_heir = |node: &usize| row.names(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
+        let is_planned_owner =
+            |node: &usize| row.names(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
         let knowing = (0..self.nodes.len()).filter(|node| has(self.nodes[*node].sees, executor));
         self.writes.push(Write {
             value,
             executor,
             at: self.nodes[executor].storage.at(),
             firm: row.claim.firm,
-            heirs: (0..self.nodes.len()).filter(is_heir).fold(0, |nodes, node| nodes | 1 << node),
+            heirs: (0..self.nodes.len()).filter(is_planned_owner).fold(0, |nodes, node| nodes | 1 << node),
             sleepers: self.frozen & !self.nodes[executor].sees & knowing.fold(0, |nodes, node| nodes | 1 << node),
             witnesses: 1 << executor,
             acknowledged: (config.write_acks == 0).then_some(number),

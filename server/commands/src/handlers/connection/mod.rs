@@ -195,7 +195,7 @@ fn ping(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 2 {
         return Err(CommandError::Arity("ping".into()));
     }
-    if ctx.session.is_listening_only() {
+    if ctx.session.is_resp2_subscriber() {
         // A RESP2 client with subscriptions expects only messages, so the reply has the form of a message.
         ctx.reply.array(2);
         ctx.reply.bulk(b"pong");

@@ -17,7 +17,7 @@ use rondache_request::{
 };
 use rondache_store::{
     entry::{ACCESS_MAX, EntryRef, Value},
-    keyspace::Taken,
+    keyspace::OwnedValue,
     lfu,
     observer::EventClass,
     string::{LongString, StringRef},
@@ -154,10 +154,10 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     ctx.check_growth(&to, 0, object.map_or(0, |entry| entry.plain_memory_usage()))?;
     let source = ctx.ks.read(&from).map(|entry| {
         let value = match entry.value() {
-            Value::String(StringRef::Long(string)) => Taken::String(string.clone()),
-            Value::String(string) => Taken::String(Arc::new(LongString::copied(&string.joined()))),
-            Value::Object(object) => Taken::Object(object.clone()),
-            Value::Flat(flat) => Taken::Object(flat.to_object()),
+            Value::String(StringRef::Long(string)) => OwnedValue::String(string.clone()),
+            Value::String(string) => OwnedValue::String(Arc::new(LongString::copied(&string.joined()))),
+            Value::Object(object) => OwnedValue::Object(object.clone()),
+            Value::Flat(flat) => OwnedValue::Object(flat.to_object()),
         };
         (value, entry.deadline_ms())
     });

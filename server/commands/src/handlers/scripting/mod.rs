@@ -15,7 +15,7 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 use rondache_script::{
-    Kind, RestorePolicy, Texts, engine,
+    Kind, RestorePolicy, ScriptCache, engine,
     flags::{ScriptFlags, read_first_line},
     hex, parse_digest,
 };
@@ -67,7 +67,7 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let scripts = &ctx.node.scripts;
     match subcommand(ctx.spec, args)?.name {
         "load" => {
-            if scripts.texts.find(&Texts::digest_of(args.get(2))).is_none() {
+            if scripts.texts.find(&ScriptCache::digest_of(args.get(2))).is_none() {
                 check_code_share(ctx)?;
             }
             let digest = load_script(ctx.node, args.get(2))?;

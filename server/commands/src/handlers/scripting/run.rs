@@ -8,7 +8,7 @@
 //! - If a script uses an undeclared key for the first time and has not written anything yet, it starts again with all
 //!   shards locked.
 //! - If it has already written, it waits for the missing shard. Commands that hold several shards wait only briefly for
-//!   another one (`store/keyspace/locks.rs`). So a deadlock needs two such scripts. It ends after `LATE_WAIT`, when
+//!   another one (`store/keyspace/locks.rs`). So a deadlock needs two such scripts. It ends after `UNDECLARED_SHARD_WAIT`, when
 //!   one of them fails.
 
 use std::{
@@ -34,12 +34,12 @@ use rondache_request::{
 };
 use rondache_script::{
     busy::{Kind, Overdue},
-    convert::{ResultWriter, Unwritable},
+    convert::{ResultWriteError, ResultWriter},
     engine::{Ended, Engine, text_of, with_engine},
     flags::{ScriptFlags, read_first_line},
     functions::{Library, RestorePolicy},
     host::{Host, Step, during},
-    texts::{Digest, Reach, Script, SharedReach, Texts, parse_digest},
+    texts::{Digest, KeyUsage, Script, ScriptCache, SharedKeyUsage, parse_digest},
 };
 use rondache_store::{
     SHARDS,
@@ -53,7 +53,7 @@ use crate::handlers::{
 };
 
 /// How long a script that has already written waits for the shard of an undeclared key.
-const LATE_WAIT: Duration = Duration::from_secs(1);
+const UNDECLARED_SHARD_WAIT: Duration = Duration::from_secs(1);
 
 /// The time limit for running a library's code while it is loaded.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
@@ -104,7 +104,7 @@ struct Run<'r, 'c, 's> {
     /// halfway.
     has_written_kept: bool,
     /// Whether the script has used keys that were not declared.
-    went_beyond: bool,
+    used_undeclared_keys: bool,
     /// The caller's database.
     db: usize,
     /// The reason why a cluster refuses, or would refuse, this script.
@@ -165,7 +165,7 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
 fn show_to_monitors(ctx: &Ctx<'_, '_>, args: &Args<'_>) {
     // Monitors must see the script's command before the commands that it calls.
     if ctx.node.hub.has_monitors() {
-        ctx.node.show_nested(ctx.session, ctx.spec, args);
+        ctx.node.monitor_script_command(ctx.session, ctx.spec, args);
     }
 }
 
@@ -178,14 +178,14 @@ fn numkeys(args: &Args<'_>, refusal: CommandError) -> Result<usize, CommandError
     Ok(numkeys)
 }
 
-fn find(engine: &Engine, texts: &Texts, digest: &[u8]) -> Result<Arc<Script>, CommandError> {
+fn find(engine: &Engine, texts: &ScriptCache, digest: &[u8]) -> Result<Arc<Script>, CommandError> {
     let digest = parse_digest(digest).ok_or(NO_SCRIPT)?;
     engine.compiled(&digest, texts).or_else(|| texts.find(&digest)).ok_or(NO_SCRIPT)
 }
 
 /// Returns the script with this text. Adds it to the known scripts if it is new and compiles.
-fn know(engine: &Engine, texts: &Texts, text: &[u8], is_loaded: bool) -> Result<Arc<Script>, CommandError> {
-    let digest = Texts::digest_of(text);
+fn know(engine: &Engine, texts: &ScriptCache, text: &[u8], is_loaded: bool) -> Result<Arc<Script>, CommandError> {
+    let digest = ScriptCache::digest_of(text);
     if let Some(script) = engine.compiled(&digest, texts).or_else(|| texts.find(&digest)).filter(|_| !is_loaded) {
         return Ok(script);
     }
@@ -265,7 +265,7 @@ struct Callee<'p> {
     flags: ScriptFlags,
     /// Whether the calling command permits only reads.
     reads_only: bool,
-    reach: &'p SharedReach,
+    reach: &'p SharedKeyUsage,
 }
 
 impl Callee<'_> {
@@ -313,7 +313,7 @@ fn run(
     let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
     let is_clustered = ctx.is_clustered();
-    if !is_clustered && callee.reach.get() != Reach::Declared {
+    if !is_clustered && callee.reach.get() != KeyUsage::Declared {
         hold_all(ctx)?;
     }
     let (db, reply_from) = (ctx.session.db, ctx.reply.len());
@@ -331,7 +331,7 @@ fn run(
         has_called: false,
         has_written: false,
         has_written_kept: false,
-        went_beyond: false,
+        used_undeclared_keys: false,
         db,
         obstacle: (numkeys > 1 && keys().min() != keys().max()).then_some(Cause::SeveralSlots),
         stop: None,
@@ -374,7 +374,7 @@ fn run(
 /// # Errors
 /// Another script has held a shard for too long.
 fn hold_all(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    ctx.ks.lock(Shards::All).map_err(|Busy| ctx.node.scripts.busy.refusal_of_shard())
+    ctx.ks.lock(Shards::All).map_err(|Busy| ctx.node.scripts.busy.shard_busy_error())
 }
 
 /// Restores the client's database. The script may have called SELECT.
@@ -426,16 +426,16 @@ impl Run<'_, '_, '_> {
         let mut goes_on = || self.look() == Step::GoOn;
         let mut writer =
             ResultWriter { names: &engine.names, reply: &mut reply, reads, goes_on: &mut goes_on, written: 0 };
-        let written = if has_room { writer.write(value, 0) } else { Err(Unwritable::TooLarge) };
+        let written = if has_room { writer.write(value, 0) } else { Err(ResultWriteError::TooLarge) };
         let text = match (written, self.stop) {
             (Ok(()), _) => {
                 self.ctx.reply.raw(&out);
                 return None;
             }
             (_, Some(stop)) => return Some((self.describe_stop(stop), false)),
-            (Err(Unwritable::TooLarge), None) => CommandError::ReplyTooLarge.to_string(),
-            (Err(Unwritable::Stopped), None) => "ERR the script was ended".to_owned(),
-            (Err(Unwritable::Lua(error)), None) => format!("ERR {error}"),
+            (Err(ResultWriteError::TooLarge), None) => CommandError::ReplyTooLarge.to_string(),
+            (Err(ResultWriteError::Stopped), None) => "ERR the script was ended".to_owned(),
+            (Err(ResultWriteError::Lua(error)), None) => format!("ERR {error}"),
         };
         Some((text.into_bytes(), false))
     }
@@ -444,18 +444,18 @@ impl Run<'_, '_, '_> {
         let text = match stop {
             Stop::Killed => self.kind.killed(),
             Stop::Shutdown => "ERR the script was ended: the node shuts down",
-            Stop::Busy => return self.ctx.node.scripts.busy.refusal_of_shard().to_string().into_bytes(),
+            Stop::Busy => return self.ctx.node.scripts.busy.shard_busy_error().to_string().into_bytes(),
             Stop::Widen => "ERR the script used other keys each time that it ran",
         };
         format!("{text} script: {}", (self.name)()).into_bytes()
     }
 
     /// Records which keys the script has used, and that it no longer runs.
-    fn end(&mut self, reach: &SharedReach) {
-        if self.went_beyond {
-            reach.note(Reach::Beyond);
-        } else if self.stop.is_none() && !self.is_clustered && reach.get() == Reach::Unknown {
-            reach.note(Reach::Declared);
+    fn end(&mut self, reach: &SharedKeyUsage) {
+        if self.used_undeclared_keys {
+            reach.note(KeyUsage::Beyond);
+        } else if self.stop.is_none() && !self.is_clustered && reach.get() == KeyUsage::Unknown {
+            reach.note(KeyUsage::Declared);
         }
         if let Some(overdue) = self.overdue.take() {
             let node = self.ctx.node;
@@ -577,7 +577,7 @@ impl Run<'_, '_, '_> {
         if self.declared.binary_search(&shard).is_ok() {
             return Ok(());
         }
-        self.went_beyond = true;
+        self.used_undeclared_keys = true;
         if self.ctx.ks.holds(shard) {
             return Ok(());
         }
@@ -595,7 +595,7 @@ impl Run<'_, '_, '_> {
                 if spec.reaches_whole_database() { ". Use a whole database (by default 8 to 15)" } else { "" }
             )));
         }
-        self.went_beyond = true;
+        self.used_undeclared_keys = true;
         if self.ctx.ks.holds_all() { Ok(()) } else { self.widen(0..SHARDS) }
     }
 
@@ -609,7 +609,7 @@ impl Run<'_, '_, '_> {
             self.stop = Some(Stop::Widen);
             return Err(refuse("ERR the script begins again"));
         }
-        let deadline = Instant::now() + LATE_WAIT;
+        let deadline = Instant::now() + UNDECLARED_SHARD_WAIT;
         match shards.all(|shard| self.ctx.ks.hold_also(shard, deadline)) {
             true => Ok(()),
             false => {
@@ -622,7 +622,7 @@ impl Run<'_, '_, '_> {
 impl Run<'_, '_, '_> {
     /// Whether shutdown may abort the script now. A script that has written gets until the shutdown timeout, because a
     /// snapshot must not contain only some of its writes.
-    fn ends_with_node(&self) -> bool {
+    fn may_abort_for_shutdown(&self) -> bool {
         let saves = &mut self.ctx.node.snapshots.state.lock().saves_at_end;
         if !self.has_written || *saves == Some(false) {
             return true;
@@ -673,7 +673,7 @@ impl Host for Run<'_, '_, '_> {
         if self.stop.is_some() {
             return Step::Stop;
         }
-        if self.ctx.node.shutdown.is_cancelled() && self.ends_with_node() {
+        if self.ctx.node.shutdown.is_cancelled() && self.may_abort_for_shutdown() {
             self.stop = Some(Stop::Shutdown);
             return Step::Stop;
         }

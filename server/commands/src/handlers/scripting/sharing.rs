@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rondache_node::{Node, peers::catalog::Kind};
 use rondache_request::error::CommandError;
-use rondache_script::{Texts, flags::read_first_line, parse_digest};
+use rondache_script::{ScriptCache, flags::read_first_line, parse_digest};
 
 use super::run::load_libraries;
 
@@ -32,7 +32,7 @@ fn apply(node: &Node, kind: Kind, name: &str, text: Option<&[u8]>) -> Result<(),
         (Kind::Library, None) => _ = node.scripts.libraries.delete(name.as_bytes()),
         (_, Some(text)) => {
             let (flags, code_at) = read_first_line(text)?;
-            node.scripts.texts.add(Texts::digest_of(text), text, flags, code_at, true);
+            node.scripts.texts.add(ScriptCache::digest_of(text), text, flags, code_at, true);
         }
         (_, None) => parse_digest(name.as_bytes()).iter().for_each(|digest| node.scripts.texts.remove(digest)),
     }

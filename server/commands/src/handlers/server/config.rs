@@ -115,7 +115,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         if parameter.name == "appendonly" {
             logging::warn_of_append_only(&ctx.node.settings.load());
         }
-        if parameter.is_set_in_vain(&ctx.node.settings.load()) {
+        if parameter.is_set_without_effect(&ctx.node.settings.load()) {
             logging::warn_without_effect(&[parameter.name]);
         }
     }
@@ -141,7 +141,7 @@ fn audit(ctx: &Ctx<'_, '_>, parameter: &Parameter, value: &str) {
 
 /// Informs the cluster about changes of settings that it shares, and of others that it uses.
 fn notify_cluster(ctx: &Ctx<'_, '_>, changes: &[Change<'_>]) {
-    let shared = changes.iter().filter(|(parameter, ..)| parameter.is_of_cluster);
+    let shared = changes.iter().filter(|(parameter, ..)| parameter.is_cluster_wide);
     let items: Vec<_> = shared.map(|(parameter, ..)| (Kind::Setting, parameter.name.to_owned())).collect();
     ctx.node.cluster.catalog.note(&items, &ctx.node.settings);
     ctx.node.cluster.control.note_own_change();

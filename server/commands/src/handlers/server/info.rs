@@ -19,7 +19,7 @@ use tikv_jemalloc_ctl::{epoch, stats};
 use crate::handlers::{
     ctx::Ctx,
     shield::rules::fields,
-    topology::{copiers, master_of},
+    topology::{master_of, replica_members},
 };
 
 /// Writes one section.
@@ -268,7 +268,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("compression_ratio", format_args!("{:.2}", ratio(savings.plain_bytes, savings.stored_bytes).max(1.0)));
     report.field("compression_dictionaries", savings.dictionaries);
     report.field("compression_behind", u8::from(ctx.node.memory.is_compression_behind()));
-    let (pending, freed) = ctx.node.memory.keys_in_background();
+    let (pending, freed) = ctx.node.memory.lazy_free_counts();
     report.field("lazyfree_pending_objects", pending);
     report.field("lazyfreed_objects", freed);
 }
@@ -382,7 +382,7 @@ fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 /// Writes the replication section: this node's role and its replicas.
 fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     let status = ctx.node.cluster_status();
-    let copiers = copiers(&status);
+    let replica_members = replica_members(&status);
     match master_of(ctx, &status) {
         Some(master) => {
             report.field("role", "slave");
@@ -392,8 +392,8 @@ fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
         }
         None => report.field("role", "master"),
     }
-    report.field("connected_slaves", copiers.len());
-    for (index, member) in copiers.iter().enumerate() {
+    report.field("connected_slaves", replica_members.len());
+    for (index, member) in replica_members.iter().enumerate() {
         let addr = member.addrs.client;
         let lag_s = member.lag_ms.unwrap_or(0) / 1000;
         report.line(format_args!(

@@ -22,7 +22,7 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     ctx.node.check_may_save()?;
     let (snapshots, client) = (&ctx.node.snapshots, ctx.session.client.id);
-    if snapshots.state.lock().is_saving_without(client) {
+    if snapshots.state.lock().is_saving_for_others(client) {
         return Err(CommandError::err("Background save already in progress"));
     }
     if ctx.waiting.is_atomic() {

@@ -128,7 +128,7 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let absent_ms = match args.len() {
         3 if args.is(2, "ALL") => {
-            ctx.ks.release_all(&key);
+            ctx.ks.invalidate_key(&key);
             ctx.reply.integer(1);
             return Ok(());
         }

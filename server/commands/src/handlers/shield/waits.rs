@@ -51,7 +51,7 @@ impl Ctx<'_, '_> {
             keys: vec![key.bytes.into()],
             timeout_ms: Some(u64::from(wait_ms).min(self.load_wait_ms_max())),
             on_timeout,
-            needs_keys: true,
+            wakes_on_delete: true,
             resolved: None,
             load: self.ks.begin_wait(key),
             until: None,
@@ -83,7 +83,7 @@ impl Ctx<'_, '_> {
     /// Reports a finished command to the shield. A client that has found a key missing may load it, and a write of a
     /// hash may be the end of such a load. A client that has found a key may rely on its value.
     #[inline]
-    pub(crate) fn tell_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
+    pub(crate) fn report_to_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
         let has_missed = self.ks.take_missed();
         let is_read = || self.spec.flags & (Flags::READONLY | Flags::SHIELDED) == Flags::READONLY;
         match self.spec.group {

@@ -118,7 +118,7 @@ struct Claim<'g> {
 
 impl<'g> Claim<'g> {
     fn begin(group: &'g mut Group, consumer: &[u8], now_ms: u64) -> Self {
-        let (consumer, is_new) = group.enlist(consumer, now_ms);
+        let (consumer, is_new) = group.find_or_add_consumer(consumer, now_ms);
         Self { group, consumer, is_new, now_ms, changes: 0 }
     }
 

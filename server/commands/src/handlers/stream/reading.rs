@@ -154,7 +154,7 @@ impl<'a> Request<'a> {
         while at < args.len() && request.keys.is_empty() {
             let behind = args.len() - at - 1;
             if args.is(at, "block") && behind > 0 {
-                request.timeout_ms = Some(timeout::whole_timeout_ms(args, at + 1, now_ms)?);
+                request.timeout_ms = Some(timeout::integer_timeout_ms(args, at + 1, now_ms)?);
                 at += 2;
             } else if args.is(at, "count") && behind > 0 {
                 // 0 means no limit.
@@ -201,7 +201,7 @@ impl<'a> Request<'a> {
             timeout_ms,
             on_timeout: TimeoutReply::NullArray,
             // A consumer whose group is gone gets an error.
-            needs_keys: self.is_group,
+            wakes_on_delete: self.is_group,
             resolved,
             load: None,
             until: None,
@@ -226,7 +226,7 @@ impl<'a> Request<'a> {
             Wanted::New => !is_behind_others && log.last_entry().is_some_and(|last| last > group.last_id),
             Wanted::Pending(_) => true,
         };
-        let (consumer, is_new) = group.enlist(self.consumer, now_ms);
+        let (consumer, is_new) = group.find_or_add_consumer(self.consumer, now_ms);
         let mut read = Read::default();
         if is_served {
             reply_name(&mut ctx.reply, key);

@@ -90,7 +90,7 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 #[inline(always)]
 fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
     let found = ctx.ks.read(key);
-    if ctx.ks.is_shield_concerned(key, found) {
+    if ctx.ks.may_shield_change_reply(key, found) {
         return protected::get(ctx, key);
     }
     match found.map(|entry| entry.value().as_string().ok_or(WrongType)).transpose()? {
@@ -138,7 +138,7 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     };
     if expiry.is_some_and(|expiry| ctx.deadline_ms(expiry) <= ctx.now_ms()) {
         reply_old(ctx, &key)?;
-        ctx.delete_as_past(&key);
+        ctx.delete_as_expired(&key);
         return Ok(());
     }
     let has_value = reply_string(ctx, &key)?;
@@ -151,7 +151,7 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.expire_at(&key, deadline_ms);
     } else if matches!(change, TtlChange::Persist)
         && old_deadline_ms.is_some()
-        && ctx.ks.admitted_deadline_ms(&key, None).is_none()
+        && ctx.ks.allowed_deadline_ms(&key, None).is_none()
     {
         ctx.ks.set_deadline(&key, None);
         ctx.changed(&key, EventClass::GENERIC, "persist");

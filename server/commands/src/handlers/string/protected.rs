@@ -6,7 +6,7 @@ use rondache_store::{
     key::Key,
     keyspace::{
         Ttl,
-        shielded::{Protected, Writer},
+        shielded::{ShieldedTtl, Writer},
     },
     object::WrongType,
     observer::EventClass,
@@ -90,8 +90,8 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
 
 /// Stores an argument as the shield has decided. Replicas get the final deadline and the marks, so that they mean the same
 /// after a failover.
-pub(crate) fn store_as(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index: usize, protected: Protected) {
-    let Protected { ttl, marks } = protected;
+pub(crate) fn store_as(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index: usize, protected: ShieldedTtl) {
+    let ShieldedTtl { ttl, marks } = protected;
     put_argument(ctx, key, args, index, ttl);
     ctx.ks.mark(key, marks);
     ctx.changed(key, EventClass::STRING, "set");

@@ -221,7 +221,7 @@ fn put_with_deadline(
     adds: bool,
 ) {
     if deadline_ms <= ctx.now_ms() {
-        ctx.delete_as_past(key);
+        ctx.delete_as_expired(key);
     } else {
         store(ctx, key, args, index, Ttl::At(deadline_ms), adds);
     }

@@ -19,7 +19,7 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 
-pub(super) use self::{replicas::master_of, slots::copiers};
+pub(super) use self::{replicas::master_of, slots::replica_members};
 use super::{
     ctx::{Ctx, HandlerList},
     help, subcommand, unknown_subcommand,

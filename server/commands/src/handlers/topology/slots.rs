@@ -264,12 +264,12 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
         ctx.reply.integer(0);
         return Ok(());
     }
-    let copiers = copiers(&status);
+    let replica_members = replica_members(&status);
     ctx.reply.array(3);
     ctx.reply.bulk(b"master");
     ctx.reply.integer(0);
-    ctx.reply.array(copiers.len());
-    for member in copiers {
+    ctx.reply.array(replica_members.len());
+    for member in replica_members {
         ctx.reply.array(3);
         ctx.reply.bulk(member.addrs.client.ip().to_string().as_bytes());
         ctx.reply.bulk_integer(i64::from(member.addrs.client.port()));
@@ -280,7 +280,7 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// Live members that replicate slots of this node. Clients pass their number to WAIT, so the list is cut to the number
 /// of replicas that every slot has.
-pub(in crate::handlers) fn copiers(status: &ClusterStatus) -> Vec<&MemberStatus> {
+pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&MemberStatus> {
     let mut places: Vec<u16> = status
         .ranges
         .iter()

@@ -14,7 +14,7 @@ use rondache_store::{
     util::glob,
 };
 
-use super::{Live, Shared};
+use super::{HubContext, SharedMessage};
 use crate::clients::client::Client;
 
 /// Kinds of subscription.
@@ -70,11 +70,11 @@ pub struct Channels {
     patterns_len: AtomicUsize,
     /// The number of plain channels with subscribers.
     plain_len: AtomicUsize,
-    live: Arc<Live>,
+    live: Arc<HubContext>,
 }
 
 impl Channels {
-    pub(super) fn new(live: Arc<Live>) -> Self {
+    pub(super) fn new(live: Arc<HubContext>) -> Self {
         Self {
             plain: DashMap::new(),
             shard: DashMap::new(),
@@ -171,14 +171,14 @@ impl Channels {
         self.publish_where(channel, message, |client| !client.is_redirecting.load(Ordering::Relaxed))
     }
 
-    fn publish_where(&self, channel: &[u8], message: &[u8], is_meant: fn(&Client) -> bool) -> usize {
+    fn publish_where(&self, channel: &[u8], message: &[u8], is_receiver: fn(&Client) -> bool) -> usize {
         let mut sent = 0;
         if self.plain_len.load(Ordering::Relaxed) > 0 {
             let write = |reply: &mut ReplyWriter<'_>| write_message(reply, "message", channel, message);
-            sent += self.send(&self.plain, channel, is_meant, write);
+            sent += self.send(&self.plain, channel, is_receiver, write);
         }
         if self.patterns_len.load(Ordering::Relaxed) > 0 {
-            sent += self.publish_to_patterns(channel, message, is_meant);
+            sent += self.publish_to_patterns(channel, message, is_receiver);
         }
         sent
     }
@@ -192,34 +192,34 @@ impl Channels {
         &self,
         registry: &DashMap<Box<[u8]>, Subscribers>,
         channel: &[u8],
-        is_meant: fn(&Client) -> bool,
+        is_receiver: fn(&Client) -> bool,
         write: impl Fn(&mut ReplyWriter<'_>),
     ) -> usize {
         let limit = self.live.push_limit();
         // Locked for writing, although nothing changes, so that all subscribers get the messages in the same order.
         let Some(subscribers) = registry.get_mut(channel) else { return 0 };
-        let mut message = Shared::new(write);
+        let mut message = SharedMessage::new(write);
         let mut sent = 0;
-        for client in subscribers.values().filter(|client| is_meant(client)) {
+        for client in subscribers.values().filter(|client| is_receiver(client)) {
             client.mailbox.push(message.encoded_for(client, &self.live), &limit);
             sent += 1;
         }
         sent
     }
 
-    fn publish_to_patterns(&self, channel: &[u8], message: &[u8], is_meant: fn(&Client) -> bool) -> usize {
+    fn publish_to_patterns(&self, channel: &[u8], message: &[u8], is_receiver: fn(&Client) -> bool) -> usize {
         let limit = self.live.push_limit();
         let mut sent = 0;
         let patterns = self.patterns.lock();
         for (pattern, subscribers) in patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel, false)) {
-            let mut shared = Shared::new(|reply| {
+            let mut shared = SharedMessage::new(|reply| {
                 reply.push(4);
                 reply.bulk(b"pmessage");
                 reply.bulk(pattern);
                 reply.bulk(channel);
                 reply.bulk(message);
             });
-            for client in subscribers.values().filter(|client| is_meant(client)) {
+            for client in subscribers.values().filter(|client| is_receiver(client)) {
                 client.mailbox.push(shared.encoded_for(client, &self.live), &limit);
                 sent += 1;
             }

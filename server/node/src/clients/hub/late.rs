@@ -17,7 +17,7 @@ const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bound: one reply per waiting client, one frame per waiting batch of the other node, and `INVALIDATIONS_BYTES_MAX`.
 /// No other lock is taken while this one is held; shards may be locked already.
 #[derive(Debug, Default)]
-pub struct Late(Mutex<Queue>);
+pub struct LateFrames(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -26,7 +26,7 @@ struct Queue {
     waker: Option<Waker>,
 }
 
-impl Late {
+impl LateFrames {
     /// Moves the waiting frames to `out`, and registers the task to be woken for more.
     pub fn take(&self, cx: &Context<'_>, out: &mut Vec<u8>) {
         let mut queue = self.0.lock();
@@ -103,7 +103,7 @@ pub fn write_invalidation(stale: Invalidation<'_>, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn told(late: &Late) -> Vec<Vec<u8>> {
+    fn told(late: &LateFrames) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         late.take(&Context::from_waker(Waker::noop()), &mut bytes);
         let (mut from, mut payloads) = (0, Vec::new());
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn peer_that_is_too_far_behind_is_told_that_all_keys_are_stale() {
-        let late = Late::default();
+        let late = LateFrames::default();
         let key = vec![b'k'; INVALIDATIONS_BYTES_MAX / 4];
         (0..5).for_each(|_| late.invalidate(Invalidation::Key(&key)));
         late.invalidate(Invalidation::Key(b"last"));

@@ -47,12 +47,12 @@ pub struct Hub {
     pub monitors: Monitors,
     /// Messages for the subscribers of other nodes.
     pub broadcasts: Broadcasts,
-    live: Arc<Live>,
+    live: Arc<HubContext>,
 }
 
 /// The state that the hub's registries share: copies of the settings that each message needs, and the memory meter.
 #[derive(Debug, Default)]
-pub(crate) struct Live {
+pub(crate) struct HubContext {
     interest: Interest,
     /// `notify-keyspace-events`, including the kinds of channels.
     notify_events: RwLock<EventClass>,
@@ -62,23 +62,23 @@ pub(crate) struct Live {
 }
 
 /// A message that counts as memory in flight until its last receiver has taken it.
-struct Charged {
+struct ChargedMessage {
     message: Vec<u8>,
     _charge: Charge,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for ChargedMessage {
     fn as_ref(&self) -> &[u8] {
         &self.message
     }
 }
 
-impl Live {
+impl HubContext {
     /// Wraps a message for delivery to mailboxes. It counts as in-flight memory, so slow receivers cause no evictions.
     fn message(&self, message: Vec<u8>) -> Bytes {
         /// The memory of a message's shared header and of its mailbox entry.
         const OVERHEAD_BYTES: usize = 128;
-        Bytes::from_owner(Charged { _charge: self.memory.charge(message.capacity() + OVERHEAD_BYTES), message })
+        Bytes::from_owner(ChargedMessage { _charge: self.memory.charge(message.capacity() + OVERHEAD_BYTES), message })
     }
 
     fn adopt(&self, settings: &Settings) {
@@ -98,7 +98,7 @@ impl Hub {
     /// A hub that follows changes of the settings.
     #[must_use]
     pub fn new(settings: &SettingsCell, memory: Arc<Memory>) -> Self {
-        let live = Arc::new(Live { memory, ..Live::default() });
+        let live = Arc::new(HubContext { memory, ..HubContext::default() });
         let adopted = live.clone();
         settings.on_change(move |settings| adopted.adopt(settings));
         Self {
@@ -162,19 +162,19 @@ fn channel_name(prefix: &[u8], db: usize, about: &[u8]) -> Vec<u8> {
 }
 
 /// A message for many clients. It is encoded once per protocol version.
-struct Shared<W> {
+struct SharedMessage<W> {
     write: W,
     encoded: [Option<Bytes>; 2],
 }
 
-impl<W: Fn(&mut ReplyWriter<'_>)> Shared<W> {
+impl<W: Fn(&mut ReplyWriter<'_>)> SharedMessage<W> {
     /// A message that `write` encodes.
     fn new(write: W) -> Self {
         Self { write, encoded: [None, None] }
     }
 
     /// The message in the protocol version of `client`.
-    fn encoded_for(&mut self, client: &Client, live: &Live) -> Bytes {
+    fn encoded_for(&mut self, client: &Client, live: &HubContext) -> Bytes {
         let (version, at) = if client.is_resp3() { (RespVersion::V3, 1) } else { (RespVersion::V2, 0) };
         self.encoded[at].get_or_insert_with(|| live.message(encode(version, &self.write))).clone()
     }

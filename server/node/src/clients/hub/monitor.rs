@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::Live;
+use super::HubContext;
 use crate::clients::client::Client;
 
 /// The clients that use MONITOR.
@@ -20,11 +20,11 @@ pub struct Monitors {
     len: AtomicUsize,
     /// One lock, so that all monitors see the commands in the same order.
     list: Mutex<Vec<Arc<Client>>>,
-    live: Arc<Live>,
+    live: Arc<HubContext>,
 }
 
 impl Monitors {
-    pub(super) fn new(live: Arc<Live>) -> Self {
+    pub(super) fn new(live: Arc<HubContext>) -> Self {
         Self { len: AtomicUsize::new(0), list: Mutex::default(), live }
     }
 

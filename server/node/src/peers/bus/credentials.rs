@@ -23,13 +23,13 @@ use tokio_util::sync::CancellationToken;
 use super::{paths::Paths, traffic::Traffic};
 
 /// Whether the node at an address may be a member together with this one, by the current settings.
-pub type Admits = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
+pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
 
 /// This node's credentials for every handshake. Shared by all threads that open connections.
 pub struct Credentials {
     identity: Identity,
     keys: watch::Sender<Keys>,
-    admits: Admits,
+    admits: AddressCheck,
     /// The cluster's id and fixed parameters. Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
     /// The cluster version (0 if unknown), and the range of versions that this program supports.
@@ -86,7 +86,7 @@ impl fmt::Debug for Credentials {
 impl Credentials {
     /// The credentials of a node that is not in a cluster yet. A name that is too long is truncated.
     #[must_use]
-    pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: Admits) -> Self {
+    pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: AddressCheck) -> Self {
         let key = ClusterKey::new(cut(cluster_name), secret);
         let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
         Self {

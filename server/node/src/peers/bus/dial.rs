@@ -24,7 +24,7 @@ use super::{
     control::{Answer, QUESTION_KIND, Question, to_frame},
     credentials::Credentials,
     listener::MessageReader,
-    relay::notice_silence,
+    relay::set_tcp_timeouts,
     stream::BusStream,
 };
 
@@ -59,7 +59,7 @@ pub enum DialError {
 impl DialError {
     /// Whether the error is temporary, because one of the two nodes is still joining a cluster.
     #[must_use]
-    pub(crate) fn is_of_joining(&self) -> bool {
+    pub(crate) fn is_caused_by_joining(&self) -> bool {
         matches!(
             self,
             Self::Hello(
@@ -80,7 +80,7 @@ impl DialError {
 
     /// Whether the network between both nodes may be the cause.
     #[must_use]
-    pub(crate) fn is_of_network(&self) -> bool {
+    pub(crate) fn is_network_error(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::Broken(_) | Self::Timeout) && !self.proves_absence()
     }
 
@@ -120,7 +120,7 @@ pub(super) async fn connect(addr: SocketAddr, credentials: &Credentials) -> Resu
 
 /// Sets the options of a socket between nodes.
 pub(super) fn prepare(stream: &TcpStream) {
-    if let Err(error) = stream.set_nodelay(true).and_then(|()| notice_silence(stream)) {
+    if let Err(error) = stream.set_nodelay(true).and_then(|()| set_tcp_timeouts(stream)) {
         // The connection also works without these options.
         tracing::debug!(%error, "a connection between nodes does without some of its options");
     }

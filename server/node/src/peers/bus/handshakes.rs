@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 pub(crate) const HANDSHAKES_MAX: usize = 256;
 /// At the limit, addresses with more handshakes than this lose one first. A node that opens all its links at once needs
 /// a few per thread.
-const SHARE: usize = 32;
+const PER_ADDRESS_MAX: usize = 32;
 
 /// The running handshakes, the oldest first.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Handshakes {
     /// Starts a handshake. The caller must end it as soon as the returned receiver resolves. It counts until the
     /// receiver is dropped.
     ///
-    /// If there are too many, one is ended. First choice: an address with more than `SHARE` handshakes. Then: an
+    /// If there are too many, one is ended. First choice: an address with more than `PER_ADDRESS_MAX` handshakes. Then: an
     /// address that is not a member's (`is_member`). Among those: the address with the most handshakes, and of these
     /// the oldest one. So connections that are opened and stay silent displace mainly each other, even if they come
     /// from a member's address.
@@ -59,7 +59,8 @@ impl Handshakes {
         if all.len() >= self.len_max {
             let mut counts: HashMap<IpAddr, usize> = HashMap::new();
             all.iter().for_each(|handshake| *counts.entry(handshake.from).or_default() += 1);
-            let rank = |(from, count): (&IpAddr, &usize)| ((*count > SHARE, !is_member(*from), *count), *from);
+            let rank =
+                |(from, count): (&IpAddr, &usize)| ((*count > PER_ADDRESS_MAX, !is_member(*from), *count), *from);
             let busiest = counts.iter().map(rank).max().map(|(_, from)| from);
             let oldest = all.iter().position(|handshake| Some(handshake.from) == busiest);
             if let Some(at) = oldest {
@@ -104,7 +105,7 @@ mod tests {
     fn many_unknown_addresses_do_not_displace_a_member() {
         let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
         let is_member = |from| from == ip(1);
-        let mut members: Vec<_> = (0..SHARE).map(|_| handshakes.begin(ip(1), is_member)).collect();
+        let mut members: Vec<_> = (0..PER_ADDRESS_MAX).map(|_| handshakes.begin(ip(1), is_member)).collect();
         let strangers: Vec<_> =
             (0..2000).map(|at| handshakes.begin(Ipv4Addr::from_bits(0x0b00_0000 + at).into(), is_member)).collect();
         assert!(members.iter_mut().all(is_under_way) && strangers.len() == 2000);

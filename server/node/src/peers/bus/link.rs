@@ -28,7 +28,7 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(5);
 /// Queued messages are sent together up to this many bytes.
 const GATHER_BYTES: usize = 64 * 1024;
 /// How long a link waits for a member that is not in the view yet.
-const UNKNOWN_PATIENCE: Duration = Duration::from_secs(5);
+const UNKNOWN_MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Link {
     pub(super) to: Identity,
@@ -44,7 +44,7 @@ pub(super) async fn run(mut link: Link) {
     let mut pause = PAUSE_MIN;
     let mut is_reported = false;
     while let Some(addr) = link.addr().await {
-        let others = link.view.borrow().bus_addrs_but(&[link.to, link.credentials.identity()]);
+        let others = link.view.borrow().bus_addrs_except(&[link.to, link.credentials.identity()]);
         match dial_member(addr, &link.credentials, Purpose::Control, link.to, others).await {
             Ok((stream, _)) => {
                 (pause, is_reported) = (PAUSE_MIN, false);
@@ -62,7 +62,7 @@ pub(super) async fn run(mut link: Link) {
                     // If the channel is full, the next failed attempt repeats the report.
                     let _ = link.absent.try_send(link.to);
                 }
-                if !error.is_of_joining() && !std::mem::replace(&mut is_reported, true) {
+                if !error.is_caused_by_joining() && !std::mem::replace(&mut is_reported, true) {
                     tracing::info!(peer = ?link.to, %addr, %error, "no control link; trying again");
                 }
             }
@@ -80,7 +80,7 @@ impl Link {
     async fn addr(&mut self) -> Option<SocketAddr> {
         let to = self.to;
         let known = |view: &Arc<View>| view.members.get(&to.id).is_some_and(|member| member.info.identity >= to);
-        let found = timeout(UNKNOWN_PATIENCE, self.view.wait_for(known)).await.ok()?.ok()?;
+        let found = timeout(UNKNOWN_MEMBER_TIMEOUT, self.view.wait_for(known)).await.ok()?.ok()?;
         found.get(&to).filter(|member| member.may_serve()).map(|member| member.info.addrs.bus)
     }
 

@@ -34,8 +34,8 @@ pub struct ControlLinks {
 struct Shared {
     /// No other lock is taken while this one is held.
     queues: Mutex<HashMap<Identity, Queue>>,
-    /// Sends new links to the [`Keeper`], which runs the links. At most one entry per member waits there.
-    opened: mpsc::UnboundedSender<Opened>,
+    /// Sends new links to the [`LinkRunner`], which runs the links. At most one entry per member waits there.
+    opened: mpsc::UnboundedSender<NewLink>,
     /// The cluster version. Messages that need a later version are not sent.
     version: AtomicU16,
 }
@@ -46,7 +46,7 @@ struct Queue {
 }
 
 /// A link that has to be started.
-struct Opened {
+struct NewLink {
     to: Identity,
     frames: mpsc::Receiver<Vec<u8>>,
     queued_bytes: Arc<AtomicUsize>,
@@ -59,18 +59,18 @@ impl fmt::Debug for ControlLinks {
 }
 
 /// Runs the links, on the cluster's thread.
-pub(in crate::peers) struct Keeper {
+pub(in crate::peers) struct LinkRunner {
     links: ControlLinks,
-    opened: mpsc::UnboundedReceiver<Opened>,
+    opened: mpsc::UnboundedReceiver<NewLink>,
 }
 
 impl ControlLinks {
-    /// The links, and the [`Keeper`] that must run them.
-    pub(in crate::peers) fn new() -> (Self, Keeper) {
+    /// The links, and the [`LinkRunner`] that must run them.
+    pub(in crate::peers) fn new() -> (Self, LinkRunner) {
         let (sender, opened) = mpsc::unbounded_channel();
         let shared = Shared { queues: Mutex::default(), opened: sender, version: 0.into() };
         let links = Self { shared: Arc::new(shared) };
-        (links.clone(), Keeper { links, opened })
+        (links.clone(), LinkRunner { links, opened })
     }
 
     pub fn set_version(&self, version: u16) {
@@ -125,12 +125,12 @@ impl ControlLinks {
         let (sender, frames) = mpsc::channel(QUEUE_LEN_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         // Fails only while the node shuts down.
-        let _ = self.shared.opened.send(Opened { to, frames, queued_bytes: queued_bytes.clone() });
+        let _ = self.shared.opened.send(NewLink { to, frames, queued_bytes: queued_bytes.clone() });
         Queue { frames: sender, queued_bytes }
     }
 }
 
-impl Keeper {
+impl LinkRunner {
     /// Runs links until this future is dropped. Sends members that are proven to be absent to `absent`.
     pub(in crate::peers) async fn run(
         mut self,
@@ -141,7 +141,7 @@ impl Keeper {
         let mut tasks = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
-                Some(Opened { to, frames, queued_bytes }) = self.opened.recv() => {
+                Some(NewLink { to, frames, queued_bytes }) = self.opened.recv() => {
                     let link = Link {
                         to,
                         frames,

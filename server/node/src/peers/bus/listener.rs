@@ -33,7 +33,7 @@ use super::{
     handshakes::Handshakes,
     stream::{BusStream, DetachedStream},
 };
-use crate::report::logging::Quiet;
+use crate::report::logging::LogRateLimiter;
 
 /// How long a node may take to send its question after the handshake.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(2);
@@ -71,7 +71,7 @@ pub(crate) struct BusListener {
     /// Receives control messages and questions. While the channel is full, their connections are not read.
     pub(crate) inbound: mpsc::Sender<Inbound>,
     /// Limits log lines about rejected connections.
-    pub(crate) quiet: Mutex<Quiet<Option<Discriminant<Refusal>>>>,
+    pub(crate) quiet: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>>>,
     /// When the node started, for `quiet`.
     pub started: Instant,
 }
@@ -108,7 +108,7 @@ impl BusListener {
                     yield_now().await;
                 }
                 Err(error) => {
-                    if self.may_mention(Ipv4Addr::UNSPECIFIED.into(), None) {
+                    if self.may_log(Ipv4Addr::UNSPECIFIED.into(), None) {
                         tracing::warn!(%error, "could not accept a connection on the bus port");
                     }
                     sleep(PAUSE_WHEN_EXHAUSTED).await;
@@ -124,12 +124,12 @@ impl BusListener {
     async fn shake(&self, stream: TcpStream, from: SocketAddr) -> Option<(BusStream, Peer)> {
         match accept(stream, &self.credentials, |peer| self.gate(peer)).await {
             Ok(shaken) => Some(shaken),
-            Err(error) if error.is_of_joining() => {
+            Err(error) if error.is_caused_by_joining() => {
                 tracing::debug!(%from, "refused a connection on the bus port: {error}");
                 None
             }
             Err(error) => {
-                if self.may_mention(from.ip(), error.refusal_kind()) {
+                if self.may_log(from.ip(), error.refusal_kind()) {
                     tracing::warn!(%from, "refused a connection on the bus port: {error}");
                     (self.on_refusal)(from, &error.to_string());
                 }
@@ -203,16 +203,16 @@ impl BusListener {
         }
         let checked = check_advertised(info, &self.credentials).await;
         if let Err(reason) = &checked
-            && self.may_mention(info.addrs.bus.ip(), None)
+            && self.may_log(info.addrs.bus.ip(), None)
         {
             tracing::warn!("refused a node that wants to join: {reason}");
         }
         checked
     }
 
-    fn may_mention(&self, from: IpAddr, kind: Option<Discriminant<Refusal>>) -> bool {
+    fn may_log(&self, from: IpAddr, kind: Option<Discriminant<Refusal>>) -> bool {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        self.quiet.lock().unwrap_or_else(PoisonError::into_inner).may_mention(from, kind, now_ms)
+        self.quiet.lock().unwrap_or_else(PoisonError::into_inner).may_log(from, kind, now_ms)
     }
 
     async fn receive(&self, mut stream: BusStream, from: Identity) {

@@ -31,12 +31,12 @@ use super::{
 /// The head start of the direct connection. After this time a relay is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The maximum number of relays that are tried, one after the other.
-const ASKED_MAX: usize = 2;
+const RELAYS_TRIED_MAX: usize = 2;
 /// How much longer the relays may take after the direct connection has failed.
-const DETOUR_DEADLINE: Duration = Duration::from_millis(700);
+const RELAY_DEADLINE: Duration = Duration::from_millis(700);
 
 /// A connection through a third node is closed after this time. The next one may be direct again.
-const PASSED_ON_MAX: Duration = Duration::from_secs(60);
+const RELAY_LIFETIME_MAX: Duration = Duration::from_secs(60);
 /// The buffer for each direction, in bytes.
 const BUFFER_LEN: usize = 16 * 1024;
 
@@ -83,7 +83,7 @@ pub(in crate::peers) async fn try_paths(
     let has_others = !others.is_empty();
     let detour = async {
         sleep(HEAD_START).await;
-        for via in fastrand::choose_multiple(others, ASKED_MAX) {
+        for via in fastrand::choose_multiple(others, RELAYS_TRIED_MAX) {
             match dial_through(via, credentials, purpose, to).await {
                 Ok(connected) => return connected,
                 Err(error) => tracing::debug!(?to, %via, %error, "no way to a member through another"),
@@ -99,12 +99,12 @@ pub(in crate::peers) async fn try_paths(
     };
     let path = match &connected {
         Ok(_) => Some(Path::Direct),
-        Err(error) if error.is_of_network() => Some(Path::Silent),
+        Err(error) if error.is_network_error() => Some(Path::Silent),
         Err(error) => error.proves_absence().then_some(Path::Refused),
     };
     if has_others
         && path == Some(Path::Silent)
-        && let Ok(connected) = timeout(DETOUR_DEADLINE, detour).await
+        && let Ok(connected) = timeout(RELAY_DEADLINE, detour).await
     {
         return (Some(Path::Relayed), Ok(connected));
     }
@@ -123,11 +123,15 @@ async fn dial_through(
 }
 
 /// Connects to a member for a node that cannot reach it, and copies bytes between the two until they close, or for
-/// `PASSED_ON_MAX` at most.
+/// `RELAY_LIFETIME_MAX` at most.
 ///
 /// # Errors
 /// The member cannot be reached from here either, or a connection broke.
-pub async fn pass_on(mut asker: TcpStream, to: SocketAddr, credentials: &Credentials) -> Result<(), DialError> {
+pub async fn relay_connection(
+    mut asker: TcpStream,
+    to: SocketAddr,
+    credentials: &Credentials,
+) -> Result<(), DialError> {
     let mut onward = connect(to, credentials).await?;
     for stream in [&asker, &onward] {
         // Closes with RST, so that the kernel drops undelivered bytes. Otherwise a request could arrive long after it
@@ -135,7 +139,7 @@ pub async fn pass_on(mut asker: TcpStream, to: SocketAddr, credentials: &Credent
         SockRef::from(stream).set_linger(Some(Duration::ZERO))?;
     }
     let copying = copy_bidirectional_with_sizes(&mut asker, &mut onward, BUFFER_LEN, BUFFER_LEN);
-    match timeout(PASSED_ON_MAX, copying).await {
+    match timeout(RELAY_LIFETIME_MAX, copying).await {
         Ok(Err(error)) => Err(error.into()),
         Ok(Ok(_)) | Err(_) => Ok(()),
     }
@@ -143,7 +147,7 @@ pub async fn pass_on(mut asker: TcpStream, to: SocketAddr, credentials: &Credent
 
 /// Sets TCP timeouts, so that a connection breaks soon after its peer has become unreachable. By default the system
 /// retries for a quarter of an hour.
-pub(super) fn notice_silence(stream: &TcpStream) -> io::Result<()> {
+pub(super) fn set_tcp_timeouts(stream: &TcpStream) -> io::Result<()> {
     /// The connection breaks if the peer's kernel acknowledges no data for this long. The kernel of a frozen process
     /// still acknowledges.
     const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -152,5 +156,5 @@ pub(super) fn notice_silence(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let probes = socket2::TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
     socket.set_tcp_keepalive(&probes)?;
-    os::limit_silence(&socket, SILENCE_MAX)
+    os::set_user_timeout(&socket, SILENCE_MAX)
 }

@@ -29,14 +29,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     control::{Answer, CONTROL_KIND, Control, Question, to_frame},
-    credentials::{Admits, ClusterFacts, Credentials},
+    credentials::{AddressCheck, ClusterFacts, Credentials},
     dial::{DialError, HELLO_DEADLINE, ask, dial},
     handshakes::{HANDSHAKES_MAX, Handshakes},
     listener::{BusListener, Inbound, OnStream},
     relay::{self, dial_member},
     stream::{BusStream, DetachedStream},
 };
-use crate::report::logging::Quiet;
+use crate::report::logging::LogRateLimiter;
 
 const FACTS: ClusterFacts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL };
 
@@ -45,7 +45,7 @@ fn node(id: u128) -> Identity {
 }
 
 /// Admits every address.
-fn anyone() -> Admits {
+fn anyone() -> AddressCheck {
     Arc::new(|_| Ok(()))
 }
 
@@ -53,7 +53,7 @@ fn credentials(id: u128, secret: &str) -> Arc<Credentials> {
     credentials_that(id, secret, anyone())
 }
 
-fn credentials_that(id: u128, secret: &str, admits: Admits) -> Arc<Credentials> {
+fn credentials_that(id: u128, secret: &str, admits: AddressCheck) -> Arc<Credentials> {
     let credentials = Credentials::new(node(id), "shop", secret, admits);
     credentials.join(FACTS);
     Arc::new(credentials)
@@ -94,7 +94,7 @@ async fn target() -> Target {
     target_that(anyone()).await
 }
 
-async fn target_that(admits: Admits) -> Target {
+async fn target_that(admits: AddressCheck) -> Target {
     let streams: Arc<Mutex<Vec<_>>> = Arc::default();
     let taken = streams.clone();
     let on_stream: OnStream = Arc::new(move |peer, stream, _| taken.lock().expect("no panic").push((peer, stream)));
@@ -106,7 +106,7 @@ async fn relay_to(to: SocketAddr) -> Target {
     let on_stream: OnStream = Arc::new(move |_, stream, credentials| {
         let credentials = credentials.clone();
         let asker = stream.attach_bare().expect("a socket");
-        tokio::spawn(async move { relay::pass_on(asker, to, &credentials).await });
+        tokio::spawn(async move { relay::relay_connection(asker, to, &credentials).await });
     });
     listen(credentials(4, "s"), Arc::default(), on_stream).await
 }
@@ -127,7 +127,7 @@ async fn listen(
         on_stream,
         on_refusal: Arc::new(|_, _| {}),
         inbound: inbound_sender,
-        quiet: Mutex::new(Quiet::default()),
+        quiet: Mutex::new(LogRateLimiter::default()),
         started: Instant::now(),
     });
     let task = AbortOnDropHandle::new(tokio::spawn(bus.run(listener)));
@@ -304,7 +304,7 @@ async fn only_a_refused_connection_or_another_node_proves_absence() {
 
 #[tokio::test]
 async fn node_that_admits_no_peer_names_the_missing_setting() {
-    let nobody: Admits = Arc::new(|_| Err(Refusal::PasswordWithoutSecret));
+    let nobody: AddressCheck = Arc::new(|_| Err(Refusal::PasswordWithoutSecret));
     let target = target_that(nobody.clone()).await;
     for secret in ["s", "", "other"] {
         let refused = refusal(&target, &credentials(2, secret), Purpose::Ask).await;

@@ -35,7 +35,7 @@ pub enum Route {
     Peer(PeerIndex),
     /// No node at the moment: the slot is changing its owner. Requests wait.
     Parked,
-    /// No node for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses`). Requests
+    /// No node for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses_writes`). Requests
     /// fail.
     Down,
 }
@@ -75,7 +75,7 @@ pub struct Routing {
     /// The peers at which a script runs for too long. Lock order: before `peers`.
     busy: RwLock<Vec<Identity>>,
     is_clustered: AtomicBool,
-    refuses: AtomicBool,
+    refuses_writes: AtomicBool,
     is_closed: AtomicBool,
     changes: AtomicU64,
     changed: Notify,
@@ -90,7 +90,7 @@ impl Default for Routing {
             peers_version: AtomicU64::new(0),
             busy: RwLock::default(),
             is_clustered: AtomicBool::new(false),
-            refuses: AtomicBool::new(false),
+            refuses_writes: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             changes: AtomicU64::new(0),
             changed: Notify::new(),
@@ -106,7 +106,7 @@ impl Routing {
         match self.words[usize::from(slot)].load(Ordering::Relaxed) & !REPLICA {
             MINE => Route::Mine,
             PARKED => Route::Parked,
-            ORPHANED if self.refuses() => Route::Down,
+            ORPHANED if self.refuses_writes() => Route::Down,
             // A replica is about to become the owner.
             ORPHANED => Route::Parked,
             word => Route::Peer(PeerIndex((word - PEERS_FROM) as u16)),
@@ -149,13 +149,13 @@ impl Routing {
     /// quorum.
     #[inline]
     #[must_use]
-    pub(crate) fn refuses(&self) -> bool {
-        self.refuses.load(Ordering::Relaxed)
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.refuses_writes.load(Ordering::Relaxed)
     }
 
-    /// Sets `Routing::refuses`, and wakes requests that wait for dead owners if it has changed.
-    pub fn set_refuses(&self, refuses: bool) {
-        if self.refuses.swap(refuses, Ordering::Relaxed) != refuses {
+    /// Sets `Routing::refuses_writes`, and wakes requests that wait for dead owners if it has changed.
+    pub fn set_refuses_writes(&self, refuses_writes: bool) {
+        if self.refuses_writes.swap(refuses_writes, Ordering::Relaxed) != refuses_writes {
             self.publish();
         }
     }
@@ -178,14 +178,14 @@ impl Routing {
         self.changed.notify_waiters();
     }
 
-    /// The number of published route changes so far. Pass it to [`Routing::wait_beyond`].
+    /// The number of published route changes so far. Pass it to [`Routing::wait_for_change`].
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
 
     /// Waits for a change after `seen`, which [`Routing::changes`] returned.
-    pub async fn wait_beyond(&self, seen: u64) {
+    pub async fn wait_for_change(&self, seen: u64) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
@@ -235,7 +235,7 @@ impl Routing {
 
     /// The bus addresses of all live peers except `left_out`.
     #[must_use]
-    pub fn bus_addrs_but(&self, left_out: &Identity) -> Vec<SocketAddr> {
+    pub fn bus_addrs_except(&self, left_out: &Identity) -> Vec<SocketAddr> {
         let peers = self.peers.read();
         let others = peers.iter().filter(|peer| !peer.is_dead && peer.identity != *left_out);
         others.map(|peer| peer.addrs.bus).collect()
@@ -302,11 +302,11 @@ mod tests {
         routing.set(5, Route::Down, true);
         assert_eq!((routing.route(5), routing.is_replica(5)), (Route::Parked, true));
         let seen = routing.changes();
-        routing.set_refuses(true);
+        routing.set_refuses_writes(true);
         assert_eq!((routing.route(5), routing.is_replica(5)), (Route::Down, true));
         assert_ne!(routing.changes(), seen, "who waits is told");
         assert_eq!(routing.route(6), Route::Mine, "what it owns it still serves");
-        routing.set_refuses(false);
+        routing.set_refuses_writes(false);
         assert_eq!(routing.route(5), Route::Parked);
     }
 }

@@ -62,9 +62,9 @@ impl ReadRoutes {
 
 /// The inputs of the last choice: the table's digest, the view's version, and the setting.
 #[derive(Debug, Default)]
-pub struct ChosenBy(u64, u64, ReadFrom);
+pub struct ReadRouteInputs(u64, u64, ReadFrom);
 
-impl ChosenBy {
+impl ReadRouteInputs {
     /// Recomputes the read routes if the slot table, the view or `read-from` has changed.
     pub fn look(&mut self, cluster: &Cluster, sources: (&SlotTable, &View), read_from: ReadFrom) {
         let (table, view) = sources;

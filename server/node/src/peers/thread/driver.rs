@@ -12,7 +12,7 @@ use std::{
 use rondache_cluster::{
     member::{MemberInfo, View},
     membership::{
-        Membership, Output, Tuning,
+        GossipSettings, Membership, Output,
         seal::{DATAGRAM_LEN_MAX, DatagramKey, SealError, Sealer},
     },
 };
@@ -28,9 +28,9 @@ use tokio::{
 };
 
 use super::{
-    joining::{Lookout, Search, Welcome},
+    joining::{ClusterSearch, SeedPoll, Welcome},
     net::{Command, Joined, Merge},
-    reach::Reach,
+    reach::Reachability,
 };
 use crate::{
     peers::{
@@ -46,7 +46,7 @@ use crate::{
         status::GossipStats,
         version,
     },
-    report::logging::Quiet,
+    report::logging::LogRateLimiter,
 };
 
 /// In clusters of up to this many members all links are always open, so that the death of a process is detected at
@@ -58,17 +58,17 @@ const DATAGRAMS_AT_ONCE: usize = 64;
 const INBOUND_AT_ONCE: usize = 64;
 /// Bounds of the interval at which a member polls its seeds for unknown nodes: another cluster, or a forgotten part of
 /// its own. The interval is 1/8 of the node's uptime, because such splits mostly arise at startup.
-const LOOK_PAUSE_MIN: Duration = Duration::from_secs(1);
-const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
+const SEED_POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const SEED_POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Another cluster is reported as a problem if it has not merged after this time. The report ends when that cluster has
 /// not been seen for the same time.
-const MERGE_PATIENCE: Duration = Duration::from_secs(15);
+const MERGE_WARNING_DELAY: Duration = Duration::from_secs(15);
 /// While this many one-off TCP connections are open, datagrams to nodes without a control link travel only by UDP.
 /// Probes count towards this number, but are not limited by it.
 const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 
 /// The driver's ends of sockets and channels.
-pub(super) struct Ends {
+pub(super) struct DriverChannels {
     pub(super) udp: UdpSocket,
     pub(super) inbound: mpsc::Receiver<Inbound>,
     pub(super) commands: mpsc::Receiver<Command>,
@@ -85,54 +85,54 @@ pub(super) struct Ends {
 }
 
 pub(super) struct Driver {
-    ends: Ends,
+    ends: DriverChannels,
     credentials: Arc<Credentials>,
     membership: Membership,
-    reach: Reach,
-    search: Search,
+    reach: Reachability,
+    search: ClusterSearch,
     /// The other clusters that the last poll of the seeds found.
     at_seeds: Vec<ClusterId>,
-    /// When each other cluster was first and last seen. Bound: those of the last [`MERGE_PATIENCE`].
+    /// When each other cluster was first and last seen. Bound: those of the last [`MERGE_WARNING_DELAY`].
     other_clusters: HashMap<ClusterId, (Instant, Instant)>,
     /// Encrypts and decrypts datagrams. Set once the node is in a cluster.
     sealer: Option<Sealer>,
     /// Limits log lines about dropped datagrams, by error. The kind `None` stands for an address that is not admitted.
-    quiet: Quiet<Option<SealError>>,
+    quiet: LogRateLimiter<Option<SealError>>,
     /// The instant from which the driver's clock counts.
     started: Instant,
-    look_again_at: Instant,
+    next_seed_poll_at: Instant,
     /// While the node leaves: the channel of the waiting caller, and when to notify it. The delay lets the departure
     /// reach the other members.
     departure: Option<(oneshot::Sender<()>, Instant)>,
     probes: JoinSet<()>,
-    lookouts: JoinSet<Lookout>,
+    seed_polls: JoinSet<SeedPoll>,
 }
 
 impl Driver {
     pub(super) fn new(
-        ends: Ends,
+        ends: DriverChannels,
         credentials: Arc<Credentials>,
         me: MemberInfo,
-        search: Search,
-        tuning: Tuning,
+        search: ClusterSearch,
+        tuning: GossipSettings,
     ) -> Self {
         let mut this = Self {
             ends,
             membership: Membership::new(me, tuning, fastrand::u64(..), 0),
-            reach: Reach::new(credentials.clone()),
+            reach: Reachability::new(credentials.clone()),
             credentials,
             search,
             at_seeds: Vec::new(),
             other_clusters: HashMap::new(),
             sealer: None,
-            quiet: Quiet::default(),
+            quiet: LogRateLimiter::default(),
             started: Instant::now(),
-            look_again_at: Instant::now() + LOOK_PAUSE_MIN,
+            next_seed_poll_at: Instant::now() + SEED_POLL_INTERVAL_MIN,
             departure: None,
             probes: JoinSet::new(),
-            lookouts: JoinSet::new(),
+            seed_polls: JoinSet::new(),
         };
-        if !this.search.has_places() {
+        if !this.search.has_addresses() {
             // The node was alone before, or is new.
             this.enter_cluster(this.search.begin());
         }
@@ -178,7 +178,7 @@ impl Driver {
                 Some(command) = self.ends.commands.recv() => self.on_command(command),
                 Ok(()) = keys.changed() => self.adopt_secrets(),
                 Some(_) = self.probes.join_next() => {}
-                Some(Ok(lookout)) = self.lookouts.join_next() => self.on_lookout(lookout),
+                Some(Ok(lookout)) = self.seed_polls.join_next() => self.on_seed_poll(lookout),
                 paths = self.credentials.paths.take() => paths.into_iter().for_each(|(to, path)| self.on_path(to, path)),
                 Some(payloads) = self.reach.next_checked() => payloads.iter().for_each(|held| self.on_payload(held)),
                 () = sleep_until(due) => {}
@@ -225,10 +225,11 @@ impl Driver {
         {
             let _ = told.send(());
         }
-        if now >= self.look_again_at && self.search.has_places() && self.lookouts.is_empty() {
-            self.look_again_at = now + (self.started.elapsed() / 8).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX);
+        if now >= self.next_seed_poll_at && self.search.has_addresses() && self.seed_polls.is_empty() {
+            self.next_seed_poll_at =
+                now + (self.started.elapsed() / 8).clamp(SEED_POLL_INTERVAL_MIN, SEED_POLL_INTERVAL_MAX);
             let (me, view) = (self.membership.me().clone(), self.membership.view());
-            self.lookouts.spawn(self.search.clone().look_again(self.credentials.clone(), me, view));
+            self.seed_polls.spawn(self.search.clone().poll_seeds(self.credentials.clone(), me, view));
         }
         self.reach.raise(&self.ends.problems);
         self.count_traffic();
@@ -246,11 +247,11 @@ impl Driver {
     }
 
     /// Handles the result of polling the seeds. Two clusters merge if each finds the other among its own seeds.
-    fn on_lookout(&mut self, Lookout { welcome, others, version_refusals }: Lookout) {
+    fn on_seed_poll(&mut self, SeedPoll { welcome, others, version_refusals }: SeedPoll) {
         for refusal in version_refusals {
             let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
                           program's nodes with the newer release";
-            self.ends.problems.raise(2 * LOOK_PAUSE_MAX, refusal, remedy);
+            self.ends.problems.raise(2 * SEED_POLL_INTERVAL_MAX, refusal, remedy);
         }
         if let Some(welcome) = welcome {
             self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
@@ -275,17 +276,17 @@ impl Driver {
 
     fn raise_other_cluster(&mut self, id: ClusterId, relation: &str) {
         let now = Instant::now();
-        self.other_clusters.retain(|_, (_, last)| now - *last < MERGE_PATIENCE);
+        self.other_clusters.retain(|_, (_, last)| now - *last < MERGE_WARNING_DELAY);
         let (first, last) = self.other_clusters.entry(id).or_insert_with(|| {
             tracing::info!("another cluster, {id}, {relation}");
             (now, now)
         });
         *last = now;
-        if now - *first < MERGE_PATIENCE {
+        if now - *first < MERGE_WARNING_DELAY {
             return;
         }
         self.ends.problems.raise(
-            MERGE_PATIENCE,
+            MERGE_WARNING_DELAY,
             format!("another cluster with the same name and secret ({id}) {relation}"),
             "the two merge if each has the other in its --join, and all nodes speak the larger one's cluster version; \
              give clusters that are to stay apart their own --cluster-name",
@@ -345,7 +346,7 @@ impl Driver {
     }
 
     /// Handles the copy of a datagram that has come over TCP.
-    fn on_replica(&mut self, datagram: &[u8]) {
+    fn on_tcp_datagram(&mut self, datagram: &[u8]) {
         // Read the UDP socket first: the original datagram has usually arrived already.
         self.read_datagrams();
         if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
@@ -354,9 +355,9 @@ impl Driver {
     }
 
     /// Handles a decrypted datagram. `payload` is `None` for a duplicate.
-    fn on_opened(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_copy: bool) {
+    fn on_opened(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_via_tcp: bool) {
         let Some(from) = Sealer::sender(datagram) else { return };
-        self.reach.note_datagram(from, is_copy);
+        self.reach.note_datagram(from, is_via_tcp);
         if let Some(payload) = payload.and_then(|payload| self.reach.admit(from, payload)) {
             self.on_payload(&payload);
         }
@@ -391,7 +392,7 @@ impl Driver {
     fn refuse_datagram(&mut self, from: SocketAddr, kind: Option<SealError>, reason: &dyn std::fmt::Display) {
         self.ends.stats.datagrams_refused.fetch_add(1, Relaxed);
         let now_ms = self.now_ms();
-        if self.quiet.may_mention(from.ip(), kind, now_ms) {
+        if self.quiet.may_log(from.ip(), kind, now_ms) {
             tracing::warn!(%from, "dropped a datagram on the bus port: {reason}");
         }
     }
@@ -399,11 +400,11 @@ impl Driver {
     fn on_inbound(&mut self, inbound: Inbound) {
         match inbound {
             Inbound::Control(from, Control::Members(message)) => {
-                if self.reach.hears(from.id) {
+                if self.reach.accepts_gossip_of(from.id) {
                     self.membership.on_exchange(self.now_ms(), from, message);
                 }
             }
-            Inbound::Control(_, Control::Datagram(datagram)) => self.on_replica(&datagram),
+            Inbound::Control(_, Control::Datagram(datagram)) => self.on_tcp_datagram(&datagram),
             Inbound::Control(_, Control::Doubt(doubted)) => self.reach.check(doubted.id),
             Inbound::Control(_, Control::Yield(winner)) => _ = self.ends.merges.try_send(Merge::Yield(*winner)),
             Inbound::Control(_, Control::DatagramKeys(keys)) => self.learn_keys(&keys),
@@ -429,7 +430,7 @@ impl Driver {
                 let other = peer.cluster.filter(|id| is_seed && *id != facts.id);
                 if let Some(other) = other.filter(|id| !self.at_seeds.contains(id)) {
                     self.raise_other_cluster(other, "has this node among its seeds");
-                    self.look_again_at = self.look_again_at.min(Instant::now() + LOOK_PAUSE_MIN / 4);
+                    self.next_seed_poll_at = self.next_seed_poll_at.min(Instant::now() + SEED_POLL_INTERVAL_MIN / 4);
                 }
                 let with_members = is_seed && peer.cluster != Some(facts.id);
                 self.introduction(with_members).map_or(Answer::NoCluster, Answer::Introduction)
@@ -441,7 +442,7 @@ impl Driver {
             Question::Join(..) => Answer::NoCluster,
             Question::IsAlive(who) => Answer::IsAlive(self.membership.view().is_alive(&who)),
             Question::Outdate(outdated) => return drop(self.ends.merges.try_send(Merge::Outdate(outdated, answer))),
-            Question::Datagram(datagram) => return self.on_replica(&datagram),
+            Question::Datagram(datagram) => return self.on_tcp_datagram(&datagram),
         };
         let _ = answer.send(reply);
     }

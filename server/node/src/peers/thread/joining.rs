@@ -44,7 +44,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(300);
 /// The maximum backoff between two rounds while no seed replies.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often the log says that the node is still looking for its cluster.
-const MENTION_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many former members are asked in a round.
 const MEMBERS_AT_ONCE: usize = 16;
 /// How many former members are asked in a round once the node has joined its cluster.
@@ -90,7 +90,7 @@ fn begin_again(saved: &SavedCluster) -> Welcome {
 
 /// Where and how a node looks for its cluster.
 #[derive(Clone, Debug)]
-pub struct Search {
+pub struct ClusterSearch {
     /// The seeds from the setting `join`.
     pub seeds: Vec<Seed>,
     /// The cluster that the node was in before, to which it returns.
@@ -116,7 +116,7 @@ struct Round {
 
 /// The result of a member's periodic poll of its seeds.
 #[derive(Debug)]
-pub(super) struct Lookout {
+pub(super) struct SeedPoll {
     /// The reply from a part of this node's own cluster that it had lost contact with, and has now rejoined.
     pub(super) welcome: Option<Welcome>,
     /// Other clusters.
@@ -125,9 +125,9 @@ pub(super) struct Lookout {
     pub(super) version_refusals: Vec<String>,
 }
 
-impl Search {
+impl ClusterSearch {
     /// Whether there is any address to ask.
-    pub(super) fn has_places(&self) -> bool {
+    pub(super) fn has_addresses(&self) -> bool {
         !self.seeds.is_empty() || self.saved.as_ref().is_some_and(|saved| !saved.members.is_empty())
     }
 
@@ -151,7 +151,7 @@ impl Search {
                 }
                 round.found.push(Found::Refusal);
             }
-            if founding.may_found(me.identity, &round.found) {
+            if founding.should_start_cluster(me.identity, &round.found) {
                 match own {
                     Some(cluster) => tracing::warn!(
                         %cluster,
@@ -168,7 +168,7 @@ impl Search {
             pause = if is_answered || own.is_some() { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             // Seeds that reply usually agree within a second or two, which is not worth a log line.
             let quiet_since = mentioned.or((is_answered && round.members.is_empty()).then_some(began));
-            if quiet_since.is_none_or(|at| at.elapsed() >= MENTION_EVERY) {
+            if quiet_since.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 mentioned = Some(Instant::now());
                 if let missing @ 1.. = founding.nodes_missing(&round.found) {
                     round.troubles.push(format!("a new cluster waits for {missing} more by expect-nodes"));
@@ -185,9 +185,9 @@ impl Search {
 
     /// Polls the seeds and former members after the node has joined, and rejoins any lost part of its own cluster that
     /// it finds. Skips the addresses of live members.
-    pub(super) async fn look_again(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> Lookout {
+    pub(super) async fn poll_seeds(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> SeedPoll {
         let own = credentials.facts().map(|facts| facts.id);
-        let mut round = self.look(&credentials, &me, own, MEMBERS_AT_ONCE_LATER, &view.bus_addrs_but(&[])).await;
+        let mut round = self.look(&credentials, &me, own, MEMBERS_AT_ONCE_LATER, &view.bus_addrs_except(&[])).await;
         round.members.retain(|(_, cluster)| cluster.members.first().is_some_and(|info| !view.is_alive(&info.identity)));
         let welcome = match own {
             Some(own) => round.enter(own, &credentials, &me).await,
@@ -198,7 +198,7 @@ impl Search {
         }
         let clusters = round.members.into_iter().map(|(_, cluster)| cluster);
         let others = clusters.filter(|cluster| Some(cluster.facts.id) != own).collect();
-        Lookout { welcome, others, version_refusals: round.version_refusals }
+        SeedPoll { welcome, others, version_refusals: round.version_refusals }
     }
 
     /// Asks the seeds, and up to `members_max` former members. Skips the addresses in `known`.

@@ -35,7 +35,7 @@ use std::{
 
 use rondache_cluster::{
     member::{MemberInfo, View},
-    membership::Tuning,
+    membership::GossipSettings,
 };
 use rondache_protocol::bus::identity::Identity;
 use rondache_system::socket;
@@ -45,13 +45,13 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     driver::Driver,
-    joining::Search,
+    joining::ClusterSearch,
     net::{ClusterNet, Merge},
 };
 use super::{
     bus::{
         control::Control,
-        credentials::{Admits, Credentials, cut},
+        credentials::{AddressCheck, Credentials, cut},
         handshakes::Handshakes,
         links::ControlLinks,
         listener::{BusListener, OnRefusal, OnStream},
@@ -83,13 +83,13 @@ pub struct Options {
     /// The secret of its members. May be empty.
     pub secret: String,
     /// Where to look for the cluster. Without any address this node starts one at once.
-    pub search: Search,
+    pub search: ClusterSearch,
     /// The settings of failure detection.
-    pub tuning: Tuning,
+    pub tuning: GossipSettings,
     /// The bus port's sockets: see [`bind`].
     pub sockets: Sockets,
     /// Which nodes may be members.
-    pub admits: Admits,
+    pub admits: AddressCheck,
     /// Receives accepted connections for remote requests, replication and relaying.
     pub on_stream: OnStream,
     /// Called for refused connections.
@@ -224,7 +224,7 @@ pub fn start(options: Options) -> io::Result<Started> {
         (tokio::net::UdpSocket::from_std(sockets.udp)?, tokio::net::TcpListener::from_std(sockets.tcp)?)
     };
     let driver = Driver::new(
-        driver::Ends {
+        driver::DriverChannels {
             udp,
             inbound,
             commands,

@@ -29,9 +29,9 @@ use crate::peers::{
 /// The maximum number of gossip payloads per member that wait for a reachability check. Further ones are dropped.
 const HELD_MAX: usize = 16;
 /// UDP from a member counts as blocked after this many datagrams have arrived only by TCP, over at least
-/// [`UDP_PATIENCE`].
+/// [`UDP_SILENCE_MIN`].
 const COPIES_WITHOUT_UDP: u32 = 5;
-const UDP_PATIENCE: Duration = Duration::from_secs(3);
+const UDP_SILENCE_MIN: Duration = Duration::from_secs(3);
 /// A member that gossips but cannot be reached is remembered for this long after its last datagram.
 const GOSSIP_KEPT: Duration = Duration::from_secs(60);
 
@@ -57,14 +57,14 @@ struct Member {
 }
 
 /// The reachability of all members. Bound: the view, and forgotten members that still gossip.
-pub(super) struct Reach {
+pub(super) struct Reachability {
     credentials: Arc<Credentials>,
     view: Arc<View>,
     members: HashMap<NodeId, Member>,
     checks: JoinSet<(NodeId, Option<Path>)>,
 }
 
-impl Reach {
+impl Reachability {
     pub(super) fn new(credentials: Arc<Credentials>) -> Self {
         Self { credentials, view: Arc::default(), members: HashMap::new(), checks: JoinSet::new() }
     }
@@ -112,7 +112,7 @@ impl Reach {
         };
         member.held = Some(Vec::new());
         let (to, addr, credentials) = (member.identity, member.addr, self.credentials.clone());
-        let others = self.view.bus_addrs_but(&[to, me]);
+        let others = self.view.bus_addrs_except(&[to, me]);
         self.checks.spawn(async move { (id, try_paths(addr, &credentials, Purpose::Ask, to, others).await.0) });
     }
 
@@ -132,13 +132,13 @@ impl Reach {
     }
 
     /// Whether the member's gossip is accepted.
-    pub(super) fn hears(&self, id: NodeId) -> bool {
+    pub(super) fn accepts_gossip_of(&self, id: NodeId) -> bool {
         self.members.get(&id).is_none_or(|member| !member.is_unreachable)
     }
 
     /// Returns the gossip payload if its sender is reachable. Otherwise holds it back, and starts a reachability check.
     pub(super) fn admit(&mut self, from: NodeId, payload: Vec<u8>) -> Option<Vec<u8>> {
-        if self.hears(from) {
+        if self.accepts_gossip_of(from) {
             return Some(payload);
         }
         self.check(from);
@@ -146,18 +146,18 @@ impl Reach {
         None
     }
 
-    /// Records that a datagram has arrived by UDP, or only by TCP (`is_copy`).
-    pub(super) fn note_datagram(&mut self, from: NodeId, is_copy: bool) {
+    /// Records that a datagram has arrived by UDP, or only by TCP (`is_via_tcp`).
+    pub(super) fn note_datagram(&mut self, from: NodeId, is_via_tcp: bool) {
         if let Some(member) = self.members.get_mut(&from) {
             let (since, count) = member.copies.unwrap_or((Instant::now(), 0));
-            member.copies = is_copy.then_some((since, count.saturating_add(1)));
+            member.copies = is_via_tcp.then_some((since, count.saturating_add(1)));
         }
     }
 
     /// Reports reachability problems. Call it at least once a second.
     pub(super) fn raise(&self, problems: &Problems) {
         for Member { identity, name, addr, gossiped, relayed, copies, .. } in self.members.values() {
-            let raise = |what, remedy| problems.raise(problems::PRESENT, what, remedy);
+            let raise = |what, remedy| problems.raise(problems::SHOW_ONGOING_FOR, what, remedy);
             if gossiped.is_some_and(|at| at.elapsed() < GOSSIP_KEPT) {
                 raise(
                     format!("{name} sends gossip, but TCP to {addr} fails, so this node counts it as unreachable"),
@@ -172,7 +172,7 @@ impl Reach {
                     "check routes, firewalls and the MTU between the two",
                 );
             }
-            if copies.is_some_and(|(since, count)| count >= COPIES_WITHOUT_UDP && since.elapsed() >= UDP_PATIENCE) {
+            if copies.is_some_and(|(since, count)| count >= COPIES_WITHOUT_UDP && since.elapsed() >= UDP_SILENCE_MIN) {
                 raise(
                     format!("no UDP arrives from {name}, so gossip uses TCP"),
                     "the cluster works so, but lost packets delay its gossip more: open the bus port for UDP, too",

@@ -116,9 +116,9 @@ impl Founding {
     }
 
     /// Handles a round in which no seed knew a cluster. Returns whether `me` has to start it now.
-    pub fn may_found(&mut self, me: Identity, found: &[Found]) -> bool {
+    pub fn should_start_cluster(&mut self, me: Identity, found: &[Found]) -> bool {
         if self.was_member {
-            return self.may_begin_again(me, found);
+            return self.should_restart_cluster(me, found);
         }
         let is_seed = found.contains(&Found::Itself);
         let is_lowest = found.iter().all(|found| match found {
@@ -130,7 +130,7 @@ impl Founding {
         self.rounds >= ROUNDS_TO_FOUND
     }
 
-    fn may_begin_again(&mut self, me: Identity, found: &[Found]) -> bool {
+    fn should_restart_cluster(&mut self, me: Identity, found: &[Found]) -> bool {
         if found.contains(&Found::Refusal) {
             // The cluster may be running, and this node may have the wrong secret.
             self.rounds = 0;
@@ -181,7 +181,7 @@ mod tests {
 
     fn founds(me: Identity, found: &[Found]) -> bool {
         let mut founding = Founding::default();
-        (0..ROUNDS_TO_FOUND).any(|_| founding.may_found(me, found))
+        (0..ROUNDS_TO_FOUND).any(|_| founding.should_start_cluster(me, found))
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
     fn first_start_waits_for_the_expected_nodes() {
         let founds = |found: &[Found]| {
             let mut founding = Founding::new(false, 3);
-            (0..ROUNDS_TO_FOUND).any(|_| founding.may_found(node(1), found))
+            (0..ROUNDS_TO_FOUND).any(|_| founding.should_start_cluster(node(1), found))
         };
         assert!(!founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(2)), Found::Silence]));
         assert!(founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(3))]));
@@ -206,7 +206,7 @@ mod tests {
     fn former_member_restarts_its_cluster_after_enough_rounds() {
         let rounds = |me: Identity, found: &[Found]| {
             let mut founding = Founding::new(true, 5);
-            (1..100).find(|_| founding.may_found(me, found))
+            (1..100).find(|_| founding.should_start_cluster(me, found))
         };
         assert_eq!(rounds(node(1), &[Found::Seeker(node(2)), Found::Nobody]), Some(ROUNDS_TO_FOUND));
         assert_eq!(rounds(node(1), &[Found::Nobody, Found::Silence]), Some(ROUNDS_IN_SILENCE));
@@ -219,9 +219,9 @@ mod tests {
     fn seed_waits_for_a_lower_one_that_appears_in_time() {
         let mut founding = Founding::default();
         for _ in 1..ROUNDS_TO_FOUND {
-            assert!(!founding.may_found(node(2), &[Found::Itself, Found::Nobody]));
+            assert!(!founding.should_start_cluster(node(2), &[Found::Itself, Found::Nobody]));
         }
-        assert!(!founding.may_found(node(2), &[Found::Itself, Found::Seeker(node(1))]));
-        assert!(!founding.may_found(node(2), &[Found::Itself, Found::Nobody]), "counted anew");
+        assert!(!founding.should_start_cluster(node(2), &[Found::Itself, Found::Seeker(node(1))]));
+        assert!(!founding.should_start_cluster(node(2), &[Found::Itself, Found::Nobody]), "counted anew");
     }
 }

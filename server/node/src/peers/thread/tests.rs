@@ -9,7 +9,7 @@ use std::{
 use rondache_cluster::{
     member::{Health, MemberInfo, View},
     membership::{
-        Tuning,
+        GossipSettings,
         seal::{DatagramKey, Sealer},
     },
     simulation::info,
@@ -18,7 +18,7 @@ use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Options, Started, bind, joining::Search, seeds::Seed, start};
+use super::{Options, Started, bind, joining::ClusterSearch, seeds::Seed, start};
 use crate::peers::{bus::credentials::ClusterFacts, saved::SavedCluster, status::GossipStats};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -72,13 +72,13 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
         me,
         cluster_name: "shop".to_owned(),
         secret: secret.to_owned(),
-        search: Search {
+        search: ClusterSearch {
             seeds: Vec::new(),
             saved: None,
             nodes_expected: 1,
             whole_databases: WholeDatabases::default(),
         },
-        tuning: Tuning { forget_after: Duration::from_secs(60), ..Tuning::default() },
+        tuning: GossipSettings { forget_after: Duration::from_secs(60), ..GossipSettings::default() },
         sockets,
         admits: Arc::new(|_| Ok(())),
         on_stream: Arc::new(|_, _, _| {}),

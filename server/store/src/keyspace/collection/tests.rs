@@ -27,7 +27,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 fn with_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
     thread_local!(static STORE: Store = Store::new(1));
     STORE.with(|store| {
-        let (mut ks, key) = (Keyspace::new(store, &NoObserver, Circumstances::at(0)), store.key(0, b"key:00000000"));
+        let (mut ks, key) = (Keyspace::new(store, &NoObserver, CommandContext::at(0)), store.key(0, b"key:00000000"));
         ks.hold_one(key.shard());
         ks.remove(&key);
         test(&mut ks, &key);

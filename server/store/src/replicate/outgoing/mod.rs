@@ -265,7 +265,7 @@ impl Outgoing {
 
     /// Allows the stream to exceed its limits by `bytes` for the pieces of one large value, as it may for a single
     /// large record.
-    pub(crate) fn excuse(&self, bytes: usize) {
+    pub(crate) fn allow_excess(&self, bytes: usize) {
         let mut buffer = self.buffer.lock();
         buffer.record_len_max = buffer.record_len_max.max(bytes);
     }
@@ -301,13 +301,13 @@ impl Outgoing {
         buffer.events.retain(|event| event.slot() != slot);
     }
 
-    pub(crate) fn tell(&self, event: StreamEvent) {
+    pub(crate) fn push_event(&self, event: StreamEvent) {
         self.buffer.lock().events.push(event);
         self.wake();
     }
 
     /// Discards all waiting records. The replicas that the stream feeds are lost.
-    pub fn break_off(&self) {
+    pub fn discard_unacked(&self) {
         self.buffer.lock().overflow();
         self.wake();
     }
@@ -315,7 +315,7 @@ impl Outgoing {
     /// Ends the stream and discards all waiting records, because its peer will not return.
     pub fn close(&self) {
         self.buffer.lock().is_closed = true;
-        self.break_off();
+        self.discard_unacked();
     }
 
     /// Whether the stream has ended.
@@ -431,7 +431,7 @@ impl Outgoing {
     /// again. If the position is lower than an earlier one, the replica has lost data, and all of its slots are lost.
     pub fn resume(&self, applied: u64) {
         if applied < self.acked() {
-            self.break_off();
+            self.discard_unacked();
         }
         self.acknowledge(applied);
         let mut buffer = self.buffer.lock();

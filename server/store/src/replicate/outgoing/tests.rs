@@ -133,7 +133,7 @@ fn overflow_ends_all_waits() {
     let stream = stream(100);
     beat(&stream, 1).unwrap();
     taken(&stream);
-    stream.break_off();
+    stream.discard_unacked();
     stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap();
     assert!(stream.poll_work(&Context::from_waker(Waker::noop())).is_ready());
 }
@@ -166,7 +166,7 @@ fn overflow_loses_the_replicas_and_leaves_a_gap() {
 fn acknowledgement_after_an_overflow_confirms_no_discarded_record() {
     let stream = stream(1 << 20);
     let discarded = beat(&stream, 1).unwrap().position;
-    stream.break_off();
+    stream.discard_unacked();
     let later = stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap().position;
     taken(&stream);
     stream.acknowledge(later);

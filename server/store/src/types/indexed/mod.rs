@@ -16,7 +16,7 @@ use super::{bytestr::ByteStr, hashing::MemberHash};
 
 /// A probe distance this long indicates a hash-flooding attack. Among a billion ordinary members the longest is a few
 /// hundred.
-const PASSED_MAX: usize = 1024;
+const PROBE_DISTANCE_MAX: usize = 1024;
 
 /// An entry of the table, which is found by a byte string that it contains.
 pub trait Entry {
@@ -148,7 +148,7 @@ impl<E: Entry> IndexedTable<E> {
         debug_assert_eq!(entry.key(), key);
         let passed = self.index.insert(fragment, index as u32);
         self.slots.push(entry);
-        if passed > PASSED_MAX && self.hash == MemberHash::Fast {
+        if passed > PROBE_DISTANCE_MAX && self.hash == MemberHash::Fast {
             self.strengthen();
         }
         (index, true)

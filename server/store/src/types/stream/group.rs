@@ -80,7 +80,7 @@ impl Group {
     }
 
     /// Finds or creates the consumer, and marks it as seen now. Also returns whether it was created.
-    pub fn enlist(&mut self, name: &[u8], now_ms: u64) -> (ConsumerKey, bool) {
+    pub fn find_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> (ConsumerKey, bool) {
         let Some(key) = self.find(name) else { return (self.add(name, now_ms), true) };
         if let Some(consumer) = self.consumer_mut(key) {
             consumer.seen_ms = now_ms;
@@ -199,14 +199,14 @@ impl Group {
 
     /// Advances the group to `id`, the next entry of `log`, which is being delivered.
     pub fn advance(&mut self, log: &Log, id: Id) {
-        self.entries_read = log.count_on(self.entries_read, self.last_id, id);
+        self.entries_read = log.entries_read_at(self.entries_read, self.last_id, id);
         self.last_id = id;
     }
 
     /// How many entries of `log` no consumer has got yet. `None`: that is not known, because entries were removed.
     #[must_use]
     pub fn lag(&self, log: &Log) -> Option<i64> {
-        log.count_behind(self.entries_read, self.last_id)
+        log.lag_at(self.entries_read, self.last_id)
     }
 
     /// Heap bytes, estimated from the number of consumers and of pending entries.

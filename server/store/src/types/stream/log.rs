@@ -242,7 +242,7 @@ impl Log {
 
     /// The entries-read counter of a group that advances from `before`, where the counter was `read`, to `id`.
     #[must_use]
-    pub(super) fn count_on(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
+    pub(super) fn entries_read_at(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
         // Entries between two ids may also have been trimmed.
         let is_trimmed = self.first_entry().is_none_or(|first| before < first);
         match read {
@@ -255,7 +255,7 @@ impl Log {
     /// The lag of a group at `id` whose entries-read counter is `read`, or `None` if it is unknown. It is negative if
     /// `read` was set too high.
     #[must_use]
-    pub(super) fn count_behind(&self, read: Option<u64>, id: Id) -> Option<i64> {
+    pub(super) fn lag_at(&self, read: Option<u64>, id: Id) -> Option<i64> {
         if self.added == 0 {
             return Some(0);
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use rondache_node::{
     clients::{
-        client::{CAPABILITY, Client, describe},
+        client::{Client, TOPOLOGY_CAPABILITY, describe},
         mailbox::CloseReason,
     },
     session::ReplyMode,
@@ -66,7 +66,7 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             }
             ctx.session.modes.is_shared |= (2..args.len()).any(|at| args.is(at, "shared"));
             // Ignore unknown capabilities: they may belong to another server.
-            if args.from(2).any(|capability| capability.eq_ignore_ascii_case(CAPABILITY.as_bytes())) {
+            if args.from(2).any(|capability| capability.eq_ignore_ascii_case(TOPOLOGY_CAPABILITY.as_bytes())) {
                 ctx.session.client.wants_topology.store(true, Ordering::Relaxed);
             }
             ctx.reply.ok();
@@ -187,7 +187,7 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     let id = u64::try_from(args.integer(2)?).unwrap_or(0);
-    let ending = EndingWaits::new();
+    let ending = RemoteUnblocks::new();
     let is_unblocked = ctx.node.blocked.unblock(&ctx.node.stats, id, with_error)
         || ctx
             .node
@@ -202,12 +202,12 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Clients whose waits at other nodes are being ended. None of them may take an element that is pushed after the reply
 /// to CLIENT KILL or CLIENT UNBLOCK, so that reply waits for them.
-struct EndingWaits {
+struct RemoteUnblocks {
     ended: CancellationToken,
     guard: Arc<DropGuard>,
 }
 
-impl EndingWaits {
+impl RemoteUnblocks {
     /// How long to wait for the other nodes, which may never reply.
     const TIMEOUT_MS: u64 = 1000;
 
@@ -226,7 +226,15 @@ impl EndingWaits {
             return on_timeout.write(&mut ctx.reply);
         }
         let (keys, timeout_ms, until) = (Vec::new(), Some(Self::TIMEOUT_MS), Some(self.ended));
-        ctx.block_as(BlockSpec { keys, timeout_ms, on_timeout, needs_keys: false, resolved: None, load: None, until });
+        ctx.block_as(BlockSpec {
+            keys,
+            timeout_ms,
+            on_timeout,
+            wakes_on_delete: false,
+            resolved: None,
+            load: None,
+            until,
+        });
     }
 }
 
@@ -308,7 +316,7 @@ fn append(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>, client: &Client
 /// `CLIENT KILL addr | filter value [filter value …]`
 fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let filter = if args.len() == 3 { Filter::of_addr(args.get(2)) } else { Filter::parse(ctx, args, true)? };
-    let ending = EndingWaits::new();
+    let ending = RemoteUnblocks::new();
     let mut killed = 0;
     for client in ctx.node.clients.all() {
         if client.mailbox.is_closing() || !filter.selects(ctx, &client) {

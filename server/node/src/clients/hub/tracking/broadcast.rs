@@ -16,7 +16,7 @@ use rondache_store::types::hashing::KeyedMap;
 
 use super::{
     Change,
-    tracker::{Stale, Tracker},
+    tracker::{InvalidatedKeys, Tracker},
 };
 
 /// When this many changed keys of one prefix are collected, they are sent without waiting for the end of the batch.
@@ -105,16 +105,16 @@ impl Prefix {
         let all = encode_keys(changed.keys());
         for (id, tracker) in &self.trackers {
             let is_told = |change: &Change| {
-                (change.is_here || !tracker.gets_local_changes_only)
+                (change.is_local || !tracker.gets_local_changes_only)
                     && !(tracker.options.noloop && change.origin == *id)
             };
             if changed.values().all(is_told) {
-                tracker.send(Stale::Keys(&all), limit);
+                tracker.send(InvalidatedKeys::Keys(&all), limit);
                 continue;
             }
             let others: Vec<_> = changed.iter().filter(|(_, change)| is_told(change)).map(|(key, _)| key).collect();
             if !others.is_empty() {
-                tracker.send(Stale::Keys(&encode_keys(others.into_iter())), limit);
+                tracker.send(InvalidatedKeys::Keys(&encode_keys(others.into_iter())), limit);
             }
         }
     }

@@ -32,8 +32,8 @@ use rondache_protocol::bus::forward::Invalidation;
 use tokio::sync::Notify;
 
 pub use self::tracker::{Options, Tracker};
-use self::{broadcast::Broadcast, table::Table, tracker::Stale};
-use super::{Live, late::Late};
+use self::{broadcast::Broadcast, table::Table, tracker::InvalidatedKeys};
+use super::{HubContext, late::LateFrames};
 
 /// The most keys that one read removes from the table while the table exceeds its limit.
 const TRIM_PER_READ: usize = 16;
@@ -55,7 +55,7 @@ pub struct TrackingState {
 impl TrackingState {
     /// Whether keys that are read now must be recorded.
     #[must_use]
-    pub fn remembers(&self) -> bool {
+    pub fn records_reads(&self) -> bool {
         let options = &self.tracker.options;
         !options.broadcast && if options.optin { self.caching } else { !(options.optout && self.caching) }
     }
@@ -67,7 +67,7 @@ struct Change {
     /// The client of this node that has made the change. 0: none.
     origin: u64,
     /// Whether this node has made the change, and not another one that owns the key.
-    is_here: bool,
+    is_local: bool,
 }
 
 /// All tracking clients, and the keys that they may have cached.
@@ -79,7 +79,7 @@ pub struct Tracking {
     table: Table,
     broadcast: Broadcast,
     /// Whether the table may still contain ids of clients that have left.
-    has_leftovers: AtomicBool,
+    has_stale_ids: AtomicBool,
     /// Whether clients may cache keys that the table lacks, because another node's report of a read can be lost.
     expects_reads: AtomicBool,
     /// Other nodes with tracking clients.
@@ -88,17 +88,17 @@ pub struct Tracking {
     writers: Writers,
     /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
     begun: Notify,
-    live: Arc<Live>,
+    live: Arc<HubContext>,
 }
 
 impl Tracking {
-    pub(super) fn new(live: Arc<Live>) -> Self {
+    pub(super) fn new(live: Arc<HubContext>) -> Self {
         Self {
             trackers: DashMap::new(),
             trackers_len: Mutex::default(),
             table: Table::default(),
             broadcast: Broadcast::default(),
-            has_leftovers: AtomicBool::new(false),
+            has_stale_ids: AtomicBool::new(false),
             expects_reads: AtomicBool::new(false),
             followers: Followers::default(),
             writers: Writers::default(),
@@ -147,7 +147,7 @@ impl Tracking {
         }
         state.prefixes.iter().for_each(|prefix| self.broadcast.remove(prefix, client.id));
         *self.trackers_len.lock() -= usize::from(self.trackers.remove(&client.id).is_some());
-        self.has_leftovers.store(true, Ordering::Relaxed);
+        self.has_stale_ids.store(true, Ordering::Relaxed);
     }
 
     /// Records the keys that a client has read. The shards of this node's own keys must be locked. If the table is
@@ -190,13 +190,13 @@ impl Tracking {
                 None => Invalidation::Key(key),
             });
         }
-        self.invalidate_for(Change { origin, is_here: true }, key);
+        self.invalidate_for(Change { origin, is_local: true }, key);
     }
 
     /// Sends invalidations to this node's clients for a key that was changed at another node.
     pub fn invalidate_for_peer(&self, writer: Option<Writer>, key: &[u8]) {
         let origin = writer.map_or(0, |writer| self.writers.own_client(writer));
-        self.invalidate_for(Change { origin, is_here: false }, key);
+        self.invalidate_for(Change { origin, is_local: false }, key);
     }
 
     fn invalidate_for(&self, change: Change, key: &[u8]) {
@@ -214,7 +214,7 @@ impl Tracking {
             let Some(tracker) = self.trackers.get(id).map(|entry| entry.value().clone()) else { continue };
             let is_own = tracker.options.noloop && *id == origin;
             if !tracker.options.broadcast && !is_own {
-                tracker.send(Stale::Key(key), &limit);
+                tracker.send(InvalidatedKeys::Key(key), &limit);
             }
         }
     }
@@ -244,7 +244,7 @@ impl Tracking {
         let limit = self.live.push_limit();
         self.table.clear();
         for entry in self.trackers.iter().filter(|entry| is_affected(entry.value())) {
-            entry.value().send(Stale::All, &limit);
+            entry.value().send(InvalidatedKeys::All, &limit);
         }
     }
 
@@ -273,7 +273,7 @@ impl Tracking {
     }
 
     /// Starts sending an invalidation to another node for every changed key.
-    pub fn add_follower(&self, follower: &Arc<Late>) {
+    pub fn add_follower(&self, follower: &Arc<LateFrames>) {
         let len = self.trackers_len.lock();
         self.followers.add(follower);
         self.live.interest.set_tracking(true);
@@ -281,14 +281,14 @@ impl Tracking {
     }
 
     /// Stops sending invalidations to another node.
-    pub fn remove_follower(&self, follower: &Arc<Late>) {
+    pub fn remove_follower(&self, follower: &Arc<LateFrames>) {
         if self.followers.remove(follower) {
-            self.has_leftovers.store(true, Ordering::Relaxed);
+            self.has_stale_ids.store(true, Ordering::Relaxed);
         }
     }
 
     /// Waits until a client has started to track since the last call.
-    pub async fn wait_begun(&self) {
+    pub async fn wait_tracking_enabled(&self) {
         self.begun.notified().await;
     }
 
@@ -297,7 +297,7 @@ impl Tracking {
     pub fn tidy(&self) {
         self.flush();
         self.trim(TRIM_PER_TICK);
-        if self.has_leftovers.swap(false, Ordering::Relaxed) {
+        if self.has_stale_ids.swap(false, Ordering::Relaxed) {
             // Check each id, even if no client tracks at present: the records of a client that starts at this moment
             // must stay.
             self.table.retain_clients(|id| self.trackers.contains_key(&id));
@@ -354,7 +354,7 @@ impl Tracking {
 struct Followers {
     len: AtomicUsize,
     /// Lock order: after a shard, before the connections' own locks.
-    links: RwLock<Vec<Arc<Late>>>,
+    links: RwLock<Vec<Arc<LateFrames>>>,
 }
 
 impl Followers {
@@ -363,7 +363,7 @@ impl Followers {
     }
 
     /// Adds a connection, if it is not there yet.
-    fn add(&self, link: &Arc<Late>) {
+    fn add(&self, link: &Arc<LateFrames>) {
         let mut links = self.links.write();
         if !links.iter().any(|known| Arc::ptr_eq(known, link)) {
             links.push(link.clone());
@@ -372,7 +372,7 @@ impl Followers {
     }
 
     /// Removes a connection. Returns `false` if it was not there.
-    fn remove(&self, link: &Arc<Late>) -> bool {
+    fn remove(&self, link: &Arc<LateFrames>) -> bool {
         if self.is_empty() {
             return false;
         }
@@ -405,20 +405,20 @@ pub const OWN_ORIGIN: u64 = 0;
 struct Writers {
     len: AtomicUsize,
     /// Clients of other nodes, by the local client id under which their writes run.
-    of_others: DashMap<u64, Writer>,
+    remote_by_local_id: DashMap<u64, Writer>,
     /// The origin ids of this node's workers.
     origins: RwLock<Vec<u64>>,
 }
 
 impl Writers {
     fn add(&self, id: u64, writer: Writer) {
-        if self.of_others.insert(id, writer).is_none() {
+        if self.remote_by_local_id.insert(id, writer).is_none() {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     fn remove(&self, id: u64) {
-        if self.len.load(Ordering::Relaxed) > 0 && self.of_others.remove(&id).is_some() {
+        if self.len.load(Ordering::Relaxed) > 0 && self.remote_by_local_id.remove(&id).is_some() {
             self.len.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -428,7 +428,7 @@ impl Writers {
         if self.len.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        self.of_others.get(&id).map(|entry| *entry.value())
+        self.remote_by_local_id.get(&id).map(|entry| *entry.value())
     }
 
     fn add_origin(&self, origin: u64) {

@@ -13,9 +13,9 @@ use rondache_store::types::hashing::{Keyed, KeyedMap};
 /// other, and large enough that a pass over one part is short.
 const PARTS: usize = 256;
 
-/// The table's byte budget per key name. The total budget is at least [`BYTES_ALLOWED`].
+/// The table's byte budget per key name. The total budget is at least [`KEY_BYTES_BUDGET_MIN`].
 const KEY_LEN_MEAN: usize = 128;
-const BYTES_ALLOWED: usize = 16 * 1024 * 1024;
+const KEY_BYTES_BUDGET_MIN: usize = 16 * 1024 * 1024;
 
 type Part = KeyedMap<Box<[u8]>, Vec<u64>>;
 
@@ -124,7 +124,7 @@ impl Table {
 
     /// Whether the table has more than `keys_max` keys, or their names exceed the byte budget for `keys_max` keys.
     pub(super) fn exceeds(&self, keys_max: usize) -> bool {
-        let bytes_max = keys_max.saturating_mul(KEY_LEN_MEAN).max(BYTES_ALLOWED);
+        let bytes_max = keys_max.saturating_mul(KEY_LEN_MEAN).max(KEY_BYTES_BUDGET_MIN);
         self.keys() > keys_max || self.bytes.load(Ordering::Relaxed) > bytes_max
     }
 

@@ -39,7 +39,7 @@ pub struct Tracker {
 
 /// The keys of an invalidation.
 #[derive(Clone, Copy)]
-pub(super) enum Stale<'a> {
+pub(super) enum InvalidatedKeys<'a> {
     /// One key.
     Key(&'a [u8]),
     /// An encoded array of keys.
@@ -48,15 +48,15 @@ pub(super) enum Stale<'a> {
     All,
 }
 
-impl Stale<'_> {
+impl InvalidatedKeys<'_> {
     fn write(self, reply: &mut ReplyWriter<'_>) {
         match self {
-            Stale::Key(key) => {
+            InvalidatedKeys::Key(key) => {
                 reply.array(1);
                 reply.bulk(key);
             }
-            Stale::Keys(encoded) => reply.raw(encoded),
-            Stale::All => reply.null(),
+            InvalidatedKeys::Keys(encoded) => reply.raw(encoded),
+            InvalidatedKeys::All => reply.null(),
         }
     }
 }
@@ -64,7 +64,7 @@ impl Stale<'_> {
 impl Tracker {
     /// Sends an invalidation to the client, or to its REDIRECT target. If that target has closed, reports the broken
     /// redirect instead. A RESP2 connection gets invalidations only as a subscribed REDIRECT target.
-    pub(super) fn send(&self, stale: Stale<'_>, limit: &OutputLimit) {
+    pub(super) fn send(&self, stale: InvalidatedKeys<'_>, limit: &OutputLimit) {
         let target = match &self.redirect {
             Some(redirect) if redirect.mailbox.is_shut() || redirect.mailbox.is_closing() => {
                 return self.report_broken_redirect(redirect.id, limit);
