@@ -117,8 +117,8 @@ fn memory(out: &mut Out, node: &Node) -> fmt::Result {
         node.hub.broadcasts.lost(),
     )?;
     let (savings, compaction) = (node.store.savings(), &node.memory.compaction);
-    out.gauge("compressed_values", "Strings that are compressed, those of replicas included.", savings.values)?;
-    out.gauge("compression_saved_bytes", "The bytes that those strings would need more.", savings.saved_bytes())?;
+    out.gauge("compressed_values", "Values that are compressed, those of replicas included.", savings.values)?;
+    out.gauge("compression_saved_bytes", "The bytes that those values would need more.", savings.saved_bytes())?;
     out.counter(
         "defrag_moved_blocks",
         "Blocks moved out of partly empty pages.",

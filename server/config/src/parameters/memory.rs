@@ -84,8 +84,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Form::Switch,
         |s| i64::from(s.compresses),
         |s, is_on| s.compresses = is_on != 0,
-        "Whether a node that nears `maxmemory` compresses strings, so that it evicts fewer keys. After a change to \
-         `no`, strings that are compressed stay so until they are changed or read often.",
+        "Whether a node that nears `maxmemory` compresses values, so that it evicts fewer keys. After a change to \
+         `no`, values that are compressed stay so until they are changed or read often.",
     )
     .of_cluster(),
     Parameter::number(
