@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """What fits into memory, side by side: python3 benches/scripts/memory.py RONDACHE VALKEY_SERVER [PART ...]
 
-The parts are kept, cluster, shift, time and latency; all by default. Each prints a Markdown table. `kept` also draws
-docs/memory.svg. See values.py for what the values need. Only one server runs at a time.
+The parts are kept, collections, hashes, cluster, shift, time and latency; all by default. Each prints a Markdown table.
+`kept` also draws docs/memory.svg. See values.py for what the values need. Only one server runs at a time.
 """
 import contextlib
 import itertools
+import json
 import multiprocessing
 import os
 import pathlib
@@ -158,6 +159,51 @@ def draw(bars):
     (pathlib.Path(__file__).resolve().parents[2] / "docs" / "memory.svg").write_text(svg + "\n".join(parts) + "\n</svg>\n")
 
 
+def collections():
+    head("collection", "bytes for a key in Valkey", "in Rondache", "ratio")
+    count, session = 100_000, "HSET user 48213 created 1767225600 data "
+    for title, line in {
+        "hash of 5 short fields": "HSET name ada city london plan free visits 17 theme dark",
+        "hash of 5 numbers": "HSET id 48213 created 1767225600 seen 1767229200 visits 17 cents 129900",
+        "session hash with a value of 1,000 bytes": session + "v" * 1000,
+        "session hash with a value of 1,024 bytes": session + "v" * 1024,
+        "set of 5 words": "SADD one two three four five",
+        "set of 5 numbers": "SADD 48213 48214 48215 48216 48217",
+        "sorted set of 10": "ZADD " + " ".join(f"{score} member{score}" for score in range(10)),
+        "list of 5 words": "RPUSH one two three four five",
+    }.items():
+        (command, *words), sizes = line.encode().split(), []
+        for program in VALKEY, RONDACHE:
+            with running(program, 0) as server:
+                before = int(server.info("used_memory"))
+                server.pipe(request(command, b"key:%08d" % key, *words) for key in range(count))
+                sizes.append((int(server.info("used_memory")) - before) / count)
+        row(title, f"{sizes[0]:,.0f}", f"{sizes[1]:,.0f}", f"{sizes[1] / sizes[0]:.2f}")
+
+
+def hashes():
+    """Records are written as hashes until a fifth of them is evicted. The writer lets compression keep up."""
+    head("hashes", "keys in Valkey", "in Rondache", "ratio")
+    packages = shuffled(values.packages)
+    fields = lambda record: [str(word).encode() for pair in json.loads(record).items() for word in pair]
+    for title, sample in {
+        "sessions with a package record as one value": [[b"user", b"%d" % at, b"data", record] for at, record in enumerate(packages)],
+        "package records, field by field": list(map(fields, packages)),
+        "movies, field by field": list(map(fields, shuffled(values.movies))),
+    }.items():
+        counts = []
+        for program in VALKEY, RONDACHE:
+            with running(program, 100) as server:
+                written, compressed = 0, None
+                while int(server.info("evicted_keys")) <= written / 5:
+                    server.pipe(request(b"HSET", name(key), *sample[key % len(sample)]) for key in range(written, written + 5000))
+                    written += 5000
+                    while program == RONDACHE and compressed != (compressed := server.info("compressed_values")):
+                        time.sleep(0.1)
+                counts.append(int(server.ask("DBSIZE")))
+        row(title, f"{counts[0]:,}", f"{counts[1]:,}", f"{counts[1] / counts[0]:.2f}")
+
+
 def cluster():
     head("values", "keys in three Valkeys, no replica", "in three nodes, one replica", "ratio")
     for title in "Debian's packages", "movies":
@@ -262,7 +308,7 @@ def latency():
     row("Rondache", *(f"{statistics.median(column):.0f}" for column in zip(*results)))
 
 
-PARTS = {"kept": kept, "cluster": cluster, "shift": shift, "time": processor_time, "latency": latency}
+PARTS = {"kept": kept, "collections": collections, "hashes": hashes, "cluster": cluster, "shift": shift, "time": processor_time, "latency": latency}
 multiprocessing.set_start_method("fork")
 for part in sys.argv[3:] or PARTS:
     PARTS[part]()
