@@ -211,6 +211,19 @@ class Memory(Case):
         print(f"[{client('DBSIZE') / before:.1%}] ", end="", file=sys.stderr)
         self.assertGreater(client("DBSIZE") / before, 0.98)
 
+    def test_writes_to_compressed_hashes_stay_near_the_limit(self):
+        (node,) = self.start(1, "--maxmemory 32mb --maxmemory-policy noeviction")
+        client, page = node.client(), record(random) * 10
+        for first in range(0, 10_000, 100):
+            wait_for("compression has made room", lambda: node.info("used_memory") < 28 * MIB)
+            client.all(("HSET", key, "page", page, "visits", 0) for key in range(first, first + 100))
+        for line in "HINCRBY visits 1", "HDEL none", "HPERSIST FIELDS 1 page", "HGETEX EX 999 FIELDS 1 visits":
+            name, *words = line.split()
+            for first in range(0, 10_000, 1000):
+                replies = client.all((name, key, *words) for key in range(first, first + 1000))
+                self.assertTrue(name == "HGETEX" or not any(isinstance(reply, Refusal) for reply in replies), line)
+                self.assertLess(node.info("used_memory"), 42 * MIB, line)
+
     def test_full_cluster_of_compressed_values_keeps_them_through_a_restart(self):
         nodes = self.start(3, "--maxmemory 32mb")
         client = nodes[0].client()

@@ -10,7 +10,7 @@ use std::{
     fmt,
     io::Cursor,
     sync::{
-        Arc,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -26,6 +26,7 @@ pub(crate) const PLAIN_LEN_MAX: usize = 256 * 1024;
 pub(crate) const COMPRESSED_LEN_MAX: usize = u16::MAX as usize;
 
 thread_local! {
+    static CONTEXT: RefCell<Context> = RefCell::default();
     static DECODER: RefCell<DCtx<'static>> = RefCell::new({
         let mut context = DCtx::create();
         context.set_parameter(DParameter::Format(FrameFormat::Magicless)).expect("a new context takes it");
@@ -46,12 +47,27 @@ pub(crate) struct Totals {
 /// string.
 pub(crate) struct Dictionary {
     prepared: DDict<'static>,
+    /// The tables for compressing. They go with the [`Encoder`], unless hashes keep them in `kept_tables`.
+    tables: Weak<CDict<'static>>,
+    kept_tables: OnceLock<Option<Arc<CDict<'static>>>>,
     totals: Arc<Totals>,
     /// Whether the strings that use this dictionary should be recompressed, so that it can be freed.
     pub(crate) is_withdrawn: AtomicBool,
 }
 
 impl Dictionary {
+    /// Keeps the tables for compressing as long as the dictionary, if its [`Encoder`] still exists.
+    pub(crate) fn keep_tables(&self) -> Option<&CDict<'static>> {
+        self.kept_tables.get_or_init(|| self.tables.upgrade()).as_deref()
+    }
+
+    /// Compresses a changed value in the calling thread. `None`: the tables were not kept, or it would not shrink.
+    pub(crate) fn compress(&self, plain: &[u8]) -> Option<Vec<u8>> {
+        let (tables, mut form) = (self.keep_tables().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
+        let len = CONTEXT.with_borrow_mut(|context| context.encode(tables, plain, &mut form));
+        (len < plain.len().min(COMPRESSED_LEN_MAX)).then_some(form)
+    }
+
     /// Adds a stored string to the totals.
     pub(crate) fn count(&self, form: &[u8]) {
         self.totals.values.fetch_add(1, Relaxed);
@@ -76,30 +92,41 @@ impl Drop for Dictionary {
 /// A dictionary with the tables for compressing, which are five times its size.
 pub(crate) struct Encoder {
     pub(crate) dictionary: Arc<Dictionary>,
-    prepared: CDict<'static>,
+    prepared: Arc<CDict<'static>>,
 }
 
 impl Encoder {
     /// Prepares a trained dictionary. Returns `None` if Zstandard rejects it.
     pub(crate) fn new(trained: &[u8], totals: &Arc<Totals>) -> Option<Self> {
-        let (prepared, for_reading) = (CDict::try_create(trained, LEVEL)?, DDict::try_create(trained)?);
+        let (prepared, for_reading) = (Arc::new(CDict::try_create(trained, LEVEL)?), DDict::try_create(trained)?);
         totals.dictionaries.fetch_add(1, Relaxed);
-        let dictionary =
-            Dictionary { prepared: for_reading, totals: totals.clone(), is_withdrawn: AtomicBool::new(false) };
+        let dictionary = Dictionary {
+            prepared: for_reading,
+            tables: Arc::downgrade(&prepared),
+            kept_tables: OnceLock::new(),
+            totals: totals.clone(),
+            is_withdrawn: AtomicBool::new(false),
+        };
         Some(Self { dictionary: Arc::new(dictionary), prepared })
     }
 
     /// Appends the compressed form of a string of at most [`PLAIN_LEN_MAX`] bytes, and returns its length.
     pub(crate) fn encode(&self, context: &mut Context, plain: &[u8], out: &mut Vec<u8>) -> usize {
-        out.reserve(LEN_BYTES + compress_bound(plain.len()));
-        out.extend_from_slice(&plain.len().to_le_bytes()[..LEN_BYTES]);
-        let written = context.0.compress_with_cdict(&mut at_end(out), plain, &self.prepared);
-        LEN_BYTES + written.expect("there is room for the worst case")
+        context.encode(&self.prepared, plain, out)
     }
 }
 
 /// The working memory for compressing: up to 1 MB, once it was used.
 pub(crate) struct Context(CCtx<'static>);
+
+impl Context {
+    fn encode(&mut self, tables: &CDict<'static>, plain: &[u8], out: &mut Vec<u8>) -> usize {
+        out.reserve(LEN_BYTES + compress_bound(plain.len()));
+        out.extend_from_slice(&plain.len().to_le_bytes()[..LEN_BYTES]);
+        let written = self.0.compress_with_cdict(&mut at_end(out), plain, tables);
+        LEN_BYTES + written.expect("there is room for the worst case")
+    }
+}
 
 impl Default for Context {
     fn default() -> Self {
@@ -163,7 +190,6 @@ pub(crate) fn compress_for_test(plain: &[u8]) -> Option<(&'static Arc<Dictionary
     static ENCODER: LazyLock<Option<Encoder>> = LazyLock::new(|| {
         std::env::var_os("TEST_COMPRESS_STRINGS").and_then(|_| Encoder::new(b"some value, some text", &Arc::default()))
     });
-    thread_local!(static CONTEXT: RefCell<Context> = RefCell::default());
     let (encoder, mut form) = (ENCODER.as_ref().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
     let len = CONTEXT.with_borrow_mut(|context| encoder.encode(context, plain, &mut form));
     (len <= COMPRESSED_LEN_MAX).then_some((&encoder.dictionary, form))

@@ -42,7 +42,7 @@ use crate::{
     object::{Kind, Object, Typed, WrongType},
     size_class::{round_down, round_up},
     string::{LongString, SharedString, StringRef},
-    types::flat::{Buffer, EMPTY_LEN_MAX, Flatten, Form, HASH_LEN_MAX, Shape, TRAILER_LEN, read_trailer},
+    types::flat::{Buffer, EMPTY_LEN_MAX, Flatten, Form, HASH_LEN_MAX, Shape, TRAILER_LEN, read_trailer, trailer},
 };
 
 /// The longest string that is stored inside its entry. A longer one is shared by reference, so that the shard need not
@@ -177,7 +177,24 @@ impl EntryBox {
             Value::Object(Object::Hash(hash)) => hash.as_packed().map(|(shape, ..)| shape),
             _ => old.shape(),
         };
+        if shape.is_some() {
+            compressed.dictionary.keep_tables();
+        }
         Self::replacing(old, Payload::Compressed(compressed)).shaped(shape)
+    }
+
+    /// Builds an entry that is like the compressed `old`, with a changed collection. A packed hash stays compressed.
+    #[cold]
+    pub(crate) fn recompressed(old: EntryRef<'_>, object: Object) -> Self {
+        if let Object::Hash(hash) = &object
+            && let Some((shape, count, pairs)) = hash.as_packed()
+            && let Some(Compressed { dictionary, .. }) = old.as_compressed()
+            && let Some(form) = dictionary.compress(&[pairs, &trailer(count, 0)].concat())
+        {
+            return Self::replacing(old, Payload::Compressed(Compressed { dictionary, form: &form }))
+                .shaped(Some(shape));
+        }
+        Self::replacing(old, Payload::Object(object))
     }
 
     /// Builds an entry that is like the compressed `old`, with a plain value.
@@ -615,7 +632,7 @@ impl<'a> EntryRef<'a> {
 
     /// Whether the value is compressed.
     #[inline]
-    pub(crate) fn is_compressed(self) -> bool {
+    pub fn is_compressed(self) -> bool {
         self.kind() == KIND_COMPRESSED
     }
 

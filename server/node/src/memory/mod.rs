@@ -117,7 +117,8 @@ impl Memory {
     /// The highest memory use at any tick so far, or the current use if that is higher.
     #[must_use]
     pub fn peak_bytes(&self) -> u64 {
-        self.peak_bytes.load(Relaxed).max(self.used_bytes())
+        let used_bytes = self.used_bytes();
+        self.peak_bytes.fetch_max(used_bytes, Relaxed).max(used_bytes)
     }
 
     /// Applies `maxmemory`, its policy and `maxmemory-clients`. Called at the start, and after changes of the settings.

@@ -288,7 +288,9 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     }
     assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));
     compactor.tend(TASK, u64::MAX, 3000);
-    assert_eq!(store.savings().values, 1996, "changed and hot hashes are plain");
+    assert_eq!(store.savings().values, 1998, "hot hashes are plain, and changed ones are not");
+    (0..2000).for_each(|_| with_key(&mut ks, "session:0", |ks, key| drop(ks.object_mut::<Hash>(key))));
+    assert_eq!(store.savings().values, 1997, "a hash with many writes is plain");
     walk(&mut compactor, TASK, 4..5);
     assert_eq!(store.savings().values, 1998);
     assert!((0..2000).all(|number| is_intact(&mut ks, number)));

@@ -244,6 +244,13 @@ enum DeadlineChange {
 pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (change, fields) = parse_hgetex(ctx, args)?;
     let key = ctx.key(args, 1);
+    // Redis never refuses HGETEX for memory. But here a field's TTL makes a compressed hash plain for good.
+    if matches!(change, DeadlineChange::Expire(_))
+        && ctx.ks.peek(&key).is_some_and(|entry| entry.is_compressed())
+        && ctx.node.memory.exceeds_limit_by(4)
+    {
+        return Err(CommandError::OutOfMemory);
+    }
     let now_ms = ctx.now_ms();
     let names: Vec<&[u8]> = fields.names().collect();
     ctx.reply.array(names.len());

@@ -14,12 +14,17 @@ use crate::{
     },
 };
 
+/// A write compresses a compressed hash again, because one pass of writes could otherwise triple the node's memory. One
+/// write in this many leaves it plain for the compactor, so that a hash with many writes does not pay for each.
+const PLAIN_ONE_IN: u64 = 128;
+
 /// A collection that is borrowed for changes. The store has them once this is dropped.
 pub struct Edit<'a, 's, T: Typed + Flatten>(Target<'a, 's, T>);
 
 enum Target<'a, 's, T> {
     InPlace(&'a mut T),
     Flat(T, &'a mut Table, Location),
+    Compressed(T, &'a mut Table, Location),
     New(T, &'a mut Keyspace<'s>, &'a Key<'a>),
 }
 
@@ -29,7 +34,7 @@ impl<T: Typed + Flatten> Deref for Edit<'_, '_, T> {
     fn deref(&self) -> &T {
         match &self.0 {
             Target::InPlace(value) => value,
-            Target::Flat(value, ..) | Target::New(value, ..) => value,
+            Target::Flat(value, ..) | Target::Compressed(value, ..) | Target::New(value, ..) => value,
         }
     }
 }
@@ -39,7 +44,7 @@ impl<T: Typed + Flatten> DerefMut for Edit<'_, '_, T> {
     fn deref_mut(&mut self) -> &mut T {
         match &mut self.0 {
             Target::InPlace(value) => value,
-            Target::Flat(value, ..) | Target::New(value, ..) => value,
+            Target::Flat(value, ..) | Target::Compressed(value, ..) | Target::New(value, ..) => value,
         }
     }
 }
@@ -50,6 +55,7 @@ impl<T: Typed + Flatten> Drop for Edit<'_, '_, T> {
         match &mut self.0 {
             Target::InPlace(_) => {}
             Target::Flat(value, table, place) => write_back(value, table, *place),
+            Target::Compressed(value, table, place) => compress_back(value, table, *place),
             Target::New(value, ks, key) => {
                 let entry =
                     EntryBox::of_object(key.bytes, std::mem::take(value).into_object(), None, ks.fresh_access());
@@ -57,6 +63,12 @@ impl<T: Typed + Flatten> Drop for Edit<'_, '_, T> {
             }
         }
     }
+}
+
+#[cold]
+fn compress_back<T: Typed>(value: &mut T, table: &mut Table, place: Location) {
+    let entry = EntryBox::recompressed(table.entry(place), std::mem::take(value).into_object());
+    drop(table.replace(place, entry));
 }
 
 fn write_back<T: Typed + Flatten>(value: &mut T, table: &mut Table, place: Location) {
@@ -118,6 +130,7 @@ impl<'s> Keyspace<'s> {
 
     #[inline]
     fn edit_at<T: Typed + Flatten>(&mut self, key: &Key<'_>, place: Location) -> Result<Edit<'_, 's, T>, WrongType> {
+        let may_turn_plain = self.next_random() > u64::MAX - u64::MAX / PLAIN_ONE_IN;
         let table = &mut self.db_mut(key).table;
         let entry = table.entry(place);
         let copy = match entry.value() {
@@ -127,6 +140,7 @@ impl<'s> Keyspace<'s> {
         };
         entry.unmark_raw();
         Ok(Edit(match copy {
+            Some(copy) if entry.is_compressed() && !may_turn_plain => Target::Compressed(copy, table, place),
             Some(copy) => Target::Flat(copy, table, place),
             None => {
                 Target::InPlace(table.entry_mut(place).into_object_mut().and_then(T::from_object_mut).ok_or(WrongType)?)
