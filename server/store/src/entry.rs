@@ -649,6 +649,7 @@ impl<'a> EntryRef<'a> {
         unsafe { std::slice::from_raw_parts(self.block.as_ptr().add(start), self.value_len()) }
     }
 
+    #[inline]
     fn payload_len(self) -> usize {
         (PAYLOAD_LENS >> (8 * (self.flags() & KIND_MASK)) & 0xff) as usize
     }
@@ -681,7 +682,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The value, with a flat collection as the string of its bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn stored(self) -> Value<'a> {
         let flags = self.flags();
         // SAFETY: the flags determine the payload's type and offset.

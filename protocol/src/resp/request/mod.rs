@@ -266,7 +266,7 @@ impl RequestParser {
 
     /// The fast path: takes arguments that are complete and have headers of up to four digits, which is nearly all of
     /// them. Adds `base` to their offsets.
-    #[inline]
+    #[inline(always)]
     fn take_short_bulks(&self, rest: &[u8], base: usize, place: &mut Cursor, args: &mut Vec<ArgRange>) {
         let bulk_len_max = self.limits.bulk_len_max;
         let (mut pos, mut left) = (place.pos, place.args_left);

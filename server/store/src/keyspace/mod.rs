@@ -441,6 +441,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The initial access clock of a new entry: the present second or, under LFU, the minute and the initial counter.
+    #[inline]
     fn fresh_access(&self) -> u32 {
         match self.options.access_policy {
             AccessPolicy::Clock => (self.circumstances.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
