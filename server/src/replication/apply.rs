@@ -215,7 +215,8 @@ impl Applier {
         node.memory.note_written(records.len() as u64);
         let settings = node.settings.load();
         let retention = settings.cluster.retention(clock::boot_ms());
-        let options = Options { access_policy: settings.access_policy(), retention, ..Options::default() };
+        let options =
+            Options { access_policy: settings.access_policy(), retention, random: position, ..Options::default() };
         let mut ks = Keyspace::with_options(&node.store, &NoObserver, AS_REPLICA, options);
         let mut executor = Executor::new(node, &settings, &mut ks, &mut self.tools);
         self.scratch.refused.clear();

@@ -308,7 +308,13 @@ impl<'e, 's> Executor<'e, 's> {
             self.check_as_cluster(session, spec, planned);
         }
         // For a script, only make room here. Each of its commands is checked when the script calls it.
-        if spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) && self.node.memory.is_limited() {
+        // Any write to a hash may make a compressed one plain.
+        let may_grow =
+            || spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) || spec.group == command::Group::Hash;
+        if spec.flags.intersects(Flags::WRITE | Flags::DENYOOM | Flags::RUNS_COMMANDS)
+            && self.node.memory.is_limited()
+            && may_grow()
+        {
             let has_room = self.make_room();
             if spec.flags.contains(Flags::DENYOOM) {
                 has_room.then_some(()).ok_or(CommandError::OutOfMemory)?;

@@ -247,7 +247,7 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     // Redis never refuses HGETEX for memory. But here a field's TTL makes a compressed hash plain for good.
     if matches!(change, DeadlineChange::Expire(_))
         && ctx.ks.peek(&key).is_some_and(|entry| entry.is_compressed())
-        && ctx.node.memory.exceeds_limit_by(4)
+        && ctx.node.memory.exceeds_limit_by(8)
     {
         return Err(CommandError::OutOfMemory);
     }
