@@ -189,8 +189,7 @@ impl<'s> Keyspace<'s> {
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let retention = self.options.retention;
         let forwarded = self.circumstances.write_id.zip(reply).map(|(id, reply)| RemoteWrite { id, reply, retention });
-        pending.sort_by_slot();
-        for slot in pending.items().chunk_by(|a, b| a.slot == b.slot).map(|run| run[0].slot) {
+        for &(_, slot) in &pending.sort_by_slot() {
             if !self.holds(usize::from(slot) % SHARDS) {
                 continue;
             }

@@ -1,6 +1,7 @@
 //! The effects of the running command, before they are appended to streams.
 
 use rondache_protocol::bus::replicate::{put_word, put_words_count};
+use smallvec::SmallVec;
 
 /// The capacity of the argument buffer that is kept between commands.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
@@ -52,9 +53,17 @@ impl PendingEffects {
         self.words.len() + size_of_val(self.items.as_slice())
     }
 
-    /// Keeps the order within each slot.
-    pub(crate) fn sort_by_slot(&mut self) {
+    /// Keeps the order within each slot. Returns each slot after the offset of its first effect, in the order of those.
+    #[inline]
+    pub(crate) fn sort_by_slot(&mut self) -> SmallVec<[(usize, u16); 1]> {
+        if let [only] = self.items[..] {
+            return [(only.from, only.slot)].into();
+        }
         self.items.sort_by_key(|item| item.slot);
+        let runs = self.items.chunk_by(|a, b| a.slot == b.slot);
+        let mut slots: SmallVec<[(usize, u16); 1]> = runs.map(|run| (run[0].from, run[0].slot)).collect();
+        slots.sort_unstable();
+        slots
     }
 
     /// The effects of one slot. They must be sorted by slot.
