@@ -196,6 +196,14 @@ class Memory(Case):
             self.assertEqual(client("SET", "large", bytes(5 * MIB)), "OK")
         self.assertRaises(ConnectionError, stalling.reply)
 
+    def test_lower_limit_is_reached_while_slots_move(self):
+        nodes = self.start(3, "--maxmemory 40mb")
+        nodes[0].client().fill("key", range(8), ten_kilobytes)
+        for node in nodes:
+            node.client()("CONFIG", "SET", "maxmemory", "30mb")
+        self.assertNotIsInstance(nodes[0].client()("RONDACHE", "WEIGHT", 0.7), Refusal)
+        wait_for("all are within the limit", lambda: all(node.info("used_memory") < 31 * MIB for node in nodes), 30)
+
     def test_freeze_of_a_full_owner_evicts_few_keys(self):
         nodes = self.start(3, "--maxmemory 40mb")
         owner = self.owner_of(8)

@@ -58,6 +58,8 @@ pub(super) struct Limit {
     tolerated_bytes: u64,
     excess_bytes: u64,
     reserve_ticks: u32,
+    /// Whether the node is still evicting for a lower `maxmemory`. A bonus would then stay in use for good.
+    is_lowered: bool,
     bonus_bytes: u64,
     bonus_ticks: u32,
     /// The cap that follows from the container's limit: see `ceiling`.
@@ -74,6 +76,7 @@ impl Limit {
     /// Sets `maxmemory`. A new value resets the excess and the bonus, and tolerates the memory that is resident now.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
+            self.is_lowered = bytes < self.maxmemory_bytes;
             self.maxmemory_bytes = bytes;
             (self.excess_bytes, self.bonus_bytes) = (0, 0);
             self.tolerated_bytes = self.resident_bytes.max(self.tolerated_bytes_min());
@@ -100,9 +103,14 @@ impl Limit {
     /// Raises the limit by `BONUS_BYTES` if the node is more than three quarters full. On an emptier node only new keys
     /// would use the bonus.
     pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
-        if used_bytes > self.maxmemory_bytes / 4 * 3 {
+        if used_bytes > self.maxmemory_bytes / 4 * 3 && !self.is_lowered {
             (self.bonus_bytes, self.bonus_ticks) = (BONUS_BYTES, BONUS_TICKS);
         }
+    }
+
+    /// Records that the limit in force has come down to this one.
+    pub(super) fn note_reached(&mut self) {
+        self.is_lowered = false;
     }
 
     pub(super) fn prolong_bonus(&mut self) {

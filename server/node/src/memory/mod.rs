@@ -380,9 +380,10 @@ impl Memory {
     /// whether the caller has to evict, and then to call this again. A node with replicas always gets `false`, because
     /// `pressure` evicts there.
     pub fn lower_limit(&self) -> bool {
-        let limit = self.limit.lock();
+        let mut limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
         if now <= wanted {
+            limit.note_reached();
             return false;
         }
         if self.compaction.may_free_memory.load(Relaxed)
