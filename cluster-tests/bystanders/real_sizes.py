@@ -8,10 +8,13 @@ temporary files.
 
 import argparse
 import contextlib
+import random
 import time
+from binascii import crc_hqx
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from nodes import Bystander, Cluster, record
+from nodes import Bystander, Client, Cluster, record, request
 
 # A value, and about the bytes that its key needs without compression.
 VALUES = {"small keys": (lambda rng: rng.randbytes(100), 140), "JSON": (record, 900)}
@@ -27,7 +30,7 @@ def measure(title, count, limit, value, key_bytes):
         first = cluster.add(count)[0]
         # In a cluster each key has a replica.
         thousands = range(2 * limit * count // min(count, 2) // key_bytes // 1000)
-        steps = {"fill twice": lambda: first.client().fill("key", thousands, value)}
+        steps = {"fill twice": lambda: fill(cluster.nodes, thousands, value)}
         steps["snapshot"] = lambda: [save(first), *((node.folder / "dump.rdb").unlink() for node in cluster.nodes)]
         if count > 1:
             steps |= {"join": cluster.add, "death and repair": lambda: cluster.kill(cluster.nodes[1])}
@@ -43,6 +46,26 @@ def measure(title, count, limit, value, key_bytes):
             keys = first.client()("DBSIZE") / 1e6
             print(f"| {title} | {name} | {took:.0f} s | {wait} | {peak:.3f} | {keys:.2f} |", flush=True)
             title = ""
+
+
+def fill(nodes, thousands, value):
+    if len(nodes) == 1:
+        return nodes[0].client().fill("key", thousands, value)
+    # Each key goes to its owner, as from a cluster client.
+    tags = {crc_hqx(b"%d" % tag, 0) % 16384: tag for tag in range(200_000)}
+    ranges = Client(nodes[0].port + 1000)("CLUSTER", "SLOTS")
+
+    def fill_owner(node):
+        client, rng = node.client(), random.Random(node.port)
+        slots = [slot for first, last, owner, *_ in ranges if owner[1] == node.port + 1000 for slot in range(first, last + 1)]
+        requests = [request("SET", f"key:{{{tags[slot]}}}######", value(rng)) for slot in rng.sample(slots, len(slots))]
+        batches = [b"".join(requests[at : at + 250]).split(b"######") for at in range(0, len(requests), 250)]
+        for turn, pieces in enumerate(rng.choices(batches, k=len(batches) * len(thousands) * 1000 // len(tags))):
+            client.socket.sendall((b"%06d" % turn).join(pieces))
+            assert (replies := client.reader.read(5 * (len(pieces) - 1))) == b"+OK\r\n" * (len(pieces) - 1), replies[:200]
+
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        list(pool.map(fill_owner, nodes))
 
 
 def save(node):
