@@ -24,6 +24,9 @@ use crate::{
     prefetch::prefetch_read,
 };
 
+/// The load factor of a table without a free lane.
+const FULL_LOAD: usize = 16 * crate::SHARDS;
+
 /// The position of an entry. Valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
@@ -41,7 +44,7 @@ pub(crate) struct Array {
     /// The array that was in use when the shard last published one. Other threads may read it until the next one is
     /// published. See [`TableHint`].
     replaced: Box<[Bucket]>,
-    /// The load factor at which this table grows, in 256ths of its lanes. It differs between tables, so that they do
+    /// The load factor at which this table grows, in parts of `FULL_LOAD`. It differs between tables, so that they do
     /// not all grow at the same moment.
     load_max: u32,
     /// The number of upper hash bits that select this array among the parts of a table. 0: the table is not divided.
@@ -67,7 +70,8 @@ impl SizeClass {
 impl Array {
     /// An empty table. `stagger` may be any number. It varies the load factor at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
-        let load_max = 224 + stagger % 16;
+        // From 14 to 15 sixteenths, and different for each shard.
+        let load_max = (FULL_LOAD / 16 * 14 + stagger as usize % (FULL_LOAD / 16)) as u32;
         Self::with_size(SizeClass(0), seed, load_max)
     }
 
@@ -87,7 +91,7 @@ impl Array {
             len: 0,
             // The smallest tables may be full except for one lane. Every table keeps at least one empty lane, which
             // ends a search.
-            len_max: (slots * load_max as usize / 256).min(slots - 1),
+            len_max: (slots * load_max as usize / FULL_LOAD).min(slots - 1),
             load_max,
             part_bits: 0,
             seed,
@@ -215,7 +219,7 @@ impl Array {
     /// Makes room for `len` entries.
     pub(super) fn reserve(&mut self, len: usize) {
         if len > self.len_max {
-            self.resize(SizeClass::for_buckets(len * 256 / self.load_max as usize / LANES + 1));
+            self.resize(SizeClass::for_buckets(len * FULL_LOAD / self.load_max as usize / LANES + 1));
         }
     }
 
@@ -246,7 +250,7 @@ impl Array {
     /// Shrinks the table if it is far too large for its entries.
     pub(crate) fn shrink_if_sparse(&mut self) {
         if self.size.0 > 0 && self.len * 2 < self.len_max {
-            let slots_wanted = (self.len + 1) * 256 / self.load_max as usize * 5 / 4;
+            let slots_wanted = (self.len + 1) * FULL_LOAD / self.load_max as usize * 5 / 4;
             let size = SizeClass::for_buckets(slots_wanted / LANES + 1);
             if size < self.size {
                 self.resize(size);
@@ -498,6 +502,12 @@ pub(crate) fn hash_key(key: &[u8], seed: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::entry::Payload;
+
+    #[test]
+    fn large_tables_of_different_shards_grow_at_different_lengths() {
+        let len_max = |shard| Array::with_size(SizeClass::for_buckets(2000), 1, Array::new(1, shard).load_max).len_max;
+        assert!((0..crate::SHARDS as u32).map(len_max).is_sorted_by(|a, b| a < b));
+    }
 
     #[test]
     fn published_array_is_kept_until_the_next_publication() {
