@@ -15,7 +15,7 @@ use rondache_config::settings::Settings;
 use rondache_node::Node;
 use rondache_store::util::glob;
 
-/// Nobody can register a public name with one of these ends.
+/// Suffixes that public DNS does not have, so an attacker cannot register such a name.
 const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".svc", ".cluster.local", ".internal"];
 
 /// Accepts requests that cannot come from a foreign web page.

@@ -120,7 +120,7 @@ impl Limit {
     }
 
     /// Whether a bonus or a reserve ends after some more measurements.
-    pub(super) fn is_counting_looks(&self) -> bool {
+    pub(super) fn is_counting_ticks(&self) -> bool {
         self.bonus_ticks > 0 || self.reserve_ticks > 0
     }
 

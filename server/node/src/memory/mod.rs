@@ -333,7 +333,7 @@ impl Memory {
     /// Whether further ticks are going to change the limit in force.
     pub fn is_limit_moving(&self) -> bool {
         let limit = self.limit.lock();
-        self.is_limited() && (limit.is_counting_looks() || self.limit_bytes.load(Relaxed) > limit.bytes())
+        self.is_limited() && (limit.is_counting_ticks() || self.limit_bytes.load(Relaxed) > limit.bytes())
     }
 
     /// Called for each change of a slot, so that the bonus lasts until the cluster has settled.
