@@ -1,4 +1,4 @@
-//! The store against dashmap, with a million keys: far more than the caches hold, so that memory latency shows.
+//! Benchmarks the store against dashmap. A million keys far exceed the CPU caches, so memory latency shows.
 
 use std::hint::black_box;
 
@@ -25,19 +25,19 @@ fn random_keys(count: usize) -> Vec<String> {
 }
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    let circumstances = CommandContext { touch: true, ..CommandContext::at(1) };
+    let circumstances = CommandContext { touch: true, ..CommandContext::background_at(1) };
     Keyspace::new(store, &NoObserver, circumstances)
 }
 
 fn put(ks: &mut Keyspace<'_>, bytes: &[u8]) {
     let key = ks.key(bytes);
-    ks.hold_one(key.shard());
+    ks.hold_shard(key.shard());
     ks.put_string(&key, &VALUE, Ttl::Clear);
 }
 
 fn get_len(ks: &mut Keyspace<'_>, bytes: &[u8]) -> usize {
     let key = ks.key(bytes);
-    ks.hold_one(key.shard());
+    ks.hold_shard(key.shard());
     ks.read_string(&key).ok().flatten().map_or(0, |string| string.len())
 }
 
@@ -53,8 +53,7 @@ fn filled_dashmap() -> DashMap<Box<[u8]>, Box<[u8]>> {
     (0..KEYS).map(|number| (key(number).into_bytes().into_boxed_slice(), Box::from(VALUE.as_slice()))).collect()
 }
 
-/// One key after the other.
-fn singles(criterion: &mut Criterion) {
+fn bench_single_key_access(criterion: &mut Criterion) {
     let keys = random_keys(KEYS);
     let mut group = criterion.benchmark_group("one of a million keys");
     group.throughput(Throughput::Elements(1));
@@ -79,7 +78,7 @@ fn singles(criterion: &mut Criterion) {
 }
 
 /// A table that grows from nothing.
-fn inserts(criterion: &mut Criterion) {
+fn bench_inserts(criterion: &mut Criterion) {
     const INSERTS: usize = 100_000;
     let keys: Vec<String> = (0..INSERTS).map(key).collect();
     let mut group = criterion.benchmark_group("insert into an empty table");
@@ -112,7 +111,7 @@ fn inserts(criterion: &mut Criterion) {
 }
 
 /// A pipeline of reads, in which prefetching overlaps the memory accesses.
-fn batches(criterion: &mut Criterion) {
+fn bench_batched_reads(criterion: &mut Criterion) {
     let store = filled_store();
     let mut ks = keyspace(&store);
     let keys = random_keys(KEYS);
@@ -143,5 +142,5 @@ fn prefetch(store: &Store, batch: &[String]) {
     }
 }
 
-criterion_group!(benches, singles, inserts, batches);
+criterion_group!(benches, bench_single_key_access, bench_inserts, bench_batched_reads);
 criterion_main!(benches);

@@ -19,7 +19,7 @@ fn member(number: usize) -> [u8; 16] {
 }
 
 /// Steps through the collection's indexes in an order that jumps about.
-fn walk(size: usize) -> impl FnMut() -> usize {
+fn scattered_indexes(size: usize) -> impl FnMut() -> usize {
     let mut at = 0;
     move || {
         at = (at + 7919) % size;
@@ -27,7 +27,7 @@ fn walk(size: usize) -> impl FnMut() -> usize {
     }
 }
 
-fn lists(criterion: &mut Criterion) {
+fn bench_lists(criterion: &mut Criterion) {
     let limits = EncodingLimits::default();
     for size in SIZES {
         let mut list = List::default();
@@ -48,14 +48,14 @@ fn lists(criterion: &mut Criterion) {
     }
 }
 
-fn hashes(criterion: &mut Criterion) {
+fn bench_hashes(criterion: &mut Criterion) {
     let limits = EncodingLimits::default();
     for size in SIZES {
         let mut hash = Hash::default();
         for number in 0..size {
             hash.insert(&member(number), &member(number), NOW_MS, &limits);
         }
-        let mut next = walk(size);
+        let mut next = scattered_indexes(size);
         criterion.bench_function(&format!("HSET/{size}"), |bencher| {
             bencher.iter(|| hash.insert(&member(next()), &member(0), NOW_MS, &limits));
         });
@@ -65,14 +65,14 @@ fn hashes(criterion: &mut Criterion) {
     }
 }
 
-fn sets(criterion: &mut Criterion) {
+fn bench_sets(criterion: &mut Criterion) {
     let limits = EncodingLimits::default();
     for size in SIZES {
         let mut set = Set::default();
         for number in 0..size {
             set.add(&member(number), &limits);
         }
-        let mut next = walk(size);
+        let mut next = scattered_indexes(size);
         criterion.bench_function(&format!("SREM and SADD/{size}"), |bencher| {
             bencher.iter(|| {
                 let member = member(next());
@@ -85,14 +85,14 @@ fn sets(criterion: &mut Criterion) {
     }
 }
 
-fn sorted_sets(criterion: &mut Criterion) {
+fn bench_sorted_sets(criterion: &mut Criterion) {
     let limits = EncodingLimits::default();
     for size in SIZES {
         let mut zset = ZSet::default();
         for number in 0..size {
             zset.insert(&member(number), number as f64, &limits);
         }
-        let mut next = walk(size);
+        let mut next = scattered_indexes(size);
         let mut score = 0.0;
         criterion.bench_function(&format!("ZADD of another score/{size}"), |bencher| {
             bencher.iter(|| {
@@ -109,5 +109,5 @@ fn sorted_sets(criterion: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, lists, hashes, sets, sorted_sets);
+criterion_group!(benches, bench_lists, bench_hashes, bench_sets, bench_sorted_sets);
 criterion_main!(benches);

@@ -55,7 +55,7 @@ impl Cli {
             Subcommands::Client(args) => commands::client::run(args),
             Subcommands::ClientWorker(args) => commands::client::worker::run(args),
         };
-        guard::end_all();
+        guard::kill_all();
         result
     }
 }

@@ -10,7 +10,7 @@ fn main() -> ExitCode {
     match Cli::parse().execute() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            output::note(&format!("error: {error}"));
+            output::print_note(&format!("error: {error}"));
             ExitCode::FAILURE
         }
     }

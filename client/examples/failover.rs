@@ -24,16 +24,16 @@ use std::{
 };
 
 use rondache_client::{Client, Cmd};
-use support::{Error, option};
+use support::{Error, option_value};
 use tokio::time::{interval, sleep};
 
 const TASKS: u64 = 64;
 const KEYS: u64 = 10_000;
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The results of all tasks, in the current second and in total.
+/// The counters of all tasks for the current second.
 #[derive(Default)]
-struct Seen {
+struct CallStats {
     calls: AtomicU64,
     errors: AtomicU64,
     slowest_us: AtomicU64,
@@ -41,22 +41,22 @@ struct Seen {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    support::run(&["--nodes", "--seconds", "--server"], watch()).await
+    support::run(&["--nodes", "--seconds", "--server"], measure_failover()).await
 }
 
-async fn watch() -> Result<(), Error> {
-    let seconds = seconds()?;
+async fn measure_failover() -> Result<(), Error> {
+    let seconds = parse_seconds_option()?;
     let mut own = Vec::new();
-    let seeds = match option("--nodes")? {
+    let seeds = match option_value("--nodes")? {
         Some(nodes) => nodes.split(',').map(str::to_owned).collect(),
-        None => start_three(&mut own)?,
+        None => start_three_nodes(&mut own)?,
     };
     println!("nodes: {}", seeds.join(", "));
     // Nodes that the example has just started may need some time. Others must be reachable at once.
-    let patience = if own.is_empty() { Duration::ZERO } else { JOIN_PATIENCE };
+    let patience = if own.is_empty() { Duration::ZERO } else { JOIN_TIMEOUT };
     let client = connect(&seeds, patience).await?;
     wait_for_owners(&client, own.len()).await?;
-    let seen = Arc::new(Seen::default());
+    let seen = Arc::new(CallStats::default());
     let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(call_for_ever(client.clone(), Arc::clone(&seen)))).collect();
     let (mut every_second, mut errors, mut slowest_us) = (interval(Duration::from_secs(1)), 0, 0);
     every_second.tick().await;
@@ -78,20 +78,20 @@ async fn watch() -> Result<(), Error> {
     Ok(())
 }
 
-fn seconds() -> Result<u64, Error> {
-    let Some(text) = option("--seconds")? else { return Ok(15) };
+fn parse_seconds_option() -> Result<u64, Error> {
+    let Some(text) = option_value("--seconds")? else { return Ok(15) };
     let seconds = text.parse().ok().filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| format!("--seconds {text}: not a number of seconds above 0").into())
 }
 
-impl Seen {
+impl CallStats {
     fn take(&self) -> [u64; 3] {
         [&self.calls, &self.errors, &self.slowest_us].map(|count| count.swap(0, Ordering::Relaxed))
     }
 }
 
 /// Sends GET and SET in turn. Both are idempotent, so the client retries them.
-async fn call_for_ever(client: Client, seen: Arc<Seen>) {
+async fn call_for_ever(client: Client, seen: Arc<CallStats>) {
     loop {
         let key = format!("failover:{}", fastrand::u64(..KEYS));
         let cmd = if fastrand::bool() { Cmd::new("GET").arg(key) } else { Cmd::new("SET").arg(key).arg("value") };
@@ -111,17 +111,17 @@ async fn call_for_ever(client: Client, seen: Arc<Seen>) {
 }
 
 /// A node that the example has started. Dropping it kills the node.
-struct OwnNode(Child);
+struct SpawnedNode(Child);
 
-impl Drop for OwnNode {
+impl Drop for SpawnedNode {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn start_three(own: &mut Vec<OwnNode>) -> Result<Vec<String>, Error> {
-    let program = match option("--server")? {
+fn start_three_nodes(own: &mut Vec<SpawnedNode>) -> Result<Vec<String>, Error> {
+    let program = match option_value("--server")? {
         Some(path) => PathBuf::from(path),
         // target/release/examples/failover → target/release/rondache
         None => std::env::current_exe()?.with_file_name("../rondache"),
@@ -137,7 +137,7 @@ fn start_three(own: &mut Vec<OwnNode>) -> Result<Vec<String>, Error> {
         if !seeds.is_empty() {
             command.args(["--join", &seeds.join(",")]);
         }
-        own.push(OwnNode(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?));
+        own.push(SpawnedNode(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?));
         seeds.push(addr);
     }
     if seeds.len() < 3 { Err("there are no free ports for three nodes".into()) } else { Ok(seeds) }
@@ -145,9 +145,9 @@ fn start_three(own: &mut Vec<OwnNode>) -> Result<Vec<String>, Error> {
 
 /// Returns free main ports. The node's other ports have fixed distances from the main port, and must be free too.
 fn free_ports() -> impl Iterator<Item = u16> {
-    const DISTANCES: [u16; 4] = [0, 1000, 2000, 10_000];
+    const PORT_OFFSETS: [u16; 4] = [0, 1000, 2000, 10_000];
     (7001..8000).filter(|port| {
-        DISTANCES.iter().all(|distance| TcpListener::bind(("127.0.0.1", port + distance)).is_ok())
+        PORT_OFFSETS.iter().all(|distance| TcpListener::bind(("127.0.0.1", port + distance)).is_ok())
             && UdpSocket::bind(("127.0.0.1", port + 10_000)).is_ok()
     })
 }
@@ -165,10 +165,10 @@ async fn connect(seeds: &[String], patience: Duration) -> Result<Client, Error> 
 
 /// Waits until this many nodes own slots.
 async fn wait_for_owners(client: &Client, owners: usize) -> Result<(), Error> {
-    let until = Instant::now() + JOIN_PATIENCE;
+    let until = Instant::now() + JOIN_TIMEOUT;
     while client.nodes().len() < owners {
         if Instant::now() >= until {
-            return Err(format!("after {JOIN_PATIENCE:?} only {:?} own slots", client.nodes()).into());
+            return Err(format!("after {JOIN_TIMEOUT:?} only {:?} own slots", client.nodes()).into());
         }
         sleep(Duration::from_millis(100)).await;
     }

@@ -41,17 +41,17 @@ use tokio::{
 };
 
 const PRODUCTS: u32 = 200;
-const HOT: u32 = 1;
+const HOT_PRODUCT_ID: u32 = 1;
 const TTL: Duration = Duration::from_secs(2);
 const QUERY_TIME: Duration = Duration::from_millis(50);
 const MEASURED_FOR: Duration = Duration::from_secs(5);
 const CONNECTIONS: u32 = 250;
 const REQUESTS_PER_S: u32 = 5_000;
 /// The length of the intervals in which queries are counted, to find the one with the most.
-const PART: Duration = Duration::from_millis(100);
+const QUERY_COUNT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The ways of caching. Each has its own HTTP path.
-const WAYS: [&str; 3] = ["naive", "jitter", "shield"];
+const CACHING_STRATEGIES: [&str; 3] = ["naive", "jitter", "shield"];
 
 /// Stands for a slow table, and counts its queries.
 struct Origin {
@@ -68,12 +68,12 @@ struct Service {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    support::run(&["--nodes"], compare()).await
+    support::run(&["--nodes"], compare_strategies()).await
 }
 
-async fn compare() -> Result<(), Error> {
-    let nodes = Nodes::find()?;
-    let client = nodes.client().build().await?;
+async fn compare_strategies() -> Result<(), Error> {
+    let nodes = Nodes::from_args_or_start()?;
+    let client = nodes.client_builder().build().await?;
     let origin = Arc::new(Origin::new());
     let database = Arc::clone(&origin);
     let names = Cache::new(client.clone()).table("shield", TTL).loader(move |id| Arc::clone(&database).query(id));
@@ -81,20 +81,22 @@ async fn compare() -> Result<(), Error> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let addr = listener.local_addr()?;
     let app = Router::new()
-        .route("/naive/{id}", get(naive))
-        .route("/jitter/{id}", get(jitter))
-        .route("/shield/{id}", get(shield))
+        .route("/naive/{id}", get(get_with_fixed_ttl))
+        .route("/jitter/{id}", get(get_with_jittered_ttl))
+        .route("/shield/{id}", get(get_through_table))
         .with_state(Arc::clone(&service));
     tokio::spawn(async move { axum::serve(listener, app).await });
     println!("nodes: {}; {REQUESTS_PER_S} requests/s, half of them for one product; TTL {TTL:?}", nodes.describe());
-    println!("        requests   queries   worst {PART:?}   of the hot key   median       p99          slowest");
-    for way in WAYS {
-        fill(addr, way).await?;
+    println!(
+        "        requests   queries   worst {QUERY_COUNT_INTERVAL:?}   of the hot key   median       p99          slowest"
+    );
+    for way in CACHING_STRATEGIES {
+        warm_cache(addr, way).await?;
         service.origin.reset();
-        let mut times = load(addr, way).await?;
+        let mut times = generate_load(addr, way).await?;
         let requests = times.len();
         let [median, p99, slowest] = quantiles(&mut times, [0.5, 0.99, 1.0]);
-        let [queries, worst, hot] = service.origin.counts();
+        let [queries, worst, hot] = service.origin.total_peak_and_hot_queries();
         println!(
             "{way:<7} {requests:>8} {queries:>9} {worst:>13} {hot:>16}   {:<12} {:<12} {:?}",
             format!("{median:.2?}"),
@@ -116,11 +118,11 @@ impl Origin {
 
     /// Queries the table. This is as slow as a join over large tables.
     async fn query(self: Arc<Self>, id: u32) -> Result<Option<String>, std::io::Error> {
-        let part = self.began.lock().elapsed().as_millis() / PART.as_millis();
+        let part = self.began.lock().elapsed().as_millis() / QUERY_COUNT_INTERVAL.as_millis();
         if let Some(part) = self.parts.get(part as usize) {
             part.fetch_add(1, Ordering::Relaxed);
         }
-        self.hot.fetch_add(usize::from(id == HOT), Ordering::Relaxed);
+        self.hot.fetch_add(usize::from(id == HOT_PRODUCT_ID), Ordering::Relaxed);
         sleep(QUERY_TIME).await;
         Ok((id < PRODUCTS).then(|| format!("product number {id}")))
     }
@@ -131,7 +133,7 @@ impl Origin {
     }
 
     /// Returns the number of queries: in total, in the worst interval, and for the hot product.
-    fn counts(&self) -> [usize; 3] {
+    fn total_peak_and_hot_queries(&self) -> [usize; 3] {
         let parts = || self.parts.iter().map(|part| part.load(Ordering::Relaxed));
         [parts().sum(), parts().max().unwrap_or(0), self.hot.load(Ordering::Relaxed)]
     }
@@ -151,20 +153,20 @@ impl Service {
     }
 }
 
-async fn naive(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
-    answer(service.look_aside(format!("naive:{id}"), id, TTL).await)
+async fn get_with_fixed_ttl(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
+    to_http_response(service.look_aside(format!("naive:{id}"), id, TTL).await)
 }
 
-async fn jitter(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
+async fn get_with_jittered_ttl(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
     let ttl = TTL.mul_f64(1.0 - 0.1 * fastrand::f64());
-    answer(service.look_aside(format!("jitter:{id}"), id, ttl).await)
+    to_http_response(service.look_aside(format!("jitter:{id}"), id, ttl).await)
 }
 
-async fn shield(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
-    answer(service.names.get(&id).await.map_err(Into::into))
+async fn get_through_table(State(service): State<Arc<Service>>, Path(id): Path<u32>) -> Result<String, StatusCode> {
+    to_http_response(service.names.get(&id).await.map_err(Into::into))
 }
 
-fn answer(name: Result<Option<String>, Error>) -> Result<String, StatusCode> {
+fn to_http_response(name: Result<Option<String>, Error>) -> Result<String, StatusCode> {
     match name {
         Ok(Some(name)) => Ok(name),
         Ok(None) => Err(StatusCode::NOT_FOUND),
@@ -173,10 +175,10 @@ fn answer(name: Result<Option<String>, Error>) -> Result<String, StatusCode> {
 }
 
 /// Requests every product once, all at the same time, as after a deployment.
-async fn fill(addr: SocketAddr, way: &'static str) -> Result<(), Error> {
+async fn warm_cache(addr: SocketAddr, way: &'static str) -> Result<(), Error> {
     let mut asking = JoinSet::new();
     for id in 0..PRODUCTS {
-        asking.spawn(async move { Http::connect(addr).await?.get(way, id).await });
+        asking.spawn(async move { HttpClient::connect(addr).await?.get(way, id).await });
     }
     while let Some(asked) = asking.join_next().await {
         asked??;
@@ -185,18 +187,18 @@ async fn fill(addr: SocketAddr, way: &'static str) -> Result<(), Error> {
 }
 
 /// Sends requests at a constant rate, and returns how long each took.
-async fn load(addr: SocketAddr, way: &'static str) -> Result<Vec<Duration>, Error> {
+async fn generate_load(addr: SocketAddr, way: &'static str) -> Result<Vec<Duration>, Error> {
     let until = Instant::now() + MEASURED_FOR;
     let mut users = JoinSet::new();
     for number in 0..CONNECTIONS {
         users.spawn(async move {
-            let mut http = Http::connect(addr).await?;
+            let mut http = HttpClient::connect(addr).await?;
             // The connections start at different times. Otherwise all would send their requests at the same moment.
             sleep(Duration::from_secs(1) * number / REQUESTS_PER_S).await;
             let (mut pace, mut times) = (interval(Duration::from_secs(1) * CONNECTIONS / REQUESTS_PER_S), Vec::new());
             while Instant::now() < until {
                 pace.tick().await;
-                let id = if fastrand::bool() { HOT } else { fastrand::u32(..PRODUCTS) };
+                let id = if fastrand::bool() { HOT_PRODUCT_ID } else { fastrand::u32(..PRODUCTS) };
                 let asked_at = Instant::now();
                 http.get(way, id).await?;
                 times.push(asked_at.elapsed());
@@ -212,12 +214,12 @@ async fn load(addr: SocketAddr, way: &'static str) -> Result<Vec<Duration>, Erro
 }
 
 /// A minimal HTTP client for this service.
-struct Http {
+struct HttpClient {
     stream: TcpStream,
     reply: Vec<u8>,
 }
 
-impl Http {
+impl HttpClient {
     async fn connect(addr: SocketAddr) -> Result<Self, Error> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
@@ -228,7 +230,7 @@ impl Http {
         let request = format!("GET /{way}/{id} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         self.stream.write_all(request.as_bytes()).await?;
         let mut filled = 0;
-        while !is_complete(&self.reply[..filled]) {
+        while !is_response_complete(&self.reply[..filled]) {
             match self.stream.read(&mut self.reply[filled..]).await? {
                 0 => return Err("the service closed the connection, or its reply is too long".into()),
                 read => filled += read,
@@ -240,7 +242,7 @@ impl Http {
 }
 
 /// Whether the reply and its body have arrived completely.
-fn is_complete(reply: &[u8]) -> bool {
+fn is_response_complete(reply: &[u8]) -> bool {
     let Some(head) = reply.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
         return false;
     };

@@ -8,20 +8,20 @@ use std::{
 
 use crate::{
     Cmd,
-    config::seed::Seed,
+    config::seed::HostPort,
     conn::{Failure, FailureKind, Outcome, Payload, Refusal},
     error::{ClientError, LinkError, RequestError, ServerErrorKind},
     inner::Inner,
     policy::Backoff,
-    request::Resend,
-    topology::{Link, Topology},
+    request::ResendRule,
+    topology::{NodeLink, Topology},
 };
 
 /// The wait before a further attempt that could fail for the same reason. A failover takes about a second.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(10), longest: Duration::from_millis(200) };
 
 /// The number of redirections that are followed without a wait.
-const REDIRECTS_AT_ONCE: u32 = 2;
+const REDIRECTS_WITHOUT_BACKOFF: u32 = 2;
 
 /// The state of a call's attempts.
 #[derive(Default)]
@@ -29,14 +29,14 @@ pub(crate) struct Attempts {
     redirects: u32,
     retries: u32,
     /// The node that the last redirection named.
-    target: Option<Arc<Link>>,
+    target: Option<Arc<NodeLink>>,
     /// Whether the redirection was ASK, which applies only to this request.
     pub(crate) asking: bool,
     /// The nodes do not agree on the owner. Send the command to a main port, which finds the owner or waits until there
     /// is one.
     through_entry: bool,
     /// The owner could not execute the command. Send it to a main port, but not to that of this node.
-    avoid: Option<Seed>,
+    avoid: Option<HostPort>,
     /// The first error after which the command may have been executed.
     uncertain: Option<ClientError>,
 }
@@ -49,46 +49,46 @@ impl Attempts {
 
     /// Returns the node for the next attempt.
     #[inline]
-    pub(crate) fn target(&mut self, topology: &Topology, slot: Option<u16>) -> Option<Arc<Link>> {
+    pub(crate) fn next_target(&mut self, topology: &Topology, slot: Option<u16>) -> Option<Arc<NodeLink>> {
         if let Some(target) = self.target.take() {
             return Some(target);
         }
         if std::mem::take(&mut self.through_entry) {
-            return topology.entry(None).cloned();
+            return topology.next_entry_node(None).cloned();
         }
         let owner = slot.and_then(|slot| topology.owner(slot));
         match (owner, &self.avoid) {
             // An owner that did not reply gets only probes. All other requests go through another node.
-            (Some(owner), None) if !topology.entries_forward || !owner.is_avoided() => Some(owner.clone()),
-            (Some(owner), None) => topology.entry(topology.main_of(&owner.addr).as_ref()).cloned(),
+            (Some(owner), None) if !topology.entries_forward || !owner.is_blocked_by_breaker() => Some(owner.clone()),
+            (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
             // Without main ports, other nodes could only redirect to the owner, so the owner is tried again.
             (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entries_forward && self.retries > 1 => {
                 Some(owner.clone())
             }
             (_, avoid) => {
-                let avoid = avoid.as_ref().map(|avoid| topology.main_of(avoid).unwrap_or_else(|| avoid.clone()));
-                topology.entry(avoid.as_ref()).cloned()
+                let avoid = avoid.as_ref().map(|avoid| topology.main_addr_of(avoid).unwrap_or_else(|| avoid.clone()));
+                topology.next_entry_node(avoid.as_ref()).cloned()
             }
         }
     }
 
     /// Handles a failed attempt. Returns how long to wait before the next one, or the error for the caller.
     /// `may_resend` matters only if the attempt may have been executed.
-    pub(crate) fn judge(
+    pub(crate) fn retry_delay_or_error(
         &mut self,
         inner: &Inner,
         may_resend: bool,
         slot: Option<u16>,
-        link: &Link,
+        link: &NodeLink,
         error: ClientError,
     ) -> Result<Duration, ClientError> {
         if let ClientError::Server(refusal) = &error {
             match refusal.kind() {
                 ServerErrorKind::Moved { slot, addr } => {
-                    return self.redirect(inner, link, *slot, addr, false, error.clone());
+                    return self.follow_redirect(inner, link, *slot, addr, false, error.clone());
                 }
                 ServerErrorKind::Ask { slot, addr } => {
-                    return self.redirect(inner, link, *slot, addr, true, error.clone());
+                    return self.follow_redirect(inner, link, *slot, addr, true, error.clone());
                 }
                 _ => {}
             }
@@ -100,10 +100,10 @@ impl Attempts {
             }
             self.uncertain.get_or_insert_with(|| error.clone());
         } else if !error.is_retry_safe() || matches!(error, ClientError::Busy { .. }) {
-            return Err(self.last(error));
+            return Err(self.final_error(error));
         }
-        if matches!(error, ClientError::NotSent { .. }) && inner.is_refused_by_all(&error) {
-            return Err(self.last(error));
+        if matches!(error, ClientError::NotSent { .. }) && inner.mark_unreachable_if_all_refuse(&error) {
+            return Err(self.final_error(error));
         }
         inner.refresher.request();
         self.retries += 1;
@@ -115,34 +115,34 @@ impl Attempts {
         Ok(if at_once { Duration::ZERO } else { BACKOFF.delay(self.retries - 1, &mut fastrand::Rng::new()) })
     }
 
-    fn redirect(
+    fn follow_redirect(
         &mut self,
         inner: &Inner,
-        link: &Link,
+        link: &NodeLink,
         slot: u16,
         addr: &str,
         asking: bool,
         error: ClientError,
     ) -> Result<Duration, ClientError> {
         self.redirects += 1;
-        let Some(seed) = Seed::from_redirect(addr, &link.addr.host) else {
+        let Some(seed) = HostPort::from_redirect(addr, &link.addr.host) else {
             return Err(error);
         };
         if self.redirects > inner.config.redirects_max {
             return Err(ClientError::Redirects { count: self.redirects - 1, last: seed.to_string().into() });
         }
         if !asking {
-            inner.with_topology(|topology| topology.correct(slot, &seed));
+            inner.with_topology(|topology| topology.set_owner(slot, &seed));
             inner.refresher.request();
         }
         self.avoid = None;
-        if self.redirects > REDIRECTS_AT_ONCE && inner.with_topology(|topology| topology.entries_forward) {
+        if self.redirects > REDIRECTS_WITHOUT_BACKOFF && inner.with_topology(|topology| topology.entries_forward) {
             self.through_entry = true;
             return Ok(Duration::ZERO);
         }
         self.target = Some(inner.registry.link(&seed));
         self.asking = asking;
-        let pause = self.redirects.saturating_sub(REDIRECTS_AT_ONCE);
+        let pause = self.redirects.saturating_sub(REDIRECTS_WITHOUT_BACKOFF);
         Ok(match pause.checked_sub(1) {
             None => Duration::ZERO,
             Some(retry) => BACKOFF.delay(retry, &mut fastrand::Rng::new()),
@@ -151,7 +151,7 @@ impl Attempts {
 
     /// Returns the error for the caller. If the command may have been executed by an earlier attempt, that is the error
     /// of the earlier attempt.
-    pub(crate) fn last(&mut self, error: ClientError) -> ClientError {
+    pub(crate) fn final_error(&mut self, error: ClientError) -> ClientError {
         if error.may_have_executed() { error } else { self.uncertain.take().unwrap_or(error) }
     }
 }
@@ -162,12 +162,21 @@ impl Inner {
     /// A node is gone if its connection has broken, its port refuses new ones, and the slot table no longer lists it. A
     /// closed connection alone proves nothing: a proxy may still deliver the request. A main port is never listed, which
     /// is right, because it may have forwarded the request.
-    pub(crate) async fn may_resend(&self, resend: Resend, link: &Link, error: &ClientError, deadline: Instant) -> bool {
-        if resend != Resend::IfNodeIsGone || !matches!(error, ClientError::MaybeExecuted { .. }) || !link.was_listed() {
-            return resend == Resend::Always;
+    pub(crate) async fn may_resend(
+        &self,
+        resend: ResendRule,
+        link: &NodeLink,
+        error: &ClientError,
+        deadline: Instant,
+    ) -> bool {
+        if resend != ResendRule::IfNodeIsGone
+            || !matches!(error, ClientError::MaybeExecuted { .. })
+            || !link.was_in_slot_table()
+        {
+            return resend == ResendRule::Always;
         }
         let ping = Cmd::new("PING");
-        while Instant::now() < deadline && self.check().is_ok() {
+        while Instant::now() < deadline && self.check_usable().is_ok() {
             match link.conn().request(Payload::One(&ping), deadline).await {
                 Ok(Outcome::One(_)) => break,
                 Ok(Outcome::Failed(Failure { kind: FailureKind::Link(why), .. })) | Err(Refusal::Down(why))
@@ -178,7 +187,7 @@ impl Inner {
                 }
                 _ => self.refresher.request(),
             }
-            self.pause(BACKOFF.first).await;
+            self.wait_before_retry(BACKOFF.first).await;
         }
         false
     }

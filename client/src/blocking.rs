@@ -5,18 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_protocol::{command::Timeout, resp::value::Value};
+use rondache_protocol::{command::TimeoutArg, resp::value::Value};
 
 use crate::{
     Cmd,
     attempts::Attempts,
-    call::settled,
+    call::reply_to_result,
     conn::{Outcome, Payload, refusal_error, request_error},
     error::{ClientError, LinkError},
-    inner::{Inner, closed},
-    pool::{FOREVER, Loan},
-    request::{Resend, Routing},
-    topology::Link,
+    inner::{Inner, wait_until_closed},
+    pool::{FOREVER, PooledConn},
+    request::{ResendRule, Routing},
+    topology::NodeLink,
     trace,
 };
 
@@ -32,42 +32,42 @@ impl Inner {
             Routing::Slot(slot) => Some(slot),
             Routing::Any | Routing::Split => None,
         };
-        self.ready(deadline).await?;
+        self.wait_until_ready(deadline).await?;
         let deadline = deadline + block_timeout(cmd);
-        let (value, loan) = self.call_alone(cmd, cmd.resend(), slot, started, deadline).await?;
+        let (value, loan) = self.call_on_dedicated_connection(cmd, cmd.resend_rule(), slot, started, deadline).await?;
         loan.give_back();
         Ok(value)
     }
 
     /// Sends a command on a separate connection. Returns the reply and the connection.
-    pub(crate) async fn call_alone(
+    pub(crate) async fn call_on_dedicated_connection(
         self: &Arc<Self>,
         cmd: &Cmd,
-        resend: Resend,
+        resend: ResendRule,
         slot: Option<u16>,
         started: Instant,
         deadline: Instant,
-    ) -> Result<(Value, Loan), ClientError> {
+    ) -> Result<(Value, PooledConn), ClientError> {
         let mut attempts = Attempts::default();
         loop {
-            self.check().map_err(|error| attempts.last(error))?;
-            let target = self.with_topology(|topology| attempts.target(topology, slot));
-            let link: Arc<Link> = target.ok_or(ClientError::Closed)?;
+            self.check_usable().map_err(|error| attempts.final_error(error))?;
+            let target = self.with_topology(|topology| attempts.next_target(topology, slot));
+            let link: Arc<NodeLink> = target.ok_or(ClientError::Closed)?;
             let loan = self.blocking.borrow(&link.addr, &self.runtime)?;
             let conn = loan.conn().ok_or(ClientError::Closed)?;
-            trace::attempt(&link);
+            trace::record_attempt(&link);
             let sent_at = Instant::now();
             let outcome = tokio::select! {
                 biased;
                 outcome = conn.request(Payload::One(cmd), deadline) => outcome,
                 // The node may already have popped an element for this command.
-                () = closed(self.watch_state()) => {
+                () = wait_until_closed(self.watch_state()) => {
                     return Err(ClientError::MaybeExecuted { node: link.name(), reason: LinkError::ShutDown });
                 }
             };
-            link.metrics.record(cmd.index(), sent_at.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
+            link.metrics.record(cmd.table_index(), sent_at.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
             let error = match outcome {
-                Ok(Outcome::One(value)) => match settled(value) {
+                Ok(Outcome::One(value)) => match reply_to_result(value) {
                     Ok(value) => return Ok((value, loan)),
                     Err(error) => {
                         loan.give_back();
@@ -78,20 +78,21 @@ impl Inner {
                 Ok(Outcome::Failed(failure)) => request_error(conn.name(), &failure, started.elapsed()),
                 Err(refusal) => refusal_error(conn.name(), refusal),
             };
-            let pause = attempts.judge(self, resend == Resend::Always, slot, &link, error.clone())?;
+            let pause =
+                attempts.retry_delay_or_error(self, resend == ResendRule::Always, slot, &link, error.clone())?;
             if Instant::now() + pause >= deadline {
-                return Err(attempts.last(error));
+                return Err(attempts.final_error(error));
             }
-            self.pause(pause).await;
+            self.wait_before_retry(pause).await;
         }
     }
 }
 
 /// Returns how long a command may block, according to its arguments.
 fn block_timeout(cmd: &Cmd) -> Duration {
-    let text = cmd.timeout_at().and_then(|index| cmd.get(index)).and_then(|text| std::str::from_utf8(text).ok());
+    let text = cmd.timeout_arg_index().and_then(|index| cmd.get(index)).and_then(|text| std::str::from_utf8(text).ok());
     let units_per_second = match cmd.spec().map(|spec| spec.timeout) {
-        Some(Timeout::Seconds(_)) => 1.0,
+        Some(TimeoutArg::Seconds(_)) => 1.0,
         _ => 1000.0,
     };
     match text.and_then(|text| text.parse::<f64>().ok()) {

@@ -9,7 +9,7 @@ use crate::{
     inner::Inner,
     local::LocalExecutor,
     policy::{HedgeConfig, ReadPolicy},
-    refresh::learn,
+    refresh::discover_topology,
 };
 
 /// The settings of a new client. [`Client::builder`] creates them.
@@ -108,7 +108,7 @@ impl ClientBuilder {
     /// the one that the nodes announce to each other. `tls_name` changes that.
     #[cfg(feature = "tls")]
     pub fn tls_authorities(self, pem: impl AsRef<[u8]>) -> Self {
-        match crate::conn::tls::trusting(pem.as_ref()) {
+        match crate::conn::tls::config_from_ca_pem(pem.as_ref()) {
             Ok(config) => self.tls(Arc::new(config)),
             Err(error) => self.with_error(error),
         }
@@ -253,7 +253,7 @@ impl ClientBuilder {
     /// # Errors
     /// Returns a [`ConfigError`] if the settings are invalid. Unreachable nodes are not an error here.
     pub fn build_lazy(self) -> Result<Client, ConfigError> {
-        let client = self.unconnected()?;
+        let client = self.build_unconnected()?;
         // Outside of a runtime this fails, and the first call starts the task.
         let _ = client.inner.start_refreshing();
         Ok(client)
@@ -266,13 +266,13 @@ impl ClientBuilder {
     /// Returns [`ClientError::Config`] if the settings are invalid. Returns [`ClientError::NotSent`], with the reason
     /// of the last seed, if no seed could be reached or all refused the login.
     pub async fn build(self) -> Result<Client, ClientError> {
-        let client = self.unconnected()?;
-        client.inner.learnt(learn(&client.inner, Duration::ZERO).await?);
+        let client = self.build_unconnected()?;
+        client.inner.on_topology_received(discover_topology(&client.inner, Duration::ZERO).await?);
         client.inner.start_refreshing()?;
         Ok(client)
     }
 
-    fn unconnected(self) -> Result<Client, ConfigError> {
+    fn build_unconnected(self) -> Result<Client, ConfigError> {
         match self.error {
             Some(error) => Err(error),
             None => self

@@ -15,14 +15,14 @@ use crate::{
     conn::{Conn, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, ServerError},
     inner::Inner,
-    request::{Purpose, Resend},
-    topology::Link,
+    request::{Purpose, ResendRule},
+    topology::NodeLink,
     trace,
 };
 
 impl Inner {
     /// Executes a command whose keys are in one slot, or that has no keys.
-    pub(crate) async fn call(
+    pub(crate) async fn call_with_retries(
         &self,
         cmd: &Cmd,
         slot: Option<u16>,
@@ -35,33 +35,33 @@ impl Inner {
             Ok(value) => return Ok(value),
             Err(failed) => failed,
         };
-        Box::pin(self.call_again(cmd, slot, attempts, link, error, deadline)).await
+        Box::pin(self.retry_call(cmd, slot, attempts, link, error, deadline)).await
     }
 
     /// Makes the attempts after the first failed one.
-    pub(crate) async fn call_again(
+    pub(crate) async fn retry_call(
         &self,
         cmd: &Cmd,
         slot: Option<u16>,
         mut attempts: Attempts,
-        mut link: Arc<Link>,
+        mut link: Arc<NodeLink>,
         mut error: ClientError,
         deadline: Instant,
     ) -> Result<Value, ClientError> {
         loop {
-            let may_resend = self.may_resend(cmd.resend(), &link, &error, deadline).await;
-            let pause = attempts.judge(self, may_resend, slot, &link, error.clone())?;
+            let may_resend = self.may_resend(cmd.resend_rule(), &link, &error, deadline).await;
+            let pause = attempts.retry_delay_or_error(self, may_resend, slot, &link, error.clone())?;
             let now = Instant::now();
             if now + pause >= deadline {
-                return Err(attempts.last(error));
+                return Err(attempts.final_error(error));
             }
             if !pause.is_zero() {
-                self.pause(pause).await;
+                self.wait_before_retry(pause).await;
             }
             match self.attempt(cmd, slot, &mut attempts, Instant::now(), deadline).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(failed)) => (link, error) = failed,
-                Err(error) => return Err(attempts.last(error)),
+                Err(error) => return Err(attempts.final_error(error)),
             }
         }
     }
@@ -75,27 +75,27 @@ impl Inner {
         attempts: &mut Attempts,
         now: Instant,
         deadline: Instant,
-    ) -> Result<Result<Value, (Arc<Link>, ClientError)>, ClientError> {
-        self.check()?;
-        let target = self.with_topology(|topology| attempts.target(topology, slot));
+    ) -> Result<Result<Value, (Arc<NodeLink>, ClientError)>, ClientError> {
+        self.check_usable()?;
+        let target = self.with_topology(|topology| attempts.next_target(topology, slot));
         let link = target.ok_or(ClientError::Closed)?;
         let asking = std::mem::take(&mut attempts.asking);
-        let outcome = self.attempt_at(&link, cmd, asking, now, deadline).await;
+        let outcome = self.attempt_on_node(&link, cmd, asking, now, deadline).await;
         Ok(outcome.map_err(|error| (link, error)))
     }
 
     /// Makes one attempt at a given node, and records its result.
     #[inline]
-    pub(crate) async fn attempt_at(
+    pub(crate) async fn attempt_on_node(
         &self,
-        link: &Link,
+        link: &NodeLink,
         cmd: &Cmd,
         asking: bool,
         now: Instant,
         deadline: Instant,
     ) -> Result<Value, ClientError> {
         // A large command may need all the time until the deadline to be sent.
-        let is_brief = cmd.resend() == Resend::Always && cmd.encoded_len() < LARGE_LEN;
+        let is_brief = cmd.resend_rule() == ResendRule::Always && cmd.encoded_len() < LARGE_REQUEST_BYTES;
         let until = if is_brief { deadline.min(now + self.config.attempt_timeout) } else { deadline };
         let prefix;
         let both;
@@ -108,11 +108,11 @@ impl Inner {
         };
         let outcome = self.send(link, payload, until).await;
         let took = now.elapsed();
-        link.metrics.record(cmd.index(), took, outcome.as_ref().is_ok_and(Outcome::is_ok));
-        self.note_health(link, &outcome, took);
+        link.metrics.record(cmd.table_index(), took, outcome.as_ref().is_ok_and(Outcome::is_ok));
+        self.record_in_breaker(link, &outcome, took);
         match outcome {
-            Ok(Outcome::One(value)) => settled(value),
-            Ok(Outcome::Many(mut values)) => settled(values.pop().unwrap_or(Value::Null)),
+            Ok(Outcome::One(value)) => reply_to_result(value),
+            Ok(Outcome::Many(mut values)) => reply_to_result(values.pop().unwrap_or(Value::Null)),
             Ok(Outcome::Failed(failure)) => Err(request_error(&link.name(), &failure, until.duration_since(now))),
             Err(refusal) => Err(refusal_error(&link.name(), refusal)),
         }
@@ -121,13 +121,15 @@ impl Inner {
     /// Records the result of a request in the node's breaker. Only a missing reply counts as a failure. Lost and
     /// refused connections have their own back-off, and after a short timeout the node may still be healthy.
     #[inline]
-    pub(crate) fn note_health(&self, link: &Link, outcome: &Result<Outcome, Refusal>, took: Duration) {
+    pub(crate) fn record_in_breaker(&self, link: &NodeLink, outcome: &Result<Outcome, Refusal>, took: Duration) {
         match outcome {
             Ok(Outcome::One(_) | Outcome::Many(_)) if link.breaker.has_no_recent_failures() => {}
             Ok(Outcome::One(_) | Outcome::Many(_)) => {
                 link.breaker.record_success(Instant::now());
             }
-            Ok(Outcome::Failed(failure)) if failure.is_silence() && took * 2 >= self.config.attempt_timeout => {
+            Ok(Outcome::Failed(failure))
+                if failure.is_timeout_after_send() && took * 2 >= self.config.attempt_timeout =>
+            {
                 link.breaker.record_failure(Instant::now(), &mut fastrand::Rng::new());
             }
             Ok(Outcome::Failed(_)) | Err(_) => {}
@@ -135,9 +137,9 @@ impl Inner {
     }
 
     /// Sends a request to a node. If the queue is full and the settings say so, waits for room.
-    pub(crate) async fn send(&self, link: &Link, payload: Payload<'_>, until: Instant) -> Result<Outcome, Refusal> {
-        trace::attempt(link);
-        if payload.encoded_len() >= LARGE_LEN
+    pub(crate) async fn send(&self, link: &NodeLink, payload: Payload<'_>, until: Instant) -> Result<Outcome, Refusal> {
+        trace::record_attempt(link);
+        if payload.encoded_len() >= LARGE_REQUEST_BYTES
             || matches!(payload, Payload::One(cmd) if cmd.purpose == Purpose::Invalidation)
         {
             // On a shared connection a large request would delay other calls and fill their queue. Large requests are
@@ -145,7 +147,7 @@ impl Inner {
             let conn = link.side_conn();
             return Box::pin(async move {
                 match conn.request(payload, until).await {
-                    Err(refusal @ Refusal::Busy(_)) => wait_and_send(conn, payload, until, refusal).await,
+                    Err(refusal @ Refusal::Busy(_)) => send_when_queue_has_room(conn, payload, until, refusal).await,
                     outcome => outcome,
                 }
             })
@@ -155,7 +157,7 @@ impl Inner {
         let outcome = conn.request(payload, until).await;
         match outcome {
             Err(Refusal::Busy(limit)) if self.config.link.when_busy == WhenBusy::Wait => {
-                Box::pin(wait_and_send(conn, payload, until, Refusal::Busy(limit))).await
+                Box::pin(send_when_queue_has_room(conn, payload, until, Refusal::Busy(limit))).await
             }
             outcome => outcome,
         }
@@ -164,21 +166,21 @@ impl Inner {
 
 /// Converts an error reply to an error.
 #[inline]
-pub(crate) fn settled(value: Value) -> Result<Value, ClientError> {
+pub(crate) fn reply_to_result(value: Value) -> Result<Value, ClientError> {
     match value.as_error() {
         None => Ok(value),
         Some(text) => Err(ClientError::Server(ServerError::parse(text))),
     }
 }
 
-async fn wait_and_send(
+async fn send_when_queue_has_room(
     conn: &Conn,
     payload: Payload<'_>,
     until: Instant,
     mut refusal: Refusal,
 ) -> Result<Outcome, Refusal> {
     loop {
-        if timeout_at(until.into(), conn.room()).await.is_err() {
+        if timeout_at(until.into(), conn.wait_for_room()).await.is_err() {
             return Err(refusal);
         }
         match conn.request(payload, until).await {
@@ -191,4 +193,4 @@ async fn wait_and_send(
 }
 
 /// Commands and pipelines of at least this many bytes are sent on a separate connection.
-pub(crate) const LARGE_LEN: usize = 1024 * 1024;
+pub(crate) const LARGE_REQUEST_BYTES: usize = 1024 * 1024;

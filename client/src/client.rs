@@ -54,10 +54,14 @@ impl Client {
     pub async fn cmd(&self, cmd: Cmd) -> Result<Value, ClientError> {
         let started = Instant::now();
         let deadline = started + self.deadline;
-        if trace::is_on() {
+        if trace::is_enabled() {
             // Boxed to keep the future of an untraced call small.
-            return Box::pin(trace::call(self.inner.config.link.db, &cmd, self.inner.execute(&cmd, started, deadline)))
-                .await;
+            return Box::pin(trace::in_call_span(
+                self.inner.config.link.db,
+                &cmd,
+                self.inner.execute(&cmd, started, deadline),
+            ))
+            .await;
         }
         self.inner.execute(&cmd, started, deadline).await
     }
@@ -98,12 +102,12 @@ impl Client {
     /// Subscriptions end at once. Blocking commands (`BLPOP` …) fail at once with [`ClientError::MaybeExecuted`]. This
     /// function waits for all other calls, at most for the client's deadline, and then closes the connections.
     pub async fn close(&self) {
-        const TICK: Duration = Duration::from_millis(2);
+        const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
         self.inner.set_state(|_| Some(State::Closed));
         let until = Instant::now() + self.deadline;
         let busy = || self.inner.registry.all().iter().any(|link| link.in_flight() > 0);
         while busy() && Instant::now() < until {
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
         self.inner.registry.all().iter().for_each(|link| link.close());
         self.inner.blocking.close();

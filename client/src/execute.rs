@@ -15,17 +15,17 @@ use rondache_protocol::{
 use crate::{
     Cmd,
     attempts::Attempts,
-    call::{LARGE_LEN, settled},
+    call::{LARGE_REQUEST_BYTES, reply_to_result},
     conn::{Outcome, Payload, refusal_error, request_error},
     error::ClientError,
     inner::Inner,
     join::join_all,
-    request::{Purpose, Resend, Routing},
-    topology::Link,
+    request::{Purpose, ResendRule, Routing},
+    topology::NodeLink,
 };
 
 /// A command of a batch.
-struct Queued<'a> {
+struct BatchEntry<'a> {
     cmd: &'a Cmd,
     slot: Option<u16>,
     attempts: Attempts,
@@ -33,8 +33,8 @@ struct Queued<'a> {
 }
 
 /// The commands for one node, as indexes in the batch.
-struct Group {
-    link: Arc<Link>,
+struct NodeBatch {
+    link: Arc<NodeLink>,
     places: Vec<usize>,
 }
 
@@ -47,7 +47,7 @@ impl Inner {
         deadline: Instant,
     ) -> Result<Value, ClientError> {
         self.check_len(cmd)?;
-        cmd.check_shareable()?;
+        cmd.check_safe_on_shared_connection()?;
         if cmd.is_blocking() {
             return self.execute_blocking(cmd, started, deadline).await;
         }
@@ -55,17 +55,17 @@ impl Inner {
         if matches!(routing, Routing::Slot(_))
             && let Some(value) = self.execute_locally(cmd)
         {
-            return settled(value);
+            return reply_to_result(value);
         }
-        self.ready(deadline).await?;
+        self.wait_until_ready(deadline).await?;
         match routing {
             Routing::Slot(slot)
                 if self.reads_replicas() && cmd.is_read_only() && cmd.purpose == Purpose::Application =>
             {
-                Box::pin(self.read(cmd, slot, started, deadline)).await
+                Box::pin(self.read_by_policy(cmd, slot, started, deadline)).await
             }
-            Routing::Slot(slot) => self.call(cmd, Some(slot), started, deadline).await,
-            Routing::Any => self.call(cmd, None, started, deadline).await,
+            Routing::Slot(slot) => self.call_with_retries(cmd, Some(slot), started, deadline).await,
+            Routing::Any => self.call_with_retries(cmd, None, started, deadline).await,
             // Boxed to keep the future of a usual call small.
             Routing::Split => Box::pin(self.execute_split(cmd, started, deadline)).await,
         }
@@ -101,11 +101,11 @@ impl Inner {
         started: Instant,
         deadline: Instant,
     ) -> Vec<Result<Value, ClientError>> {
-        let mut entries: Vec<Queued<'_>> = Vec::with_capacity(cmds.len());
+        let mut entries: Vec<BatchEntry<'_>> = Vec::with_capacity(cmds.len());
         let mut alone: Vec<usize> = Vec::new();
         for cmd in cmds {
-            let mut entry = Queued { cmd, slot: None, attempts: Attempts::default(), result: None };
-            match self.place(cmd) {
+            let mut entry = BatchEntry { cmd, slot: None, attempts: Attempts::default(), result: None };
+            match self.slot_if_batchable(cmd) {
                 Ok(Some(slot)) => entry.slot = slot,
                 Ok(None) => alone.push(entries.len()),
                 Err(error) => entry.result = Some(Err(error)),
@@ -117,14 +117,14 @@ impl Inner {
             .collect();
         pending.iter().for_each(|_| self.retry_budget.deposit());
         if !pending.is_empty()
-            && let Err(error) = self.ready(deadline).await
+            && let Err(error) = self.wait_until_ready(deadline).await
         {
             for place in pending.drain(..) {
                 entries[place].result = Some(Err(error.clone()));
             }
         }
         while !pending.is_empty() {
-            pending = self.round(&mut entries, pending, deadline).await;
+            pending = self.send_pending(&mut entries, pending, deadline).await;
         }
         for place in alone {
             if let Some(entry) = entries.get_mut(place) {
@@ -136,9 +136,9 @@ impl Inner {
 
     /// Returns the slot of a command, or `Some(None)` if it has no keys. Returns `None` if the command must be executed
     /// separately.
-    fn place(&self, cmd: &Cmd) -> Result<Option<Option<u16>>, ClientError> {
+    fn slot_if_batchable(&self, cmd: &Cmd) -> Result<Option<Option<u16>>, ClientError> {
         self.check_len(cmd)?;
-        cmd.check_shareable()?;
+        cmd.check_safe_on_shared_connection()?;
         if cmd.is_blocking() {
             return Ok(None);
         }
@@ -150,17 +150,20 @@ impl Inner {
     }
 
     /// Sends the pending commands, and returns those that must be sent again.
-    async fn round(&self, entries: &mut [Queued<'_>], pending: Vec<usize>, deadline: Instant) -> Vec<usize> {
-        let groups = self.group(entries, &pending);
+    async fn send_pending(&self, entries: &mut [BatchEntry<'_>], pending: Vec<usize>, deadline: Instant) -> Vec<usize> {
+        let groups = self.group_by_node(entries, &pending);
         let now = Instant::now();
         let until = deadline.min(now + self.config.attempt_timeout);
         let sent = groups.iter().map(|group| {
             let cmds: Vec<&Cmd> = group.places.iter().filter_map(|place| entries.get(*place)).map(|e| e.cmd).collect();
             // Commands that must not be repeated, or that take long to send, may use all the time until the call's
             // deadline.
-            let is_brief = Payload::Many(&cmds).encoded_len() < LARGE_LEN;
-            let until =
-                if is_brief && cmds.iter().all(|cmd| cmd.resend() == Resend::Always) { until } else { deadline };
+            let is_brief = Payload::Many(&cmds).encoded_len() < LARGE_REQUEST_BYTES;
+            let until = if is_brief && cmds.iter().all(|cmd| cmd.resend_rule() == ResendRule::Always) {
+                until
+            } else {
+                deadline
+            };
             async move {
                 let outcome = self.send(&group.link, Payload::Many(&cmds), until).await;
                 (outcome, until.duration_since(now), now.elapsed())
@@ -169,7 +172,7 @@ impl Inner {
         let outcomes = join_all(sent).await;
         let (mut again, mut pause) = (Vec::new(), Duration::ZERO);
         for (group, (outcome, after, latency)) in groups.into_iter().zip(outcomes) {
-            self.note_health(&group.link, &outcome, latency);
+            self.record_in_breaker(&group.link, &outcome, latency);
             let name = group.link.name();
             let (replies, error) = match outcome {
                 Ok(Outcome::Many(replies)) => (replies, ClientError::Closed),
@@ -179,20 +182,20 @@ impl Inner {
                 }
                 Err(refusal) => (Vec::new(), refusal_error(&name, refusal)),
             };
-            let resends = resends(entries, group.places.get(replies.len()..).unwrap_or_default());
-            let is_gone = resends.values().any(|resend| *resend == Resend::IfNodeIsGone)
-                && self.may_resend(Resend::IfNodeIsGone, &group.link, &error, deadline).await;
+            let resends = resend_rules(entries, group.places.get(replies.len()..).unwrap_or_default());
+            let is_gone = resends.values().any(|resend| *resend == ResendRule::IfNodeIsGone)
+                && self.may_resend(ResendRule::IfNodeIsGone, &group.link, &error, deadline).await;
             let mut replies = replies.into_iter();
             for place in group.places {
                 let Some(entry) = entries.get_mut(place) else {
                     continue;
                 };
-                let reply = replies.next().map_or_else(|| Err(error.clone()), settled);
-                group.link.metrics.record(entry.cmd.index(), latency, reply.is_ok());
-                let may_resend = resends
-                    .get(&place)
-                    .is_some_and(|resend| *resend == Resend::Always || *resend == Resend::IfNodeIsGone && is_gone);
-                if let Some(wait) = self.weigh(entry, &group.link, reply, may_resend, deadline) {
+                let reply = replies.next().map_or_else(|| Err(error.clone()), reply_to_result);
+                group.link.metrics.record(entry.cmd.table_index(), latency, reply.is_ok());
+                let may_resend = resends.get(&place).is_some_and(|resend| {
+                    *resend == ResendRule::Always || *resend == ResendRule::IfNodeIsGone && is_gone
+                });
+                if let Some(wait) = self.store_result_or_retry_delay(entry, &group.link, reply, may_resend, deadline) {
                     pause = pause.max(wait);
                     again.push(place);
                 }
@@ -201,16 +204,16 @@ impl Inner {
         // Restores the order of commands in the same slot, because the groups may be in any order.
         again.sort_unstable();
         if !pause.is_zero() {
-            self.pause(pause).await;
+            self.wait_before_retry(pause).await;
         }
         again
     }
 
     /// Stores the result of a command. If the command must be sent again, returns how long to wait.
-    fn weigh(
+    fn store_result_or_retry_delay(
         &self,
-        entry: &mut Queued<'_>,
-        link: &Link,
+        entry: &mut BatchEntry<'_>,
+        link: &NodeLink,
         reply: Result<Value, ClientError>,
         may_resend: bool,
         deadline: Instant,
@@ -222,11 +225,11 @@ impl Inner {
             }
             Err(error) => error,
         };
-        let verdict = entry.attempts.judge(self, may_resend, entry.slot, link, error.clone());
+        let verdict = entry.attempts.retry_delay_or_error(self, may_resend, entry.slot, link, error.clone());
         match verdict {
             Ok(pause) if Instant::now() + pause < deadline => Some(pause),
             Ok(_) => {
-                entry.result = Some(Err(entry.attempts.last(error)));
+                entry.result = Some(Err(entry.attempts.final_error(error)));
                 None
             }
             Err(error) => {
@@ -236,9 +239,9 @@ impl Inner {
         }
     }
 
-    fn group(&self, entries: &mut [Queued<'_>], pending: &[usize]) -> Vec<Group> {
-        let mut groups: Vec<Group> = Vec::new();
-        let mut keyless: Option<Arc<Link>> = None;
+    fn group_by_node(&self, entries: &mut [BatchEntry<'_>], pending: &[usize]) -> Vec<NodeBatch> {
+        let mut groups: Vec<NodeBatch> = Vec::new();
+        let mut keyless: Option<Arc<NodeLink>> = None;
         let topology = self.topology();
         // A read after a write in the same pipeline must see the write, so it must not go to a replica.
         let reads_replicas = self.reads_replicas() && entries.iter().all(|entry| entry.cmd.is_read_only());
@@ -249,8 +252,10 @@ impl Inner {
             // Commands without keys go to the same node, unless they are retried.
             let target = match (&keyless, entry.slot) {
                 (Some(link), None) if entry.attempts.is_first() => Some(link.clone()),
-                (_, Some(slot)) if reads_replicas && entry.attempts.is_first() => self.reader(&topology, slot),
-                _ => entry.attempts.target(&topology, entry.slot),
+                (_, Some(slot)) if reads_replicas && entry.attempts.is_first() => {
+                    self.choose_read_node(&topology, slot)
+                }
+                _ => entry.attempts.next_target(&topology, entry.slot),
             };
             let Some(link) = target else {
                 entry.result = Some(Err(ClientError::Closed));
@@ -261,7 +266,7 @@ impl Inner {
             }
             match groups.iter_mut().find(|group| Arc::ptr_eq(&group.link, &link)) {
                 Some(group) => group.places.push(*place),
-                None => groups.push(Group { link, places: vec![*place] }),
+                None => groups.push(NodeBatch { link, places: vec![*place] }),
             }
         }
         groups
@@ -277,7 +282,7 @@ impl Inner {
         let split = cmd.split()?;
         let (cmds, positions): (Vec<Cmd>, Vec<Vec<usize>>) = split.parts.into_iter().unzip();
         let replies = self.execute_batch(&cmds, started, deadline).await;
-        let mut merged = Merged { sum: 0, places: vec![Value::Null; split.keys] };
+        let mut merged = MergedReplies { sum: 0, places: vec![Value::Null; split.keys] };
         for (reply, positions) in replies.into_iter().zip(positions) {
             merged.add(split.merge, reply?, &positions)?;
         }
@@ -292,12 +297,14 @@ impl Inner {
 /// Returns the retry rule for each unanswered command. Later commands of the same slot may already have run, and a
 /// retry must not reorder them. So a read is not resent if a write follows it, and a write is resent only if all later
 /// writes can be resent, too.
-fn resends(entries: &[Queued<'_>], unanswered: &[usize]) -> HashMap<usize, Resend> {
+fn resend_rules(entries: &[BatchEntry<'_>], unanswered: &[usize]) -> HashMap<usize, ResendRule> {
     let mut strictest_later = HashMap::new();
     let resend = |place: &usize| {
-        let (own, later) =
-            (entries[*place].cmd.resend(), strictest_later.entry(entries[*place].slot).or_insert(Resend::Always));
-        let resend = if own <= *later { own } else { Resend::Never };
+        let (own, later) = (
+            entries[*place].cmd.resend_rule(),
+            strictest_later.entry(entries[*place].slot).or_insert(ResendRule::Always),
+        );
+        let resend = if own <= *later { own } else { ResendRule::Never };
         *later = own.min(*later);
         (*place, resend)
     };
@@ -305,12 +312,12 @@ fn resends(entries: &[Queued<'_>], unanswered: &[usize]) -> HashMap<usize, Resen
 }
 
 /// The combined replies of a split command.
-struct Merged {
+struct MergedReplies {
     sum: i64,
     places: Vec<Value>,
 }
 
-impl Merged {
+impl MergedReplies {
     fn add(&mut self, merge: Merge, reply: Value, positions: &[usize]) -> Result<(), ClientError> {
         match (merge, reply) {
             (Merge::AllOk, _) => {}

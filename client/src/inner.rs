@@ -15,25 +15,25 @@ use tokio::{sync::watch, time::timeout};
 use crate::{
     config::Config,
     error::ClientError,
-    policy::{BudgetConfig, Hedger, ReadSelector, ShareBudget},
+    policy::{BudgetConfig, ExtraRequestBudget, Hedger, ReadSelector},
     pool::BlockingPool,
-    runtime::Runtime,
-    topology::{Refresher, Registry, Topology},
+    runtime::TaskSpawner,
+    topology::{NodeRegistry, RefreshTrigger, Topology},
 };
 
 /// The state that a client's clones share.
 pub(crate) struct Inner {
     pub(crate) config: Config,
-    pub(crate) registry: Registry,
+    pub(crate) registry: NodeRegistry,
     /// Locked only to copy or replace the pointer.
     topology: RwLock<Arc<Topology>>,
-    pub(crate) refresher: Arc<Refresher>,
-    pub(crate) retry_budget: ShareBudget,
+    pub(crate) refresher: Arc<RefreshTrigger>,
+    pub(crate) retry_budget: ExtraRequestBudget,
     pub(crate) selector: ReadSelector,
     pub(crate) hedger: Option<Hedger>,
     pub(crate) blocking: Arc<BlockingPool>,
     main_ports: AtomicBool,
-    pub(crate) runtime: Arc<Runtime>,
+    pub(crate) runtime: Arc<TaskSpawner>,
     state: watch::Sender<State>,
     /// Whether the state is [`State::Ready`]. While it is, calls read nothing else.
     is_ready: AtomicBool,
@@ -67,10 +67,10 @@ impl Inner {
     pub(crate) fn new(mut config: Config) -> Self {
         // Clients that are built from clones of one builder must not share the pinned cluster id.
         config.link.cluster_id = Arc::default();
-        let refresher = Arc::<Refresher>::default();
+        let refresher = Arc::<RefreshTrigger>::default();
         config.link.observers.push(refresher.clone());
-        let runtime = Arc::<Runtime>::default();
-        let registry = Registry::new(&config, runtime.clone());
+        let runtime = Arc::<TaskSpawner>::default();
+        let registry = NodeRegistry::new(&config, runtime.clone());
         let seeds = config.seeds.iter().map(|seed| registry.link(seed)).collect();
         let topology = Topology::cluster(&[], seeds, false, |seed| registry.link(seed));
         Self {
@@ -81,7 +81,7 @@ impl Inner {
             registry,
             topology: RwLock::new(Arc::new(topology)),
             refresher,
-            retry_budget: ShareBudget::new(RETRY_BUDGET),
+            retry_budget: ExtraRequestBudget::new(RETRY_BUDGET),
             main_ports: AtomicBool::new(false),
             runtime,
             state: watch::Sender::new(State::Unknown),
@@ -92,7 +92,7 @@ impl Inner {
     /// The client's database. In a cluster, its connections can select only database 0 and whole databases.
     #[inline]
     pub(crate) fn database(&self) -> Database {
-        WholeDatabases::ALL.database(self.config.link.db as usize)
+        WholeDatabases::ALL_BUT_DB_0.database(self.config.link.db as usize)
     }
 
     /// Returns the current topology.
@@ -118,8 +118,8 @@ impl Inner {
 
     /// Returns an error if the call must not continue. The state can change between two attempts.
     #[inline]
-    pub(crate) fn check(&self) -> Result<(), ClientError> {
-        if self.is_ready() { Ok(()) } else { self.state.borrow().check() }
+    pub(crate) fn check_usable(&self) -> Result<(), ClientError> {
+        if self.is_ready() { Ok(()) } else { self.state.borrow().check_usable() }
     }
 
     #[inline]
@@ -128,9 +128,9 @@ impl Inner {
     }
 
     /// Waits before the next attempt of a call. Returns early if no node can be reached any more.
-    pub(crate) async fn pause(&self, pause: Duration) {
+    pub(crate) async fn wait_before_retry(&self, pause: Duration) {
         let mut state = self.state.subscribe();
-        let _ = timeout(pause, state.wait_for(|state| state.check().is_err())).await;
+        let _ = timeout(pause, state.wait_for(|state| state.check_usable().is_err())).await;
     }
 
     /// Returns a receiver for state changes. Subscriptions use it, because they outlast a call.
@@ -139,7 +139,7 @@ impl Inner {
     }
 
     /// Stores a topology that a node has sent.
-    pub(crate) fn learnt(&self, topology: Topology) {
+    pub(crate) fn on_topology_received(&self, topology: Topology) {
         self.set_topology(topology);
         let mut was_unreachable = false;
         self.set_state(|state| {
@@ -155,21 +155,21 @@ impl Inner {
     pub(crate) fn on_refresh_failed(&self, error: &ClientError) {
         let is_unknown = matches!(*self.state.borrow(), State::Unknown);
         if is_unknown || self.with_topology(Topology::is_refused_by_all) {
-            self.unreachable(error);
+            self.mark_unreachable(error);
         }
     }
 
     /// Whether no node accepts connections, checked after a request could not be sent. If so, this call and the next
     /// ones fail without further attempts.
-    pub(crate) fn is_refused_by_all(&self, error: &ClientError) -> bool {
+    pub(crate) fn mark_unreachable_if_all_refuse(&self, error: &ClientError) -> bool {
         let is_refused = self.with_topology(Topology::is_refused_by_all);
         if is_refused {
-            self.unreachable(error);
+            self.mark_unreachable(error);
         }
         is_refused
     }
 
-    fn unreachable(&self, error: &ClientError) {
+    fn mark_unreachable(&self, error: &ClientError) {
         let mut is_new = false;
         self.set_state(|state| {
             is_new = matches!(state, State::Unknown | State::Ready);
@@ -197,13 +197,13 @@ impl Inner {
     }
 
     /// Whether the nodes have main ports, which serve every key. Stays true once `seen` was true.
-    pub(crate) fn saw_main_ports(&self, seen: bool) -> bool {
+    pub(crate) fn update_has_main_ports(&self, seen: bool) -> bool {
         self.main_ports.fetch_or(seen, Ordering::Relaxed) || seen
     }
 }
 
 impl State {
-    pub(crate) fn check(&self) -> Result<(), ClientError> {
+    pub(crate) fn check_usable(&self) -> Result<(), ClientError> {
         match self {
             Self::Unknown | Self::Ready => Ok(()),
             Self::Unreachable(error) => Err(error.clone()),
@@ -213,7 +213,7 @@ impl State {
 }
 
 /// Returns when the client is closed or its last clone was dropped.
-pub(crate) async fn closed(mut state: watch::Receiver<State>) {
+pub(crate) async fn wait_until_closed(mut state: watch::Receiver<State>) {
     // The result is an error if the last clone was dropped.
     let _ = state.wait_for(|state| matches!(state, State::Closed)).await;
 }

@@ -8,17 +8,17 @@ use std::{
 /// Waits for all futures, and returns their outputs in order. Each wake-up polls all remaining futures, so use it only
 /// for a few.
 pub(crate) struct JoinAll<F: Future> {
-    parts: Vec<Part<F>>,
+    parts: Vec<MaybeDone<F>>,
 }
 
-enum Part<F: Future> {
+enum MaybeDone<F: Future> {
     Running(Pin<Box<F>>),
     Done(F::Output),
 }
 
 /// Returns a future that waits for all of `futures`.
 pub(crate) fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> JoinAll<F> {
-    JoinAll { parts: futures.into_iter().map(|future| Part::Running(Box::pin(future))).collect() }
+    JoinAll { parts: futures.into_iter().map(|future| MaybeDone::Running(Box::pin(future))).collect() }
 }
 
 /// Like [`join_all`] for any number of items. Only a few hundred futures run at once.
@@ -27,10 +27,10 @@ pub(crate) async fn join_in_chunks<T, F: Future>(
     mut items: impl ExactSizeIterator<Item = T>,
     work: impl Fn(T) -> F,
 ) -> Vec<F::Output> {
-    const TURN_LEN: usize = 256;
+    const CHUNK_LEN: usize = 256;
     let mut outputs = Vec::with_capacity(items.len());
     while items.len() > 0 {
-        let turn = join_all(items.by_ref().take(TURN_LEN).map(&work));
+        let turn = join_all(items.by_ref().take(CHUNK_LEN).map(&work));
         outputs.append(&mut turn.await);
     }
     outputs
@@ -45,9 +45,9 @@ impl<F: Future> Future for JoinAll<F> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut all_done = true;
         for part in &mut self.parts {
-            if let Part::Running(future) = part {
+            if let MaybeDone::Running(future) = part {
                 match future.as_mut().poll(cx) {
-                    Poll::Ready(output) => *part = Part::Done(output),
+                    Poll::Ready(output) => *part = MaybeDone::Done(output),
                     Poll::Pending => all_done = false,
                 }
             }
@@ -56,8 +56,8 @@ impl<F: Future> Future for JoinAll<F> {
             return Poll::Pending;
         }
         let done = self.parts.drain(..).filter_map(|part| match part {
-            Part::Done(output) => Some(output),
-            Part::Running(_) => None,
+            MaybeDone::Done(output) => Some(output),
+            MaybeDone::Running(_) => None,
         });
         Poll::Ready(done.collect())
     }

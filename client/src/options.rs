@@ -32,7 +32,7 @@ impl Expiry {
             Self::Never => cmd,
             Self::In(ttl) => match whole_seconds(ttl) {
                 Some(seconds) => cmd.arg("EX").arg(seconds),
-                None => cmd.arg("PX").arg(millis(ttl)),
+                None => cmd.arg("PX").arg(nonzero_millis(ttl)),
             },
             Self::At(time) => cmd.arg("PXAT").arg(unix_ms(time)),
             Self::Keep => cmd.arg("KEEPTTL"),
@@ -53,12 +53,12 @@ fn whole_seconds(ttl: Duration) -> Option<u64> {
     (ttl.subsec_nanos() == 0 && ttl.as_secs() > 0).then_some(ttl.as_secs())
 }
 
-pub(crate) fn millis(ttl: Duration) -> u64 {
+pub(crate) fn nonzero_millis(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(1, millis)
+    time.duration_since(UNIX_EPOCH).map_or(1, nonzero_millis)
 }
 
 /// A condition for a write.
@@ -589,26 +589,26 @@ mod tests {
     use crate::Cmd;
     use std::time::{Duration, UNIX_EPOCH};
 
-    fn words(cmd: &Cmd) -> String {
+    fn arguments_text(cmd: &Cmd) -> String {
         cmd.iter().skip(1).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn times_are_written_in_the_coarsest_unit_that_is_exact() {
-        let expiry = |expiry| words(&SetOptions::from(expiry).add_to(Cmd::new("SET")));
+        let expiry = |expiry| arguments_text(&SetOptions::from(expiry).add_to(Cmd::new("SET")));
         assert_eq!(expiry(Expiry::Never), "");
         assert_eq!(expiry(Expiry::In(Duration::from_secs(60))), "EX 60");
         assert_eq!(expiry(Expiry::In(Duration::from_millis(1500))), "PX 1500");
         assert_eq!(expiry(Expiry::In(Duration::from_nanos(1))), "PX 1");
         assert_eq!(expiry(Expiry::At(UNIX_EPOCH + Duration::from_secs(5))), "PXAT 5000");
         let both = SetOptions::from(Expiry::Keep).with_condition(Condition::IfPresent);
-        assert_eq!(words(&both.add_to(Cmd::new("SET"))), "XX KEEPTTL");
-        assert_eq!(words(&both.add_to_hsetex(Cmd::new("HSETEX"))), "FXX KEEPTTL");
+        assert_eq!(arguments_text(&both.add_to(Cmd::new("SET"))), "XX KEEPTTL");
+        assert_eq!(arguments_text(&both.add_to_hsetex(Cmd::new("HSETEX"))), "FXX KEEPTTL");
     }
 
     #[test]
     fn ranges_of_scores_are_written_as_rust_means_them() {
-        let range = |range: ZRange| words(&range.add_to(Cmd::new("ZRANGE")));
+        let range = |range: ZRange| arguments_text(&range.add_to(Cmd::new("ZRANGE")));
         assert_eq!(range(ZRange::scores(1.5..=2.0)), "1.5 2 BYSCORE");
         assert_eq!(range(ZRange::scores(1.0..2.5)), "1 (2.5 BYSCORE");
         assert_eq!(range(ZRange::scores(..).descending().limit(5, -1)), "inf -inf BYSCORE REV LIMIT 5 -1");

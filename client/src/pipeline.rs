@@ -42,7 +42,7 @@ pub trait Commands: Sized {
 /// The replies of a pipeline, in the order of the commands.
 pub(crate) type RawReplies = vec::IntoIter<Result<Value, ClientError>>;
 
-fn next(replies: &mut RawReplies) -> Result<Value, ClientError> {
+fn next_reply(replies: &mut RawReplies) -> Result<Value, ClientError> {
     // There is one reply for each command, so this error does not occur.
     replies.next().unwrap_or(Err(ClientError::Closed))
 }
@@ -56,7 +56,7 @@ impl Commands for Cmd {
     }
 
     fn results(self, replies: &mut RawReplies) -> Self::Results {
-        next(replies)
+        next_reply(replies)
     }
 
     fn all(result: Self::Results) -> Result<Value, ClientError> {
@@ -73,7 +73,7 @@ impl<T: FromValue> Commands for TypedCmd<T> {
     }
 
     fn results(self, replies: &mut RawReplies) -> Self::Results {
-        next(replies).and_then(|value| Ok(T::from_value(value)?))
+        next_reply(replies).and_then(|value| Ok(T::from_value(value)?))
     }
 
     fn all(result: Self::Results) -> Result<T, ClientError> {
@@ -203,14 +203,14 @@ impl Client {
     pub async fn pipeline_each<C: Commands>(&self, mut commands: C) -> C::Results {
         let mut cmds = Vec::new();
         commands.move_to(&mut cmds);
-        commands.results(&mut self.execute_together(&cmds).await.into_iter())
+        commands.results(&mut self.execute_pipeline(&cmds).await.into_iter())
     }
 
-    async fn execute_together(&self, cmds: &[Cmd]) -> Vec<Result<Value, ClientError>> {
+    async fn execute_pipeline(&self, cmds: &[Cmd]) -> Vec<Result<Value, ClientError>> {
         let started = Instant::now();
         let work = self.inner.execute_batch(cmds, started, started + self.deadline);
-        if trace::is_on() {
-            Box::pin(trace::pipeline(self.inner.config.link.db, cmds.len(), work)).await
+        if trace::is_enabled() {
+            Box::pin(trace::in_pipeline_span(self.inner.config.link.db, cmds.len(), work)).await
         } else {
             work.await
         }

@@ -11,10 +11,10 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    config::{Config, LinkConfig, seed::Seed},
+    config::{Config, LinkConfig, seed::HostPort},
     conn::Conn,
     error::{BusyLimit, ClientError},
-    runtime::Runtime,
+    runtime::TaskSpawner,
 };
 
 /// The longest wait of a blocking command without a timeout.
@@ -30,7 +30,7 @@ pub(crate) struct BlockingPool {
 
 /// A connection that is reserved for one blocking command. If it is dropped before the command has ended, it is closed.
 /// Otherwise the node could send an element to a caller that does not wait any more.
-pub(crate) struct Loan {
+pub(crate) struct PooledConn {
     pool: Arc<BlockingPool>,
     conn: Option<Conn>,
 }
@@ -48,14 +48,18 @@ impl BlockingPool {
         }
     }
 
-    pub(crate) fn borrow(self: &Arc<Self>, addr: &Seed, runtime: &Arc<Runtime>) -> Result<Loan, ClientError> {
+    pub(crate) fn borrow(
+        self: &Arc<Self>,
+        addr: &HostPort,
+        runtime: &Arc<TaskSpawner>,
+    ) -> Result<PooledConn, ClientError> {
         let mut idle = self.idle.lock();
         // Removes connections that were lost while they were idle.
         let before = idle.len();
         idle.retain(Conn::is_up);
         self.count.fetch_sub(before - idle.len(), Ordering::Relaxed);
         if let Some(place) = idle.iter().position(|conn| conn.addr() == addr) {
-            return Ok(Loan { pool: self.clone(), conn: Some(idle.swap_remove(place)) });
+            return Ok(PooledConn { pool: self.clone(), conn: Some(idle.swap_remove(place)) });
         }
         if self.count.load(Ordering::Relaxed) >= self.count_max {
             // Closes an idle connection to another node to make room.
@@ -67,7 +71,7 @@ impl BlockingPool {
         }
         self.count.fetch_add(1, Ordering::Relaxed);
         let conn = Conn::new(addr.clone(), self.link_config.clone(), runtime.clone());
-        Ok(Loan { pool: self.clone(), conn: Some(conn) })
+        Ok(PooledConn { pool: self.clone(), conn: Some(conn) })
     }
 
     /// Closes all idle connections.
@@ -77,7 +81,7 @@ impl BlockingPool {
     }
 }
 
-impl Loan {
+impl PooledConn {
     /// Returns the connection. `None` only after the loan has ended.
     pub(crate) fn conn(&self) -> Option<&Conn> {
         self.conn.as_ref()
@@ -91,7 +95,7 @@ impl Loan {
     }
 }
 
-impl Drop for Loan {
+impl Drop for PooledConn {
     fn drop(&mut self) {
         if self.conn.take().is_some() {
             self.pool.count.fetch_sub(1, Ordering::Relaxed);

@@ -9,17 +9,17 @@ use crate::{
     attempts::Attempts,
     error::ClientError,
     inner::Inner,
-    policy::{BreakerState, Candidate, Raced, ReadPolicy},
-    topology::{Link, Reader, Topology},
+    policy::{BreakerState, Candidate, RaceWinner, ReadPolicy},
+    topology::{NodeLink, ReadNode, Topology},
 };
 
 /// A failed attempt: the node and the error.
-type Failed = (Arc<Link>, ClientError);
+type FailedAttempt = (Arc<NodeLink>, ClientError);
 
 impl Inner {
-    fn candidate(&self, reader: Reader<'_>, now: Instant) -> Candidate {
-        let Reader { link, traits, is_owner } = reader;
-        let is_open = !link.breaker.is_surely_closed() && link.breaker.state(now) == BreakerState::Open;
+    fn candidate(&self, reader: ReadNode<'_>, now: Instant) -> Candidate {
+        let ReadNode { link, traits, is_owner } = reader;
+        let is_open = !link.breaker.is_closed_relaxed() && link.breaker.state(now) == BreakerState::Open;
         Candidate {
             is_owner,
             is_available: !is_open && !link.is_down(),
@@ -37,20 +37,20 @@ impl Inner {
     }
 
     /// Returns the node for a read of this slot.
-    pub(crate) fn reader(&self, topology: &Topology, slot: u16) -> Option<Arc<Link>> {
+    pub(crate) fn choose_read_node(&self, topology: &Topology, slot: u16) -> Option<Arc<NodeLink>> {
         let now = Instant::now();
         let (links, candidates) = self.candidates(topology, slot, now);
         let chosen = self.selector.choose(&candidates, &mut fastrand::Rng::new())?;
         links.get(chosen).cloned()
     }
 
-    fn candidates(&self, topology: &Topology, slot: u16, now: Instant) -> (Vec<Arc<Link>>, Vec<Candidate>) {
-        topology.readers(slot).map(|reader| (Arc::clone(reader.link), self.candidate(reader, now))).unzip()
+    fn candidates(&self, topology: &Topology, slot: u16, now: Instant) -> (Vec<Arc<NodeLink>>, Vec<Candidate>) {
+        topology.read_nodes(slot).map(|reader| (Arc::clone(reader.link), self.candidate(reader, now))).unzip()
     }
 
     /// Executes a read whose keys are in one slot. The first attempt goes to the node that the read policy chooses.
     /// Further attempts follow the rules for all calls.
-    pub(crate) async fn read(
+    pub(crate) async fn read_by_policy(
         &self,
         cmd: &Cmd,
         slot: u16,
@@ -60,13 +60,13 @@ impl Inner {
         let (links, candidates) = self.with_topology(|topology| self.candidates(topology, slot, started));
         let mut rng = fastrand::Rng::new();
         let Some(chosen) = self.selector.choose(&candidates, &mut rng) else {
-            return self.call(cmd, Some(slot), started, deadline).await;
+            return self.call_with_retries(cmd, Some(slot), started, deadline).await;
         };
         let Some(first) = links.get(chosen) else {
-            return self.call(cmd, Some(slot), started, deadline).await;
+            return self.call_with_retries(cmd, Some(slot), started, deadline).await;
         };
         self.retry_budget.deposit();
-        let read = self.read_at(first, cmd, started, deadline);
+        let read = self.read_from_node(first, cmd, started, deadline);
         let outcome = match &self.hedger {
             None => read.await,
             Some(hedger) => {
@@ -74,10 +74,10 @@ impl Inner {
                     let second = self.selector.choose_other(&candidates, chosen, &mut rng)?;
                     let link = links.get(second)?;
                     link.metrics.hedged();
-                    Some(self.read_at(link, cmd, Instant::now(), deadline))
+                    Some(self.read_from_node(link, cmd, Instant::now(), deadline))
                 };
                 let raced = hedger.race(hedger.delay(&first.load), read, hedge).await;
-                if matches!(raced, Raced::Hedge(Ok(_))) {
+                if matches!(raced, RaceWinner::Hedge(Ok(_))) {
                     // The first node was at least this slow. Without this sample it would still count as fast.
                     let now = Instant::now();
                     first.load.record(now.saturating_duration_since(started), now);
@@ -87,18 +87,24 @@ impl Inner {
         };
         match outcome {
             Ok(value) => Ok(value),
-            Err((link, error)) => self.call_again(cmd, Some(slot), Attempts::default(), link, error, deadline).await,
+            Err((link, error)) => self.retry_call(cmd, Some(slot), Attempts::default(), link, error, deadline).await,
         }
     }
 
     /// Reads from a node, and records the latency.
-    async fn read_at(&self, link: &Arc<Link>, cmd: &Cmd, now: Instant, deadline: Instant) -> Result<Value, Failed> {
-        let in_flight = link.load.begin();
-        let outcome = self.attempt_at(link, cmd, false, now, deadline).await;
+    async fn read_from_node(
+        &self,
+        link: &Arc<NodeLink>,
+        cmd: &Cmd,
+        now: Instant,
+        deadline: Instant,
+    ) -> Result<Value, FailedAttempt> {
+        let in_flight = link.load.begin_request();
+        let outcome = self.attempt_on_node(link, cmd, false, now, deadline).await;
         let ended = Instant::now();
         match &outcome {
             Err(ClientError::NotSent { .. } | ClientError::Busy { .. } | ClientError::Closed) => drop(in_flight),
-            _ => in_flight.answered(ended.saturating_duration_since(now), ended),
+            _ => in_flight.record_reply(ended.saturating_duration_since(now), ended),
         }
         outcome.map_err(|error| (Arc::clone(link), error))
     }

@@ -17,17 +17,17 @@ use tokio::{
 
 use crate::{
     Cmd,
-    config::{LinkConfig, seed::Seed},
+    config::{LinkConfig, seed::HostPort},
     conn::{
         Conn, Outcome, Payload, Refusal,
-        connect::{cluster_id_in, introduction},
+        connect::{cluster_id_in, cluster_id_request},
         refusal_error, request_error,
     },
     error::{ClientError, LinkError, ServerError},
     inner::{Inner, State},
     policy::Backoff,
     runtime::NoRuntime,
-    topology::{Link, ListedNode, SlotRange, Topology, slot_ranges},
+    topology::{ListedNode, NodeLink, SlotRange, Topology, parse_slot_ranges},
 };
 
 /// The shortest time between two refreshes, so that many redirections cause only one.
@@ -36,7 +36,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const ASK_NEXT_NODE_AFTER: Duration = Duration::from_millis(150);
 
 /// Members that neither reply nor refuse may only be frozen. After this time a seed of another cluster is accepted.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const SILENCE_BEFORE_CLUSTER_SWITCH: Duration = Duration::from_secs(30);
 
 /// A node's reply to CLUSTER SLOTS.
 enum SlotsReply {
@@ -47,7 +47,7 @@ enum SlotsReply {
 }
 
 /// The wait after a failed refresh. It is short at first, because soon a node will reply, or all are known to be down.
-const PROBE: Backoff = Backoff { first: Duration::from_millis(5), longest: Duration::from_secs(1) };
+const FAILED_REFRESH_BACKOFF: Backoff = Backoff { first: Duration::from_millis(5), longest: Duration::from_secs(1) };
 
 /// The task that keeps the topology up to date until the client is closed or dropped. It is dropped if its runtime
 /// ends.
@@ -59,15 +59,15 @@ impl Inner {
     /// # Errors
     /// Fails if the client is closed, or no node can be reached.
     #[inline]
-    pub(crate) async fn ready(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
+    pub(crate) async fn wait_until_ready(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
         if self.is_ready() {
             return Ok(());
         }
         // Boxed to keep the future of a usual call small.
-        Box::pin(self.wait_until_known(deadline)).await
+        Box::pin(self.wait_for_topology(deadline)).await
     }
 
-    async fn wait_until_known(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
+    async fn wait_for_topology(self: &Arc<Self>, deadline: Instant) -> Result<(), ClientError> {
         if self.is_closed() {
             return Err(ClientError::Closed);
         }
@@ -79,7 +79,7 @@ impl Inner {
         match known {
             Err(_) => Err(ClientError::Timeout { node: "any node".into(), sent: false, after }),
             Ok(Err(_)) => Err(ClientError::Closed),
-            Ok(Ok(state)) => state.check(),
+            Ok(Ok(state)) => state.check_usable(),
         }
     }
 
@@ -102,13 +102,13 @@ impl RefreshTask {
         drop(inner);
         let (mut failures, mut failing_since) = (0, None);
         loop {
-            refresher.requested(pause).await;
+            refresher.wait_for_request(pause).await;
             let Some(inner) = self.0.upgrade().filter(|inner| !inner.is_closed()) else {
                 return;
             };
-            match learn(&inner, failing_since.get_or_insert_with(Instant::now).elapsed()).await {
+            match discover_topology(&inner, failing_since.get_or_insert_with(Instant::now).elapsed()).await {
                 Ok(topology) => {
-                    inner.learnt(topology);
+                    inner.on_topology_received(topology);
                     (failures, failing_since) = (0, None);
                     // The interval varies by a quarter, so that clients which started together do not refresh together.
                     pause = interval.mul_f64(0.75 + fastrand::f64() / 2.0);
@@ -118,7 +118,7 @@ impl RefreshTask {
                 Err(error) => {
                     inner.on_refresh_failed(&error);
                     drop(inner);
-                    sleep(PROBE.delay(failures, &mut fastrand::Rng::new())).await;
+                    sleep(FAILED_REFRESH_BACKOFF.delay(failures, &mut fastrand::Rng::new())).await;
                     failures += 1;
                     pause = Duration::ZERO;
                 }
@@ -137,8 +137,8 @@ impl Drop for RefreshTask {
 }
 
 /// Reads the topology from a member, or else from a seed that belongs to another cluster by now.
-pub(crate) async fn learn(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
-    let mut failures = match ask_members(inner).await {
+pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
+    let mut failures = match fetch_topology_from_members(inner).await {
         Ok(topology) => return Ok(topology),
         Err(failures) => failures,
     };
@@ -148,7 +148,7 @@ pub(crate) async fn learn(inner: &Arc<Inner>, failing_for: Duration) -> Result<T
         }
         error => !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. }),
     };
-    let may_change = failing_for >= SILENCE_MAX || !failures.iter().any(is_silent);
+    let may_change = failing_for >= SILENCE_BEFORE_CLUSTER_SWITCH || !failures.iter().any(is_silent);
     for (link, error) in failures.iter().filter(|_| may_change) {
         if !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. })
             || !inner.config.seeds.contains(&link.addr)
@@ -157,7 +157,7 @@ pub(crate) async fn learn(inner: &Arc<Inner>, failing_for: Duration) -> Result<T
         }
         let unpinned = LinkConfig { cluster_id: Arc::default(), observers: Vec::new(), ..inner.config.link.clone() };
         let conn = Conn::new(link.addr.clone(), Arc::new(unpinned), inner.runtime.clone());
-        if let Ok((id, learnt)) = ask(&conn, inner.config.link.connect_timeout * 2).await
+        if let Ok((id, learnt)) = fetch_cluster_id_and_slots(&conn, inner.config.link.connect_timeout * 2).await
  // An empty id means that the seed is still looking for its cluster.
  && id.as_deref() != Some("")
         {
@@ -165,26 +165,26 @@ pub(crate) async fn learn(inner: &Arc<Inner>, failing_for: Duration) -> Result<T
             *inner.config.link.cluster_id.lock() = id.unwrap_or_default();
             inner.registry.clear();
             inner.blocking.close();
-            return Ok(assemble(inner, learnt, inner.registry.link(&link.addr)));
+            return Ok(build_topology(inner, learnt, inner.registry.link(&link.addr)));
         }
     }
     Err(failures.pop().map_or(ClientError::Closed, |(_, error)| error))
 }
 
 /// Asks nodes until one replies: first those of the current topology, then the seeds, then all other known nodes.
-async fn ask_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<Link>, ClientError)>> {
-    let (mut remaining, mut asked, mut failures) = (candidates(inner).into_iter(), JoinSet::new(), Vec::new());
+async fn fetch_topology_from_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<NodeLink>, ClientError)>> {
+    let (mut remaining, mut asked, mut failures) = (nodes_to_query(inner).into_iter(), JoinSet::new(), Vec::new());
     let limit = inner.config.link.connect_timeout * 2;
     loop {
         if let Some(next) = remaining.next() {
-            asked.spawn(async move { (ask(next.conn(), limit).await, next) });
+            asked.spawn(async move { (fetch_cluster_id_and_slots(next.conn(), limit).await, next) });
         }
         match timeout(ASK_NEXT_NODE_AFTER, asked.join_next()).await {
             Ok(Some(Ok((Ok((id, learnt)), node)))) => {
                 if let Some(id) = id.filter(|id| !id.is_empty()) {
                     *inner.config.link.cluster_id.lock() = id;
                 }
-                return Ok(assemble(inner, learnt, node));
+                return Ok(build_topology(inner, learnt, node));
             }
             Ok(Some(Ok((Err(error), node)))) => failures.push((node, error)),
             Ok(None) => return Err(failures),
@@ -193,10 +193,10 @@ async fn ask_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<Link>, Cli
     }
 }
 
-fn candidates(inner: &Inner) -> Vec<Arc<Link>> {
-    let mut candidates: Vec<Arc<Link>> = Vec::new();
+fn nodes_to_query(inner: &Inner) -> Vec<Arc<NodeLink>> {
+    let mut candidates: Vec<Arc<NodeLink>> = Vec::new();
     let topology = inner.topology();
-    let mut named: Vec<Arc<Link>> = topology.entries.iter().chain(&topology.nodes).cloned().collect();
+    let mut named: Vec<Arc<NodeLink>> = topology.entries.iter().chain(&topology.nodes).cloned().collect();
     fastrand::shuffle(&mut named);
     named.sort_by_key(|link| !link.is_up());
     let seeds = inner.config.seeds.iter().map(|seed| inner.registry.link(seed));
@@ -212,7 +212,7 @@ fn candidates(inner: &Inner) -> Vec<Arc<Link>> {
 
 /// Returns a node's cluster id and its slot table. A Rondache node is asked by its own command, which works at every
 /// port, and any other server by CLUSTER SLOTS.
-async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, SlotsReply), ClientError> {
+async fn fetch_cluster_id_and_slots(conn: &Conn, limit: Duration) -> Result<(Option<String>, SlotsReply), ClientError> {
     let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
     let request = |cmd: Cmd| async move {
         match conn.request(Payload::One(&cmd), Instant::now() + limit).await {
@@ -223,7 +223,7 @@ async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, SlotsReply
             Err(refusal) => Err(refusal_error(conn.name(), refusal)),
         }
     };
-    let id = cluster_id_in(&request(introduction()).await?);
+    let id = cluster_id_in(&request(cluster_id_request()).await?);
     let mut learnt = SlotsReply::NoCluster;
     for command in ["RONDACHE", "CLUSTER"] {
         let reply = request(Cmd::new(command).arg("SLOTS")).await?;
@@ -231,15 +231,17 @@ async fn ask(conn: &Conn, limit: Duration) -> Result<(Option<String>, SlotsReply
             Some(error) if error.code() == "NOPERM" => learnt = SlotsReply::Forbidden,
             Some(error) if error.is_retry_safe() || error.is_credentials() => return Err(ClientError::Server(error)),
             Some(_) => {}
-            // The database is whole, and every node serves all of its keys.
+            // A null means that the selected database keeps all its keys in one slot, and every node serves them.
             None if reply == Value::Null && command == "RONDACHE" => break,
-            None => return Ok((id, SlotsReply::Cluster(slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?))),
+            None => {
+                return Ok((id, SlotsReply::Cluster(parse_slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?)));
+            }
         }
     }
     Ok((id, learnt))
 }
 
-fn assemble(inner: &Inner, learnt: SlotsReply, node: Arc<Link>) -> Topology {
+fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Topology {
     let ranges = match learnt {
         SlotsReply::Cluster(ranges) => ranges,
         SlotsReply::NoCluster | SlotsReply::Forbidden => {
@@ -257,17 +259,17 @@ fn assemble(inner: &Inner, learnt: SlotsReply, node: Arc<Link>) -> Topology {
     };
     let seeds = || inner.config.seeds.iter();
     let listed = || ranges.iter().flat_map(|range| [&range.owner].into_iter().chain(&range.replicas));
-    let entries_forward = inner.saw_main_ports(listed().any(|node| node.main_port.is_some()));
-    let mut entries: Vec<Arc<Link>> = Vec::new();
-    let mut add = |seed: Seed| {
+    let entries_forward = inner.update_has_main_ports(listed().any(|node| node.main_port.is_some()));
+    let mut entries: Vec<Arc<NodeLink>> = Vec::new();
+    let mut add = |seed: HostPort| {
         if !entries.iter().any(|known| known.addr == seed) {
             entries.push(inner.registry.link(&seed));
         }
     };
     if entries_forward {
-        let is_listed = |seed: &Seed| listed().any(|node| node.addr.port == seed.port);
+        let is_listed = |seed: &HostPort| listed().any(|node| node.addr.port == seed.port);
         seeds().filter(|seed| !is_listed(seed)).cloned().for_each(&mut add);
-        listed().filter_map(ListedNode::main).for_each(&mut add);
+        listed().filter_map(ListedNode::main_addr).for_each(&mut add);
     } else {
         seeds().cloned().for_each(&mut add);
         if ranges.is_empty() {

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 /// The runtime of the first call. The client may outlive it, for example a static client in tests with one runtime
 /// each. After that, background tasks run in the runtime of the next call.
 #[derive(Default)]
-pub(crate) struct Runtime {
+pub(crate) struct TaskSpawner {
     /// Locked only to compare and replace the handle.
     handle: Mutex<Option<Handle>>,
 }
@@ -17,7 +17,7 @@ pub(crate) struct Runtime {
 #[derive(Debug)]
 pub(crate) struct NoRuntime;
 
-impl Runtime {
+impl TaskSpawner {
     /// Runs a task. The task is dropped when its runtime ends, and must clean up in that case.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Result<(), NoRuntime> {
         let handle = {
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn tasks_move_to_the_callers_runtime_once_theirs_has_ended() {
-        let tasks = Runtime::default();
+        let tasks = TaskSpawner::default();
         assert!(tasks.spawn(async {}).is_err(), "there is no runtime yet");
         for mut builder in [Builder::new_current_thread(), Builder::new_multi_thread(), Builder::new_current_thread()] {
             let runtime = builder.build().expect("a runtime");

@@ -14,13 +14,13 @@ use tokio::time::sleep;
 
 use crate::{
     Bytes, Client, Cmd, ToArg,
-    call::settled,
+    call::reply_to_result,
     conn::{Outcome, Payload, refusal_error, request_error},
     convert::{ConvertError, FromValue},
     error::ClientError,
     policy::Backoff,
     request::bytes_of,
-    topology::Link,
+    topology::NodeLink,
 };
 
 /// A stream over keys, fields or members. It returns everything that exists during the whole scan, possibly more than
@@ -35,33 +35,33 @@ pub struct Scan<T> {
 }
 
 /// A running request for a page. It returns the scan's state and the page.
-type Step<T> = Pin<Box<dyn Future<Output = (Box<Walk>, Result<Vec<T>, ClientError>)> + Send>>;
+type PageFuture<T> = Pin<Box<dyn Future<Output = (Box<ScanCursor>, Result<Vec<T>, ClientError>)> + Send>>;
 
 enum State<T> {
-    Idle(Box<Walk>),
-    Running(Step<T>),
+    Idle(Box<ScanCursor>),
+    Running(PageFuture<T>),
     Done,
 }
 
 /// The state of a scan.
-struct Walk {
+struct ScanCursor {
     client: Client,
     name: &'static str,
     key: Option<Vec<u8>>,
     options: Vec<Vec<u8>>,
     cursor: Bytes,
     /// The nodes that are scanned.
-    nodes: Nodes,
+    nodes: NodesToScan,
     ended: bool,
 }
 
-enum Nodes {
+enum NodesToScan {
     /// Not decided yet, because the topology may be unknown.
     Unknown,
     /// Any node can scan everything.
     Any,
     /// Each node scans only its own keys. Contains the remaining nodes, the current one first.
-    Each(VecDeque<Arc<Link>>),
+    Each(VecDeque<Arc<NodeLink>>),
 }
 
 /// The wait before a page is requested again.
@@ -85,7 +85,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn scan<T: FromValue>(&self, pattern: impl ToArg, count: u64) -> Scan<T> {
-        self.walk("SCAN", None, pattern, count, Nodes::Unknown)
+        self.start_scan("SCAN", None, pattern, count, NodesToScan::Unknown)
     }
 
     /// Like [`scan`](Self::scan), but only returns keys of one type. `key_type` is one of the names that
@@ -100,26 +100,26 @@ impl Client {
 
     /// Returns the fields of a hash that match `pattern`, with their values. `T` is a pair.
     pub fn hscan<T: FromValue>(&self, key: impl ToArg, pattern: impl ToArg, count: u64) -> Scan<T> {
-        self.walk("HSCAN", Some(bytes_of(key)), pattern, count, Nodes::Any)
+        self.start_scan("HSCAN", Some(bytes_of(key)), pattern, count, NodesToScan::Any)
     }
 
     /// Returns the members of a set that match `pattern`.
     pub fn sscan<T: FromValue>(&self, key: impl ToArg, pattern: impl ToArg, count: u64) -> Scan<T> {
-        self.walk("SSCAN", Some(bytes_of(key)), pattern, count, Nodes::Any)
+        self.start_scan("SSCAN", Some(bytes_of(key)), pattern, count, NodesToScan::Any)
     }
 
     /// Returns the members of a sorted set that match `pattern`, with their scores. `T` is a pair.
     pub fn zscan<T: FromValue>(&self, key: impl ToArg, pattern: impl ToArg, count: u64) -> Scan<T> {
-        self.walk("ZSCAN", Some(bytes_of(key)), pattern, count, Nodes::Any)
+        self.start_scan("ZSCAN", Some(bytes_of(key)), pattern, count, NodesToScan::Any)
     }
 
-    fn walk<T>(
+    fn start_scan<T>(
         &self,
         name: &'static str,
         key: Option<Vec<u8>>,
         pattern: impl ToArg,
         count: u64,
-        nodes: Nodes,
+        nodes: NodesToScan,
     ) -> Scan<T> {
         let pattern = bytes_of(pattern);
         let mut options = Vec::new();
@@ -128,19 +128,19 @@ impl Client {
         }
         options.extend([b"COUNT".to_vec(), bytes_of(count.max(1))]);
         let cursor = Bytes::from_static(b"0");
-        let walk = Walk { client: self.clone(), name, key, options, cursor, nodes, ended: false };
+        let walk = ScanCursor { client: self.clone(), name, key, options, cursor, nodes, ended: false };
         Scan { found: VecDeque::new(), state: State::Idle(Box::new(walk)) }
     }
 }
 
-impl Walk {
-    async fn page<T: FromValue>(&mut self) -> Result<Vec<T>, ClientError> {
+impl ScanCursor {
+    async fn next_page<T: FromValue>(&mut self) -> Result<Vec<T>, ClientError> {
         let until = Instant::now() + self.client.deadline;
         let mut failures = 0;
         let reply = loop {
-            match self.ask().await {
+            match self.request_page().await {
                 Ok(reply) => break reply,
-                Err(error) if may_pass(&error) && Instant::now() < until => {
+                Err(error) if is_retryable(&error) && Instant::now() < until => {
                     sleep(BACKOFF.delay(failures, &mut fastrand::Rng::new())).await;
                     failures += 1;
                 }
@@ -155,8 +155,8 @@ impl Walk {
         self.cursor = Bytes::from_value(cursor)?;
         if &self.cursor[..] == b"0" {
             self.ended = match &mut self.nodes {
-                Nodes::Unknown | Nodes::Any => true,
-                Nodes::Each(nodes) => {
+                NodesToScan::Unknown | NodesToScan::Any => true,
+                NodesToScan::Each(nodes) => {
                     nodes.pop_front();
                     nodes.is_empty()
                 }
@@ -166,18 +166,18 @@ impl Walk {
     }
 
     /// Requests the page at the cursor.
-    async fn ask(&mut self) -> Result<Value, ClientError> {
+    async fn request_page(&mut self) -> Result<Value, ClientError> {
         let cmd = Cmd::new(self.name).optional(self.key.as_ref()).arg(&self.cursor).args(&self.options);
         let (inner, limit) = (&self.client.inner, self.client.deadline);
         let until = Instant::now() + limit;
-        if matches!(self.nodes, Nodes::Unknown) {
-            inner.ready(until).await?;
+        if matches!(self.nodes, NodesToScan::Unknown) {
+            inner.wait_until_ready(until).await?;
             let topology = inner.topology();
             // A Rondache node scans the whole cluster. Other nodes scan only their own keys.
             let own_keys_only = topology.is_cluster && !topology.entries_forward;
-            self.nodes = if own_keys_only { Nodes::Each(topology.all_owners().into()) } else { Nodes::Any };
+            self.nodes = if own_keys_only { NodesToScan::Each(topology.all_owners().into()) } else { NodesToScan::Any };
         }
-        let Nodes::Each(nodes) = &self.nodes else {
+        let NodesToScan::Each(nodes) = &self.nodes else {
             return self.client.cmd(cmd).await;
         };
         let Some(node) = nodes.front() else {
@@ -185,7 +185,7 @@ impl Walk {
             return Ok(Value::Array(vec![Value::Bulk(Bytes::from_static(b"0")), Value::Array(Vec::new())]));
         };
         match inner.send(node, Payload::One(&cmd), until).await {
-            Ok(Outcome::One(value)) => settled(value),
+            Ok(Outcome::One(value)) => reply_to_result(value),
             Ok(Outcome::Many(_)) => Err(ClientError::Closed),
             Ok(Outcome::Failed(failure)) => Err(request_error(&node.name(), &failure, limit)),
             Err(refusal) => Err(refusal_error(&node.name(), refusal)),
@@ -194,7 +194,7 @@ impl Walk {
 }
 
 /// Whether the page can be requested again. A scan only reads, so repeating is always safe.
-fn may_pass(error: &ClientError) -> bool {
+fn is_retryable(error: &ClientError) -> bool {
     error.is_retry_safe() || error.may_have_executed() && !matches!(error, ClientError::Convert(_))
 }
 
@@ -221,7 +221,7 @@ impl<T: FromValue + Send + 'static> Stream for Scan<T> {
                 State::Idle(walk) if walk.ended => return Poll::Ready(None),
                 State::Idle(mut walk) => {
                     self.state = State::Running(Box::pin(async move {
-                        let page = walk.page().await;
+                        let page = walk.next_page().await;
                         (walk, page)
                     }));
                 }

@@ -3,7 +3,7 @@
 //! | field | span | contents |
 //! |---|---|---|
 //! | `command`, `family` | `call` | the command's name, and its family in the command table |
-//! | `commands` | `pipeline`, `transaction` | the number of commands |
+//! | `commands` | `in_pipeline_span`, `in_transaction_span` | the number of commands |
 //! | `node` | all | the nodes that requests were sent to, each once, in order |
 //! | `attempts` | all | the number of requests, with redirections, retries, hedges and parts of a split command |
 //! | `outcome` | all | `ok`, the text of the error, or `cancelled` if the future was dropped |
@@ -28,16 +28,16 @@ use std::{
 use parking_lot::Mutex;
 use tracing::{Instrument, Level, Span, debug_span, field::Empty};
 
-use crate::{ClientError, Cmd, topology::Link};
+use crate::{ClientError, Cmd, topology::NodeLink};
 
 tokio::task_local! {
     /// The call that is running in this task.
-    static CALL: Arc<Progress>;
+    static CURRENT_CALL: Arc<CallAttempts>;
 }
 
 /// The attempts of a running call.
 #[derive(Default)]
-struct Progress {
+struct CallAttempts {
     attempts: AtomicU32,
     /// There are only few nodes, so searching a list is faster than a set.
     nodes: Mutex<Vec<Arc<str>>>,
@@ -45,22 +45,22 @@ struct Progress {
 
 /// Whether a subscriber is interested in the spans.
 #[inline]
-pub(crate) fn is_on() -> bool {
+pub(crate) fn is_enabled() -> bool {
     tracing::span_enabled!(Level::DEBUG)
 }
 
 /// Records that a request is about to be sent to a node.
 #[inline]
-pub(crate) fn attempt(link: &Link) {
-    if is_on() {
-        note_attempt(link.name());
+pub(crate) fn record_attempt(link: &NodeLink) {
+    if is_enabled() {
+        add_attempt_to_current_call(link.name());
     }
 }
 
 #[cold]
-fn note_attempt(node: Arc<str>) {
+fn add_attempt_to_current_call(node: Arc<str>) {
     // Outside a call the client sends requests of its own, such as those for the topology. They are not counted.
-    let _ = CALL.try_with(|call| {
+    let _ = CURRENT_CALL.try_with(|call| {
         call.attempts.fetch_add(1, Ordering::Relaxed);
         let mut nodes = call.nodes.lock();
         if !nodes.contains(&node) {
@@ -94,7 +94,7 @@ macro_rules! span {
 }
 
 /// Runs a call in a span.
-pub(crate) async fn call<T>(
+pub(crate) async fn in_call_span<T>(
     db: u32,
     cmd: &Cmd,
     work: impl Future<Output = Result<T, ClientError>>,
@@ -102,27 +102,30 @@ pub(crate) async fn call<T>(
     let command = String::from_utf8_lossy(cmd.name()).to_ascii_uppercase();
     let family = cmd.parent_spec().map_or("other", |spec| spec.group.name());
     let span = span!("call", db, command, Empty, command, family,);
-    within(span, work, |result, ending| ending.told(result.as_ref().err())).await
+    run_in_span(span, work, |result, ending| ending.record_outcome(result.as_ref().err())).await
 }
 
 /// Runs a transaction in a span.
-pub(crate) async fn transaction<T>(
+pub(crate) async fn in_transaction_span<T>(
     db: u32,
     commands: usize,
     work: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     let span = span!("transaction", db, "MULTI", batch_size(commands), commands,);
-    within(span, work, |result, ending| ending.told(result.as_ref().err())).await
+    run_in_span(span, work, |result, ending| ending.record_outcome(result.as_ref().err())).await
 }
 
 /// Runs a pipeline in a span. The outcome is that of the first failed command.
-pub(crate) async fn pipeline<T>(
+pub(crate) async fn in_pipeline_span<T>(
     db: u32,
     commands: usize,
     work: impl Future<Output = Vec<Result<T, ClientError>>>,
 ) -> Vec<Result<T, ClientError>> {
     let span = span!("pipeline", db, "PIPELINE", batch_size(commands), commands,);
-    within(span, work, |results, ending| ending.told(results.iter().find_map(|result| result.as_ref().err()))).await
+    run_in_span(span, work, |results, ending| {
+        ending.record_outcome(results.iter().find_map(|result| result.as_ref().err()))
+    })
+    .await
 }
 
 /// Returns the batch size. A single command is not a batch.
@@ -130,23 +133,23 @@ fn batch_size(commands: usize) -> Option<usize> {
     (commands > 1).then_some(commands)
 }
 
-async fn within<T>(span: Span, work: impl Future<Output = T>, judge: impl FnOnce(&T, &mut Ending)) -> T {
-    let progress = Arc::<Progress>::default();
-    let mut ending = Ending { span: span.clone(), progress: progress.clone(), is_told: false };
-    let result = CALL.scope(progress, work).instrument(span).await;
+async fn run_in_span<T>(span: Span, work: impl Future<Output = T>, judge: impl FnOnce(&T, &mut SpanFinisher)) -> T {
+    let progress = Arc::<CallAttempts>::default();
+    let mut ending = SpanFinisher { span: span.clone(), progress: progress.clone(), is_told: false };
+    let result = CURRENT_CALL.scope(progress, work).instrument(span).await;
     judge(&result, &mut ending);
     result
 }
 
 /// Completes the span when it is dropped, even if the call was cancelled.
-struct Ending {
+struct SpanFinisher {
     span: Span,
-    progress: Arc<Progress>,
+    progress: Arc<CallAttempts>,
     is_told: bool,
 }
 
-impl Ending {
-    fn told(&mut self, error: Option<&ClientError>) {
+impl SpanFinisher {
+    fn record_outcome(&mut self, error: Option<&ClientError>) {
         self.is_told = true;
         let Some(error) = error else {
             self.span.record("outcome", "ok");
@@ -161,14 +164,14 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for SpanFinisher {
     fn drop(&mut self) {
         if !self.is_told {
             self.span.record("outcome", "cancelled");
         }
         self.span.record("attempts", self.progress.attempts.load(Ordering::Relaxed));
         let nodes = self.progress.nodes.lock();
-        self.span.record("node", tracing::field::display(Nodes(&nodes)));
+        self.span.record("node", tracing::field::display(CommaSeparated(&nodes)));
         if let Some((host, port)) = nodes.last().and_then(|node| node.rsplit_once(':')) {
             self.span.record("server.address", host.trim_start_matches('[').trim_end_matches(']'));
             self.span.record("server.port", port.parse::<u16>().unwrap_or_default());
@@ -193,9 +196,9 @@ fn kind_of(error: &ClientError) -> &'static str {
 }
 
 /// Formats names as a comma-separated list.
-struct Nodes<'a>(&'a [Arc<str>]);
+struct CommaSeparated<'a>(&'a [Arc<str>]);
 
-impl fmt::Display for Nodes<'_> {
+impl fmt::Display for CommaSeparated<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.join(","))
     }

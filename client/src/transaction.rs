@@ -10,14 +10,14 @@ use rondache_protocol::resp::value::Value;
 use crate::{
     Client, Cmd,
     attempts::Attempts,
-    call::settled,
+    call::reply_to_result,
     conn::{Outcome, Payload, refusal_error, request_error},
     convert::ConvertError,
     error::{ClientError, RequestError, ServerErrorKind},
     inner::Inner,
     pipeline::{Commands, RawReplies},
-    request::{Resend, Routing},
-    topology::Link,
+    request::{ResendRule, Routing},
+    topology::NodeLink,
     trace,
 };
 
@@ -62,7 +62,7 @@ impl Client {
         let mut cmds = Vec::new();
         commands.move_to(&mut cmds);
         let replies = self.execute_atomically(&cmds).await?;
-        Ok(commands.results(&mut results(replies)))
+        Ok(commands.results(&mut replies_to_results(replies)))
     }
 
     async fn execute_atomically(&self, cmds: &[Cmd]) -> Result<Vec<Value>, ClientError> {
@@ -70,8 +70,8 @@ impl Client {
             return Ok(Vec::new());
         }
         let work = self.inner.execute_transaction(cmds, Instant::now() + self.deadline);
-        if trace::is_on() {
-            Box::pin(trace::transaction(self.inner.config.link.db, cmds.len(), work)).await
+        if trace::is_enabled() {
+            Box::pin(trace::in_transaction_span(self.inner.config.link.db, cmds.len(), work)).await
         } else {
             work.await
         }
@@ -79,27 +79,27 @@ impl Client {
 }
 
 /// Returns a `Result` for each reply.
-pub(crate) fn results(replies: Vec<Value>) -> RawReplies {
-    replies.into_iter().map(settled).collect::<Vec<_>>().into_iter()
+pub(crate) fn replies_to_results(replies: Vec<Value>) -> RawReplies {
+    replies.into_iter().map(reply_to_result).collect::<Vec<_>>().into_iter()
 }
 
 impl Inner {
     async fn execute_transaction(self: &Arc<Self>, cmds: &[Cmd], deadline: Instant) -> Result<Vec<Value>, ClientError> {
-        self.ready(deadline).await?;
+        self.wait_until_ready(deadline).await?;
         let slot = self.transaction_slot(cmds)?;
-        let framed = Framed::new();
-        let all = framed.around(cmds);
+        let framed = MultiExec::new();
+        let all = framed.wrap(cmds);
         let mut attempts = Attempts::default();
         self.retry_budget.deposit();
         loop {
-            self.check().map_err(|error| attempts.last(error))?;
-            let target = self.with_topology(|topology| attempts.target(topology, slot));
-            let link: Arc<Link> = target.ok_or(ClientError::Closed)?;
+            self.check_usable().map_err(|error| attempts.final_error(error))?;
+            let target = self.with_topology(|topology| attempts.next_target(topology, slot));
+            let link: Arc<NodeLink> = target.ok_or(ClientError::Closed)?;
             let now = Instant::now();
             let outcome = self.send(&link, Payload::Transaction(&all), deadline).await;
-            link.metrics.record(framed.multi.index(), now.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
+            link.metrics.record(framed.multi.table_index(), now.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
             let error = match outcome {
-                Ok(Outcome::Many(replies)) => match executed(replies) {
+                Ok(Outcome::Many(replies)) => match exec_replies(replies) {
                     Ok(replies) => return Ok(replies),
                     Err(error) => error,
                 },
@@ -107,14 +107,14 @@ impl Inner {
                 Ok(Outcome::Failed(failure)) => request_error(&link.name(), &failure, now.elapsed()),
                 Err(refusal) => refusal_error(&link.name(), refusal),
             };
-            let resend = cmds.iter().map(Cmd::resend).min().unwrap_or(Resend::Always);
+            let resend = cmds.iter().map(Cmd::resend_rule).min().unwrap_or(ResendRule::Always);
             let may_resend = self.may_resend(resend, &link, &error, deadline).await;
-            let pause = attempts.judge(self, may_resend, slot, &link, error.clone())?;
+            let pause = attempts.retry_delay_or_error(self, may_resend, slot, &link, error.clone())?;
             if Instant::now() + pause >= deadline {
-                return Err(attempts.last(error));
+                return Err(attempts.final_error(error));
             }
             if pause > Duration::ZERO {
-                self.pause(pause).await;
+                self.wait_before_retry(pause).await;
             }
         }
     }
@@ -135,7 +135,7 @@ impl Inner {
         let mut slots = KeySlots::None;
         for cmd in cmds {
             self.check_len(cmd)?;
-            cmd.check_shareable()?;
+            cmd.check_safe_on_shared_connection()?;
             slots = match (cmd.routing(self.database())?, slots) {
                 (Routing::Any, slots) => slots,
                 (Routing::Slot(slot), KeySlots::None) => KeySlots::One(slot),
@@ -157,30 +157,30 @@ pub(crate) enum KeySlots {
 }
 
 /// The commands MULTI and EXEC, which enclose a transaction.
-pub(crate) struct Framed {
+pub(crate) struct MultiExec {
     multi: Cmd,
     exec: Cmd,
 }
 
-impl Framed {
+impl MultiExec {
     pub(crate) fn new() -> Self {
         Self { multi: Cmd::new("MULTI"), exec: Cmd::new("EXEC") }
     }
 
-    pub(crate) fn around<'a>(&'a self, cmds: &'a [Cmd]) -> Vec<&'a Cmd> {
+    pub(crate) fn wrap<'a>(&'a self, cmds: &'a [Cmd]) -> Vec<&'a Cmd> {
         [&self.multi].into_iter().chain(cmds).chain([&self.exec]).collect()
     }
 }
 
 /// Returns the replies of the commands. If they were not executed, returns the reason.
-pub(crate) fn executed(mut replies: Vec<Value>) -> Result<Vec<Value>, ClientError> {
+pub(crate) fn exec_replies(mut replies: Vec<Value>) -> Result<Vec<Value>, ClientError> {
     let exec = replies.pop().unwrap_or(Value::Null);
-    match settled(exec) {
+    match reply_to_result(exec) {
         Ok(Value::Array(values)) => Ok(values),
         Ok(other) => Err(ConvertError::new("transaction's reply", &other).into()),
         Err(ClientError::Server(aborted)) => {
             // The first refused command has the reason. EXECABORT only says that there was one.
-            let reason = replies.into_iter().find_map(|reply| settled(reply).err());
+            let reason = replies.into_iter().find_map(|reply| reply_to_result(reply).err());
             match reason {
                 Some(reason) if aborted.kind() == &ServerErrorKind::ExecAborted => Err(reason),
                 _ => Err(ClientError::Server(aborted)),

@@ -8,16 +8,16 @@ use crate::{
     conn::{Conn, Outcome, Payload, refusal_error, request_error},
     convert::FromValue,
     error::{ClientError, RequestError},
-    pool::Loan,
-    request::{Resend, Routing, bytes_of},
-    transaction::{Framed, KeySlots, executed, results},
+    pool::PooledConn,
+    request::{ResendRule, Routing, bytes_of},
+    transaction::{KeySlots, MultiExec, exec_replies, replies_to_results},
 };
 
 /// Watched keys of one slot (WATCH). A [`transaction`](Self::transaction) is executed only if no other client has
 /// changed the keys since the watch began. The watch has a connection of its own. Dropping it ends the watch.
 pub struct Watch {
     client: Client,
-    loan: Loan,
+    loan: PooledConn,
     slot: u16,
 }
 
@@ -50,15 +50,18 @@ impl Client {
     ///
     /// Returns a [`ClientError`], for example [`RequestError::CrossSlot`] if the keys are in several slots.
     pub async fn watch(&self, keys: impl ToArgs) -> Result<Watch, ClientError> {
-        let cmd = Cmd::new("WATCH").many(keys);
+        let cmd = Cmd::new("WATCH").add_args(keys);
         let started = Instant::now();
         let deadline = started + self.deadline;
-        self.inner.ready(deadline).await?;
+        self.inner.wait_until_ready(deadline).await?;
         let Routing::Slot(slot) = cmd.routing(self.inner.database())? else {
             return Err(RequestError::Arguments("WATCH".into()).into());
         };
         loop {
-            let (_, loan) = self.inner.call_alone(&cmd, Resend::Always, Some(slot), started, deadline).await?;
+            let (_, loan) = self
+                .inner
+                .call_on_dedicated_connection(&cmd, ResendRule::Always, Some(slot), started, deadline)
+                .await?;
             // Pin the connection: after a reconnect the keys would no longer be watched.
             if loan.conn().is_some_and(Conn::pin) {
                 return Ok(Watch { client: self.clone(), loan, slot });
@@ -128,9 +131,9 @@ impl Watch {
     pub async fn read<C: Commands>(&self, mut commands: C) -> Result<C::Replies, ClientError> {
         let mut cmds = Vec::new();
         commands.move_to(&mut cmds);
-        self.check(&cmds)?;
+        self.check_same_slot(&cmds)?;
         let replies = self.send(Payload::Many(&cmds.iter().collect::<Vec<_>>())).await?;
-        C::all(commands.results(&mut results(replies)))
+        C::all(commands.results(&mut replies_to_results(replies)))
     }
 
     /// Executes commands as a transaction if the watched keys have not changed. Returns `None` if they may have
@@ -141,10 +144,10 @@ impl Watch {
     pub async fn transaction<C: Commands>(self, mut commands: C) -> Result<Option<C::Replies>, ClientError> {
         let mut cmds = Vec::new();
         commands.move_to(&mut cmds);
-        self.check(&cmds)?;
-        let framed = Framed::new();
-        let outcome = self.send(Payload::Transaction(&framed.around(&cmds))).await.and_then(|replies| {
-            if matches!(replies.last(), Some(Value::Null)) { Ok(None) } else { executed(replies).map(Some) }
+        self.check_same_slot(&cmds)?;
+        let framed = MultiExec::new();
+        let outcome = self.send(Payload::Transaction(&framed.wrap(&cmds))).await.and_then(|replies| {
+            if matches!(replies.last(), Some(Value::Null)) { Ok(None) } else { exec_replies(replies).map(Some) }
         });
         let replies = match outcome {
             Ok(replies) => {
@@ -158,11 +161,11 @@ impl Watch {
             Err(error) if error.is_retry_safe() => None,
             Err(error) => return Err(error),
         };
-        replies.map(|replies| C::all(commands.results(&mut results(replies)))).transpose()
+        replies.map(|replies| C::all(commands.results(&mut replies_to_results(replies)))).transpose()
     }
 
     /// Returns an error for commands with keys in other slots.
-    fn check(&self, cmds: &[Cmd]) -> Result<(), ClientError> {
+    fn check_same_slot(&self, cmds: &[Cmd]) -> Result<(), ClientError> {
         let slots = self.client.inner.common_slot(cmds)?;
         if slots == KeySlots::None || slots == KeySlots::One(self.slot) {
             return Ok(());

@@ -21,7 +21,7 @@ use crate::{
 
 /// A client's results.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct ClientResults {
     /// The number of replies.
     pub answered: u64,
     /// The error messages, each with its count.
@@ -41,7 +41,7 @@ pub struct Seen {
 }
 
 /// The format in the scenarios' reports.
-impl fmt::Display for Seen {
+impl fmt::Display for ClientResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "commands answered        {}", self.answered)?;
         writeln!(f, "errors                   {}", self.error_count())?;
@@ -50,7 +50,7 @@ impl fmt::Display for Seen {
     }
 }
 
-impl Seen {
+impl ClientResults {
     /// Writes some of the errors, and `others`, line by line.
     ///
     /// # Errors
@@ -85,7 +85,7 @@ impl Seen {
         self.wrong.extend(other.wrong);
     }
 
-    fn fail(&mut self, command: &'static str, error: &WireError) {
+    fn record_error(&mut self, command: &'static str, error: &WireError) {
         *self.errors.entry(format!("{command}: {error}")).or_default() += 1;
     }
 }
@@ -95,7 +95,7 @@ impl Seen {
 pub struct Load {
     stop: Arc<AtomicBool>,
     progress: Arc<Progress>,
-    clients: Vec<JoinHandle<Seen>>,
+    clients: Vec<JoinHandle<ClientResults>>,
 }
 
 impl Load {
@@ -103,19 +103,19 @@ impl Load {
     /// on its own keys in all slots. It checks the values that it reads.
     #[must_use]
     pub fn start(addrs: &[SocketAddr], clients: usize) -> Self {
-        Self::start_on("", addrs, clients)
+        Self::start_named("", addrs, clients)
     }
 
     /// As [`Load::start`], with keys that differ from those of a load with another `name`.
     #[must_use]
-    pub fn start_on(name: &str, addrs: &[SocketAddr], clients: usize) -> Self {
+    pub fn start_named(name: &str, addrs: &[SocketAddr], clients: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let progress = Arc::new(Progress::new(addrs.len() * clients));
         let of = |addr: SocketAddr, keys: String| {
             let (stop, progress) = (stop.clone(), progress.clone());
             tokio::spawn(async move {
-                let seen = mixed_client(addr, keys, stop, &progress).await;
-                progress.end();
+                let seen = run_mixed_workload(addr, keys, stop, &progress).await;
+                progress.record_client_end();
                 seen
             })
         };
@@ -125,14 +125,14 @@ impl Load {
     }
 
     /// Waits for `answers` more replies, or until all clients have ended.
-    pub async fn work(&self, answers: u64) {
-        self.progress.more(answers).await;
+    pub async fn wait_for_replies(&self, answers: u64) {
+        self.progress.wait_for_steps(answers).await;
     }
 
     /// Stops the clients after their present commands, and returns the results.
-    pub async fn finish(self) -> Seen {
+    pub async fn finish(self) -> ClientResults {
         self.stop.store(true, Ordering::Relaxed);
-        let mut seen = Seen::default();
+        let mut seen = ClientResults::default();
         for client in self.clients {
             match client.await {
                 Ok(of_one) => seen.add(of_one),
@@ -144,33 +144,38 @@ impl Load {
 }
 
 /// The number of keys per client, which it uses again and again.
-const KEYS_OF_CLIENT: u64 = 2000;
+const KEYS_PER_CLIENT: u64 = 2000;
 
-async fn mixed_client(addr: SocketAddr, name: String, stop: Arc<AtomicBool>, progress: &Progress) -> Seen {
-    let mut seen = Seen::default();
+async fn run_mixed_workload(
+    addr: SocketAddr,
+    name: String,
+    stop: Arc<AtomicBool>,
+    progress: &Progress,
+) -> ClientResults {
+    let mut seen = ClientResults::default();
     let mut conn = match Conn::open(addr).await {
         Ok(conn) => conn,
         Err(error) => {
-            seen.fail("connect", &error);
+            seen.record_error("connect", &error);
             return seen;
         }
     };
     let mut round: u64 = 0;
     while !stop.load(Ordering::Relaxed) {
         round += 1;
-        let at = round / 6 % KEYS_OF_CLIENT;
+        let at = round / 6 % KEYS_PER_CLIENT;
         let command = ["SET", "GET", "INCR", "LPUSH", "HSET", "DEL"][(round % 6) as usize];
         let began = Instant::now();
-        let result = one_command(&mut conn, &mut seen, command, &name, at, round).await;
+        let result = send_and_record(&mut conn, &mut seen, command, &name, at, round).await;
         let took = began.elapsed();
         if took > seen.slowest {
             (seen.slowest, seen.slowest_command) = (took, command);
         }
-        progress.count();
+        progress.record_step();
         match result {
             Ok(()) => seen.answered += 1,
             Err(error) => {
-                seen.fail(command, &error);
+                seen.record_error(command, &error);
                 if !matches!(error, WireError::Refused(_)) {
                     // A broken connection is one error, and ends this client.
                     return seen;
@@ -181,9 +186,9 @@ async fn mixed_client(addr: SocketAddr, name: String, stop: Arc<AtomicBool>, pro
     seen
 }
 
-async fn one_command(
+async fn send_and_record(
     conn: &mut Conn,
-    seen: &mut Seen,
+    seen: &mut ClientResults,
     command: &'static str,
     name: &str,
     at: u64,
@@ -257,7 +262,12 @@ pub async fn fill(addr: SocketAddr, prefix: &str, count: u64, value_len: usize) 
 ///
 /// # Errors
 /// A read fails.
-pub async fn count_wrong(addr: SocketAddr, prefix: &str, count: u64, value_len: usize) -> Result<u64, WireError> {
+pub async fn count_missing_or_changed(
+    addr: SocketAddr,
+    prefix: &str,
+    count: u64,
+    value_len: usize,
+) -> Result<u64, WireError> {
     const DEPTH: u64 = 200;
     let mut conn = Conn::open(addr).await?;
     let (mut next, mut wrong) = (0, 0);
@@ -291,7 +301,7 @@ fn value_of(index: u64, len: usize) -> String {
 ///
 /// # Errors
 /// A read fails.
-pub async fn differences(addr: SocketAddr, seen: &Seen) -> Result<Vec<String>, WireError> {
+pub async fn mismatches_with_acknowledged(addr: SocketAddr, seen: &ClientResults) -> Result<Vec<String>, WireError> {
     let mut conn = Conn::open(addr).await?;
     let mut found = Vec::new();
     for (counter, &acknowledged) in &seen.increments {

@@ -50,9 +50,9 @@ pub struct Schedule {
     pub value_len: usize,
 }
 
-/// The results since the last call.
+/// The latencies, errors and misses of one measurement interval.
 #[derive(Clone, Debug)]
-pub struct Window {
+pub struct WindowStats {
     /// Latencies in µs, measured from the time at which a request was due.
     pub latency_us: Histogram<u64>,
     /// The number of errors, including broken connections.
@@ -63,14 +63,14 @@ pub struct Window {
     pub first_error: Option<String>,
 }
 
-impl Default for Window {
+impl Default for WindowStats {
     fn default() -> Self {
         let latency_us = Histogram::new_with_bounds(1, 60_000_000, 3).expect("constant bounds");
         Self { latency_us, errors: 0, misses: 0, first_error: None }
     }
 }
 
-impl Window {
+impl WindowStats {
     fn add(&mut self, other: &Self) {
         self.latency_us.add(&other.latency_us).expect("equal bounds");
         self.errors += other.errors;
@@ -91,12 +91,12 @@ pub struct OpenLoop {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,
     progress: Arc<Progress>,
-    windows: Vec<Arc<parking_lot::Mutex<Window>>>,
+    windows: Vec<Arc<parking_lot::Mutex<WindowStats>>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 /// A request in flight: when it was due, and whether it is a read.
-type Due = (Instant, bool);
+type InFlightRequest = (Instant, bool);
 
 impl OpenLoop {
     /// Connects and starts.
@@ -113,16 +113,17 @@ impl OpenLoop {
             let stream = TcpStream::connect(addrs[index as usize % addrs.len()]).await?;
             stream.set_nodelay(true)?;
             let (read, write) = stream.into_split();
-            let window = Arc::new(parking_lot::Mutex::new(Window::default()));
+            let window = Arc::new(parking_lot::Mutex::new(WindowStats::default()));
             let (due, dues) = mpsc::channel(UNANSWERED_MAX);
             let interval = Duration::from_nanos(1_000_000_000 * count / schedule.rate.max(1));
-            let asker = Asker { schedule: schedule.clone(), interval, due, stop: stop.clone(), sent: sent.clone() };
+            let asker =
+                RequestSender { schedule: schedule.clone(), interval, due, stop: stop.clone(), sent: sent.clone() };
             tasks.push(tokio::spawn(asker.run(write, index)));
             tasks.push(tokio::spawn({
                 let (progress, window) = (progress.clone(), window.clone());
                 async move {
-                    listen(read, dues, &window, &progress).await;
-                    progress.end();
+                    record_replies(read, dues, &window, &progress).await;
+                    progress.record_client_end();
                 }
             }));
             windows.push(window);
@@ -132,8 +133,8 @@ impl OpenLoop {
 
     /// The results since the last call.
     #[must_use]
-    pub fn take_window(&self) -> Window {
-        let mut sum = Window::default();
+    pub fn take_window(&self) -> WindowStats {
+        let mut sum = WindowStats::default();
         for window in &self.windows {
             sum.add(&std::mem::take(&mut *window.lock()));
         }
@@ -141,8 +142,8 @@ impl OpenLoop {
     }
 
     /// Waits for `answers` more replies, or until all connections are broken.
-    pub async fn work(&self, answers: u64) {
-        self.progress.more(answers).await;
+    pub async fn wait_for_replies(&self, answers: u64) {
+        self.progress.wait_for_steps(answers).await;
     }
 
     /// The number of requests so far.
@@ -151,11 +152,11 @@ impl OpenLoop {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Stops sending, waits for the replies, and returns the results since the last call.
-    pub async fn finish(mut self) -> Window {
+    /// Stops sending, waits for the replies, and returns the results since the last `take_window`.
+    pub async fn finish(mut self) -> WindowStats {
         self.stop.store(true, Ordering::Relaxed);
         for task in std::mem::take(&mut self.tasks) {
-            if tokio::time::timeout(crate::wire::PATIENCE, task).await.is_err() {
+            if tokio::time::timeout(crate::wire::IO_TIMEOUT, task).await.is_err() {
                 self.windows[0].lock().errors += 1;
             }
         }
@@ -163,15 +164,15 @@ impl OpenLoop {
     }
 }
 
-struct Asker {
+struct RequestSender {
     schedule: Schedule,
     interval: Duration,
-    due: mpsc::Sender<Due>,
+    due: mpsc::Sender<InFlightRequest>,
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,
 }
 
-impl Asker {
+impl RequestSender {
     async fn run(self, mut write: OwnedWriteHalf, seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut ticks = tokio::time::interval(TICK);
@@ -203,10 +204,10 @@ impl Asker {
     }
 }
 
-async fn listen(
+async fn record_replies(
     read: OwnedReadHalf,
-    mut dues: mpsc::Receiver<Due>,
-    window: &parking_lot::Mutex<Window>,
+    mut dues: mpsc::Receiver<InFlightRequest>,
+    window: &parking_lot::Mutex<WindowStats>,
     progress: &Progress,
 ) {
     let mut read = BufReader::new(read);
@@ -217,7 +218,7 @@ async fn listen(
             window.first_error.get_or_insert_with(|| "the connection broke".to_owned());
             return;
         };
-        progress.count();
+        progress.record_step();
         let mut window = window.lock();
         match reply {
             Value::Error(text) => {

@@ -30,7 +30,7 @@ impl Progress {
     }
 
     /// Records one step of a client.
-    pub fn count(&self) {
+    pub fn record_step(&self) {
         // Sequentially consistent, so that either this sees the wanted count, or the waiting test sees this step.
         if self.done.fetch_add(1, SeqCst) + 1 >= self.wanted.load(SeqCst) {
             self.reached.notify_waiters();
@@ -38,19 +38,19 @@ impl Progress {
     }
 
     /// Records that a client has ended.
-    pub fn end(&self) {
+    pub fn record_client_end(&self) {
         self.working.fetch_sub(1, SeqCst);
         self.reached.notify_waiters();
     }
 
     /// The number of steps so far.
     #[must_use]
-    pub fn done(&self) -> u64 {
+    pub fn steps_done(&self) -> u64 {
         self.done.load(Relaxed)
     }
 
     /// Waits for `count` more steps, or until no client is working any more. Only one caller at a time is supported.
-    pub async fn more(&self, count: u64) {
+    pub async fn wait_for_steps(&self, count: u64) {
         let wanted = self.done.load(SeqCst) + count;
         self.wanted.store(wanted, SeqCst);
         loop {
@@ -73,26 +73,26 @@ mod tests {
     #[tokio::test]
     async fn wait_ends_with_the_last_wanted_step() {
         let progress = Arc::new(Progress::new(1));
-        progress.count();
+        progress.record_step();
         let waiting = tokio::spawn({
             let progress = progress.clone();
-            async move { progress.more(2).await }
+            async move { progress.wait_for_steps(2).await }
         });
         while progress.wanted.load(SeqCst) == u64::MAX {
             tokio::task::yield_now().await;
         }
-        progress.count();
+        progress.record_step();
         assert!(!waiting.is_finished());
-        progress.count();
+        progress.record_step();
         waiting.await.unwrap();
-        assert_eq!(progress.done(), 3);
+        assert_eq!(progress.steps_done(), 3);
     }
 
     #[tokio::test]
     async fn wait_ends_when_all_clients_have_ended() {
         let progress = Progress::new(2);
-        progress.end();
-        progress.end();
-        progress.more(1).await;
+        progress.record_client_end();
+        progress.record_client_end();
+        progress.wait_for_steps(1).await;
     }
 }

@@ -11,7 +11,7 @@ use tokio::{
 };
 
 /// The timeout of every operation.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
@@ -22,8 +22,8 @@ pub enum WireError {
     /// The node sent invalid data.
     #[error("reply: {0}")]
     Malformed(#[from] rondache_protocol::resp::decoder::DecodeError),
-    /// No reply within [`PATIENCE`].
-    #[error("no reply within {PATIENCE:?}")]
+    /// No reply within `IO_TIMEOUT`.
+    #[error("no reply within {IO_TIMEOUT:?}")]
     Silence,
     /// The reply is an error.
     #[error("{0}")]
@@ -43,7 +43,7 @@ impl Conn {
     /// # Errors
     /// The node does not accept.
     pub async fn open(addr: SocketAddr) -> Result<Self, WireError> {
-        let stream = timeout(PATIENCE, TcpStream::connect(addr)).await.map_err(|_| WireError::Silence)??;
+        let stream = timeout(IO_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| WireError::Silence)??;
         stream.set_nodelay(true)?;
         Ok(Self { stream: BufReader::new(stream), out: Vec::new() })
     }
@@ -67,7 +67,7 @@ impl Conn {
     pub async fn send(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), WireError> {
         self.out.clear();
         write(&mut self.out);
-        timeout(PATIENCE, self.stream.write_all(&self.out)).await.map_err(|_| WireError::Silence)??;
+        timeout(IO_TIMEOUT, self.stream.write_all(&self.out)).await.map_err(|_| WireError::Silence)??;
         Ok(())
     }
 
@@ -76,7 +76,7 @@ impl Conn {
     /// # Errors
     /// The connection failed, or there is no reply.
     pub async fn read(&mut self) -> Result<Value, WireError> {
-        timeout(PATIENCE, read_reply(&mut self.stream)).await.map_err(|_| WireError::Silence)?
+        timeout(IO_TIMEOUT, read_reply(&mut self.stream)).await.map_err(|_| WireError::Silence)?
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     process::{ClusterProcess, NodeProcess, binary},
     programs, wire,
 };
@@ -16,13 +16,13 @@ fn advice(node: &NodeProcess) -> Value {
     serde_json::from_str(&call::<String>(&mut node.connect(), "RONDACHE ADVISE")).expect("JSON")
 }
 
-fn predicted(advice: &Value, size: &str) -> f64 {
+fn predicted_hit_ratio(advice: &Value, size: &str) -> f64 {
     let scenario = advice["scenarios"].as_array().into_iter().flatten().find(|it| it["name"] == size);
     scenario.and_then(|it| it["hit_ratio"].as_f64()).unwrap_or_else(|| panic!("no {size} in {advice}"))
 }
 
 /// A look-aside client with skewed keys, which need some 100 MB. Returns its hit ratio.
-fn replay(node: &NodeProcess) -> f64 {
+fn measure_hit_ratio(node: &NodeProcess) -> f64 {
     const READS: usize = 64_000;
     let (mut link, mut rng, mut noise) = (node.connect(), fastrand::Rng::with_seed(1), vec![0; 8 << 20]);
     rng.fill(&mut noise);
@@ -46,25 +46,25 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
     let start = |count| ClusterProcess::start(count, &["--maxmemory", "32mb", "--threads", "1"]);
     let mut three = start(3);
     assert!(advice(&three.nodes[0])["lacking"].as_str().is_some_and(|it| it.starts_with("Not enough data yet")));
-    let now = replay(&three.nodes[0]);
+    let now = measure_hit_ratio(&three.nodes[0]);
     let report = advice(&three.nodes[1]);
-    assert!((predicted(&report, "now") - now).abs() < 0.002, "{now}: {report}");
+    assert!((predicted_hit_ratio(&report, "now") - now).abs() < 0.002, "{now}: {report}");
     let node = three.nodes[2].addr().to_string();
     let text = programs::run(Command::new(binary()).args(["advise", "--node", &node]), b"").stdout;
     let text = String::from_utf8_lossy(&text);
     assert!(text.contains("A fourth node would raise hits from") && text.contains("item:*"), "{text}");
     three.nodes[2].wait_until("has the metrics", |node| {
-        node.admin("/metrics")
+        node.admin_get("/metrics")
             .is_ok_and(|(_, text)| text.contains("rondache_predicted_hit_ratio{size=\"one_more\"} 0."))
     });
     drop(three);
-    let real = replay(&start(4).nodes[0]);
-    assert!(real > now + 0.02 && (predicted(&report, "one_more") - real).abs() < 0.02, "{real}: {report}");
+    let real = measure_hit_ratio(&start(4).nodes[0]);
+    assert!(real > now + 0.02 && (predicted_hit_ratio(&report, "one_more") - real).abs() < 0.02, "{real}: {report}");
 }
 
 #[test]
 fn writes_are_neither_hits_nor_misses() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut link = node.connect();
     for line in [
         "HSET h f 1",
@@ -91,16 +91,16 @@ fn frozen_member_is_left_out_and_named() {
 
 #[test]
 fn transaction_and_script_cannot_ask_for_advice() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut link = node.connect();
-    assert!(refusal(&mut link, "EVAL return(redis.call('rondache','advise')) 0").contains("not allowed"));
+    assert!(expect_error(&mut link, "EVAL return(redis.call('rondache','advise')) 0").contains("not allowed"));
     let mut transaction = redis::pipe();
     assert!(transaction.atomic().cmd("RONDACHE").arg("ADVISE").exec(&mut link).is_err());
 }
 
 /// The status and the body of a request to the console.
-fn http(node: std::net::SocketAddr, line: &str, authorization: &str) -> (u16, String) {
-    let (mut socket, mut response) = (wire::socket(node), String::new());
+fn console_request(node: std::net::SocketAddr, line: &str, authorization: &str) -> (u16, String) {
+    let (mut socket, mut response) = (wire::connect_with_timeouts(node), String::new());
     write!(socket, "{line} HTTP/1.0\r\nauthorization: {authorization}\r\n\r\n").expect("an open port");
     socket.read_to_string(&mut response).expect("a response");
     (response[9..12].parse().expect("a status"), response.split_once("\r\n\r\n").expect("a body").1.to_owned())
@@ -108,8 +108,8 @@ fn http(node: std::net::SocketAddr, line: &str, authorization: &str) -> (u16, St
 
 #[test]
 fn token_shows_its_users_names_only_and_ends_with_the_password() {
-    let node = NodeProcess::alone(&[]);
-    let (admin, mut link) = (node.listening("admin-listen"), node.connect());
+    let node = NodeProcess::start_standalone(&[]);
+    let (admin, mut link) = (node.configured_addr("admin-listen"), node.connect());
     for prefix in ["public", "secret"] {
         (0..400).for_each(|number| call::<()>(&mut link, &format!("SET {prefix}:{number} hidden-value")));
         call::<()>(&mut link, &format!("SHIELD SET {prefix}:"));
@@ -119,14 +119,15 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
     call::<()>(&mut link, "ACL SETUSER ann on >pw ~public:* +get");
     call::<()>(&mut link, "ACL SETUSER default >root");
     for path in ["overview", "advice", "keys", "key?name=public:1"] {
-        assert_eq!(http(admin, &format!("GET /api/{path}"), "").0, 401, "{path}");
+        assert_eq!(console_request(admin, &format!("GET /api/{path}"), "").0, 401, "{path}");
     }
-    assert_eq!(["/", "/livez", "/readyz"].map(|path| http(admin, &format!("GET {path}"), "").0), [200; 3]);
+    assert_eq!(["/", "/livez", "/readyz"].map(|path| console_request(admin, &format!("GET {path}"), "").0), [200; 3]);
     // The credentials are `ann:no` and `ann:pw` in Base64.
-    assert_eq!(http(admin, "POST /api/session", "Basic YW5uOm5v").0, 401);
-    let session: Value = serde_json::from_str(&http(admin, "POST /api/session", "Basic YW5uOnB3").1).expect("JSON");
+    assert_eq!(console_request(admin, "POST /api/session", "Basic YW5uOm5v").0, 401);
+    let session: Value =
+        serde_json::from_str(&console_request(admin, "POST /api/session", "Basic YW5uOnB3").1).expect("JSON");
     let get = |path: &str| {
-        http(admin, &format!("GET /api/{path}"), &format!("Bearer {}", session["token"].as_str().unwrap()))
+        console_request(admin, &format!("GET /api/{path}"), &format!("Bearer {}", session["token"].as_str().unwrap()))
     };
     for (status, body) in ["advice", "keys", "key?name=public:1"].map(get) {
         assert!(

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use rondache_cluster_tests::{
     netns::Network,
-    wire::{Conn, PATIENCE},
+    wire::{Conn, IO_TIMEOUT},
 };
 use rondache_protocol::bus::{
     frame,
@@ -21,7 +21,7 @@ use rondache_protocol::bus::{
 };
 use rondache_test_kit::{
     ports::{self, BUS_OFFSET},
-    process::{NodeProcess, binary, wait_agreed},
+    process::{NodeProcess, binary, wait_until_slot_tables_agree},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -30,9 +30,9 @@ use tokio::{
 };
 
 /// A marker in the secret, the nodes' names, the key and the value. It must never appear on the wire.
-const MARK: &str = "confidential";
+const PLAINTEXT_MARKER: &str = "confidential";
 /// The length of a client's write. The attacker recognises writes by their length.
-const WRITE_LEN: usize = 100 * MARK.len();
+const WRITE_LEN: usize = 100 * PLAINTEXT_MARKER.len();
 /// Each side sends a little more than this in a handshake, which is not attacked.
 const HANDSHAKE_LEN_MIN: usize = 9000;
 
@@ -62,11 +62,11 @@ struct Attacker {
     genuine_datagrams: u64,
 }
 
-type Shared = Arc<Mutex<Attacker>>;
+type SharedAttacker = Arc<Mutex<Attacker>>;
 
 impl Attacker {
     /// Records bytes, and changes them if an attack is due.
-    fn handle(&mut self, bytes: &mut Vec<u8>, is_handshake: bool) -> Option<Attack> {
+    fn record_and_tamper(&mut self, bytes: &mut Vec<u8>, is_handshake: bool) -> Option<Attack> {
         self.recorded.extend_from_slice(bytes);
         let attack = self.next.take_if(|_| !is_handshake && bytes.len() >= WRITE_LEN)?;
         let earlier = std::mem::replace(&mut self.last_victim, bytes.clone());
@@ -81,7 +81,7 @@ impl Attacker {
     }
 }
 
-async fn carry_connection(attacker: Shared, dialer: TcpStream, target: SocketAddr) -> io::Result<()> {
+async fn proxy_connection(attacker: SharedAttacker, dialer: TcpStream, target: SocketAddr) -> io::Result<()> {
     let mut ends = [dialer, TcpStream::connect(target).await?];
     let (mut dialled, mut carried, mut attacks) = (Vec::new(), [0; 2], 0);
     loop {
@@ -91,7 +91,7 @@ async fn carry_connection(attacker: Shared, dialer: TcpStream, target: SocketAdd
         dialled.extend_from_slice(&read[0]);
         let is_handshake = carried[from] < HANDSHAKE_LEN_MIN;
         carried[from] += read[from].len();
-        let attack = attacker.lock().handle(&mut read[from], is_handshake);
+        let attack = attacker.lock().record_and_tamper(&mut read[from], is_handshake);
         attacks += usize::from(attack.is_some());
         let to = &mut ends[if matches!(attack, Some(Attack::Reflect)) { from } else { 1 - from }];
         let has_ended = read[from].is_empty() || to.write_all(&read[from]).await.is_err();
@@ -106,7 +106,7 @@ async fn carry_connection(attacker: Shared, dialer: TcpStream, target: SocketAdd
 }
 
 /// Delivers each datagram four times: corrupted, truncated, intact, and replayed.
-async fn carry_datagrams(attacker: Shared, socket: UdpSocket, target: SocketAddr) -> io::Result<()> {
+async fn proxy_datagrams(attacker: SharedAttacker, socket: UdpSocket, target: SocketAddr) -> io::Result<()> {
     let mut buf = [0; 2048];
     loop {
         let len = socket.recv(&mut buf).await?;
@@ -121,31 +121,31 @@ async fn carry_datagrams(attacker: Shared, socket: UdpSocket, target: SocketAddr
 }
 
 /// Receives everything for a node's bus port at the same port of the attacker's address.
-async fn intercept(attacker: Shared, own: IpAddr, target: SocketAddr) -> io::Result<()> {
+async fn intercept(attacker: SharedAttacker, own: IpAddr, target: SocketAddr) -> io::Result<()> {
     let listener = TcpListener::bind((own, target.port())).await?;
-    tokio::spawn(carry_datagrams(attacker.clone(), UdpSocket::bind((own, target.port())).await?, target));
+    tokio::spawn(proxy_datagrams(attacker.clone(), UdpSocket::bind((own, target.port())).await?, target));
     tokio::spawn(async move {
         while let Ok((dialer, _)) = listener.accept().await {
-            tokio::spawn(carry_connection(attacker.clone(), dialer, target));
+            tokio::spawn(proxy_connection(attacker.clone(), dialer, target));
         }
     });
     Ok(())
 }
 
-async fn start(network: &Network, attacker: &Shared) -> Vec<NodeProcess> {
+async fn start_intercepted_cluster(network: &Network, attacker: &SharedAttacker) -> Vec<NodeProcess> {
     let (own, mut nodes) = (network.own_addr(), Vec::<NodeProcess>::new());
     for machine in 0..2 {
-        let addr = SocketAddr::new(network.addr(machine), ports::free());
+        let addr = SocketAddr::new(network.addr(machine), ports::find_free());
         intercept(attacker.clone(), own, (addr.ip(), addr.port() + BUS_OFFSET).into()).await.expect("a free port");
         let join = nodes.first().map(|first| format!("--join {own}:{}", first.port())).unwrap_or_default();
         let line = format!(
-            "--cluster-secret {MARK}{MARK} --node-name {MARK}{machine} --advertise {own} --protected-mode no \
+            "--cluster-secret {PLAINTEXT_MARKER}{PLAINTEXT_MARKER} --node-name {PLAINTEXT_MARKER}{machine} --advertise {own} --protected-mode no \
              --write-acks 1 --request-deadline 15s {join}"
         );
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         nodes.push(NodeProcess::start_with(network.command(machine, &binary()), addr, &arguments));
     }
-    wait_agreed(&mut nodes);
+    wait_until_slot_tables_agree(&mut nodes);
     nodes
 }
 
@@ -155,15 +155,15 @@ async fn replay(target: SocketAddr, recorded: &[u8]) -> Vec<u8> {
     stream.write_all(recorded).await.expect("the socket has room");
     let mut received = Vec::new();
     // Ignore the read's result: the node may close with a reset.
-    let _ = timeout(PATIENCE, stream.read_to_end(&mut received)).await.expect("the node closes the connection");
+    let _ = timeout(IO_TIMEOUT, stream.read_to_end(&mut received)).await.expect("the node closes the connection");
     received
 }
 
 /// The datagrams that all nodes have `received` or `refused`.
-fn datagrams(nodes: &[NodeProcess], what: &str) -> u64 {
+fn gossip_datagram_count(nodes: &[NodeProcess], what: &str) -> u64 {
     let name = format!("rondache_gossip_datagrams_total{{what=\"{what}\"}}");
     let of_node = |node: &NodeProcess| -> Option<u64> {
-        node.admin("/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&name)?.trim().parse().ok())
+        node.admin_get("/metrics").ok()?.1.lines().find_map(|line| line.strip_prefix(&name)?.trim().parse().ok())
     };
     nodes.iter().map(|node| of_node(node).expect("the counter exists")).sum()
 }
@@ -173,14 +173,14 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
     let network = match Network::new(2) {
         Ok(network) => network,
         Err(error) => {
-            return rondache_test_kit::programs::say_skipped(format_args!(
+            return rondache_test_kit::programs::print_skip_reason(format_args!(
                 "no machines with networks of their own: {error}"
             ));
         }
     };
-    let attacker = Shared::default();
-    let mut nodes = start(&network, &attacker).await;
-    let (key, piece) = (MARK.as_bytes(), MARK.repeat(WRITE_LEN / MARK.len()));
+    let attacker = SharedAttacker::default();
+    let mut nodes = start_intercepted_cluster(&network, &attacker).await;
+    let (key, piece) = (PLAINTEXT_MARKER.as_bytes(), PLAINTEXT_MARKER.repeat(WRITE_LEN / PLAINTEXT_MARKER.len()));
     let mut writes = 0;
     for attack in [Attack::FlipBit, Attack::Repeat, Attack::Cut, Attack::Reflect, Attack::Replace] {
         // At the key's owner the attack hits the effect, at the other node the remote request.
@@ -207,9 +207,9 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
         let value = Conn::open(node.addr()).await.expect("it listens").call(&[b"GET", key]).await.expect("it serves");
         assert!(value.as_bytes() == Some(piece.repeat(writes).as_bytes()), "each write ran once, unchanged");
     }
-    let accepted = datagrams(&nodes, "received");
-    assert!(datagrams(&nodes, "refused") > 0);
+    let accepted = gossip_datagram_count(&nodes, "received");
+    assert!(gossip_datagram_count(&nodes, "refused") > 0);
     let attacker = attacker.lock();
     assert!((1..=attacker.genuine_datagrams).contains(&accepted), "{accepted} of {}", attacker.genuine_datagrams);
-    assert!(!attacker.recorded.windows(MARK.len()).any(|bytes| bytes == key));
+    assert!(!attacker.recorded.windows(PLAINTEXT_MARKER.len()).any(|bytes| bytes == key));
 }

@@ -14,12 +14,12 @@ use rondache_client::{
 };
 use rondache_test_kit::process::ClusterProcess;
 
-use crate::support::{Load, until};
+use crate::support::{Load, wait_until};
 
 /// The longest duration of a call while its node dies. `rondache-bench client kill` measures it on an idle machine.
-const SLOWEST_AT_A_DEATH: Duration = Duration::from_millis(1200);
+const FAILOVER_LATENCY_MAX: Duration = Duration::from_millis(1200);
 
-async fn client_of(cluster: &ClusterProcess, nodes: &[usize]) -> Client {
+async fn client_seeded_with(cluster: &ClusterProcess, nodes: &[usize]) -> Client {
     let seeds = cluster.addrs(nodes);
     Client::builder().seeds(seeds.iter().map(ToString::to_string)).build().await.expect("a seed")
 }
@@ -27,7 +27,7 @@ async fn client_of(cluster: &ClusterProcess, nodes: &[usize]) -> Client {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_sends_requests_to_owners_and_finds_every_key() {
     let cluster = ClusterProcess::start(3, &[]);
-    let client = client_of(&cluster, &[0]).await;
+    let client = client_seeded_with(&cluster, &[0]).await;
     assert!(client.is_cluster());
     assert_eq!(client.nodes().len(), 3, "{client:?}");
     client.mset((0..1000).map(|number| (format!("k{number}"), number))).await.expect("MSET");
@@ -47,28 +47,28 @@ async fn client_sends_requests_to_owners_and_finds_every_key() {
 #[ignore = ".ci/ignored alone"]
 async fn death_of_the_only_seed_causes_no_error() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    let client = client_of(&cluster, &[0]).await;
+    let client = client_seeded_with(&cluster, &[0]).await;
     let load = Load::start(&client);
-    load.some_calls().await;
+    load.wait_for_more_calls().await;
     cluster.nodes[0].kill();
-    until("the client to know", || client.nodes().len() == 2).await;
-    load.some_calls().await;
+    wait_until("the client to know", || client.nodes().len() == 2).await;
+    load.wait_for_more_calls().await;
     let seen = load.stop().await;
     seen.assert_no_errors();
-    assert!(seen.slowest < SLOWEST_AT_A_DEATH, "{seen}");
+    assert!(seen.slowest < FAILOVER_LATENCY_MAX, "{seen}");
     assert_eq!(client.nodes().len(), 2, "{client:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_node_gets_its_share_of_requests_without_an_error() {
     let mut cluster = ClusterProcess::start(2, &[]);
-    let client = client_of(&cluster, &[0]).await;
+    let client = client_seeded_with(&cluster, &[0]).await;
     let load = Load::start(&client);
-    load.some_calls().await;
+    load.wait_for_more_calls().await;
     cluster.add();
-    until("the client to know the new node", || client.nodes().len() == 3).await;
+    wait_until("the client to know the new node", || client.nodes().len() == 3).await;
     cluster.wait_settled(3);
-    load.some_calls().await;
+    load.wait_for_more_calls().await;
     let seen = load.stop().await;
     seen.assert_no_errors();
     let newcomer = cluster.nodes[2].redirect_addr().to_string();
@@ -79,26 +79,26 @@ async fn joining_node_gets_its_share_of_requests_without_an_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaving_node_causes_no_error() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    let client = client_of(&cluster, &[0, 1, 2]).await;
+    let client = client_seeded_with(&cluster, &[0, 1, 2]).await;
     let load = Load::start(&client);
-    load.some_calls().await;
+    load.wait_for_more_calls().await;
     cluster.nodes[2].terminate();
-    until("the client to know", || client.nodes().len() == 2).await;
+    wait_until("the client to know", || client.nodes().len() == 2).await;
     assert!(cluster.nodes[2].wait().success());
-    load.some_calls().await;
+    load.wait_for_more_calls().await;
     load.stop().await.assert_no_errors();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_survives_the_loss_of_all_seeds_but_one() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    let client = client_of(&cluster, &[0, 1, 2]).await;
+    let client = client_seeded_with(&cluster, &[0, 1, 2]).await;
     let load = Load::start(&client);
-    load.some_calls().await;
+    load.wait_for_more_calls().await;
     for (lost, left) in [(0, 2), (1, 1)] {
         cluster.nodes[lost].kill();
-        until("the client to know", || client.nodes().len() == left).await;
-        load.some_calls().await;
+        wait_until("the client to know", || client.nodes().len() == left).await;
+        load.wait_for_more_calls().await;
         if left > 1 {
             // The replicas must be complete again before another node may be lost.
             for node in cluster.nodes.iter_mut().skip(1) {
@@ -108,7 +108,7 @@ async fn client_survives_the_loss_of_all_seeds_but_one() {
     }
     load.stop().await.assert_no_errors();
     // A new client must find the remaining node.
-    let late = client_of(&cluster, &[0, 1, 2]).await;
+    let late = client_seeded_with(&cluster, &[0, 1, 2]).await;
     late.set("late", 1).await.expect("SET");
     assert_eq!(late.get::<Option<u32>>("late").await.expect("GET"), Some(1));
 }
@@ -116,7 +116,7 @@ async fn client_survives_the_loss_of_all_seeds_but_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_serve_reads_under_every_policy() {
     let cluster = ClusterProcess::start(3, &["--zone", "east"]);
-    let writer = client_of(&cluster, &[0]).await;
+    let writer = client_seeded_with(&cluster, &[0]).await;
     writer.mset((0..300).map(|number| (format!("k{number}"), number))).await.expect("MSET");
     for policy in [
         ReadPolicy::RoundRobin,
@@ -173,7 +173,7 @@ async fn reads_from_replicas_do_not_wait_for_a_frozen_owner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_return_no_error_and_no_old_value_when_a_node_is_killed() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    let client = client_of(&cluster, &[0]).await;
+    let client = client_seeded_with(&cluster, &[0]).await;
     let (cache, rounds, last_round) =
         (Cache::new(client.clone()), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
     let mut tasks = tokio::task::JoinSet::new();
@@ -192,9 +192,9 @@ async fn tables_return_no_error_and_no_old_value_when_a_node_is_killed() {
             }
         });
     }
-    until("some rounds", || rounds.load(SeqCst) > 200).await;
+    wait_until("some rounds", || rounds.load(SeqCst) > 200).await;
     cluster.nodes[0].kill();
-    until("the client to know", || client.nodes().len() == 2).await;
+    wait_until("the client to know", || client.nodes().len() == 2).await;
     last_round.store(rounds.load(SeqCst) + 200, SeqCst);
     tasks.join_all().await;
 }

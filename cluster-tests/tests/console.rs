@@ -6,7 +6,8 @@ use rondache_test_kit::{process, programs};
 
 #[test]
 fn console_works_in_a_browser() {
-    let modules = env::var_os("TEST_NODE_MODULES").map(PathBuf::from).or_else(|| programs::skip("playwright-core"));
+    let modules =
+        env::var_os("TEST_NODE_MODULES").map(PathBuf::from).or_else(|| programs::skip_for_missing("playwright-core"));
     let found = ["node", "chromium-headless-shell"].map(programs::find);
     let (Some(modules), [Some(node), Some(_)]) = (modules, found) else { return };
     let status = Command::new(node)

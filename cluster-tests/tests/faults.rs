@@ -13,14 +13,19 @@ use rondache_cluster_tests::{
 };
 use rondache_test_kit::{
     ports,
-    process::{NodeProcess, binary, wait_agreed},
+    process::{NodeProcess, binary, wait_until_slot_tables_agree},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/ignored incidents"]
 async fn frozen_node_causes_no_error_and_loses_no_old_key() {
-    let plan =
-        death::Plan { end: death::End::Frozen, keys: 5_000, clients: 4, answers: 2_000, ..death::Plan::default() };
+    let plan = death::Plan {
+        end: death::FailureKind::Frozen,
+        keys: 5_000,
+        clients: 4,
+        answers: 2_000,
+        ..death::Plan::default()
+    };
     let report = death::run(&plan).await.expect("the survivors serve");
     // Replication is asynchronous: writes that were acknowledged at the moment of the freeze may be lost, older ones
     // must not be.
@@ -59,7 +64,7 @@ async fn blocked_clients_are_served_once_if_their_keys_owner_freezes_or_dies() {
     let reports = waiters::run(&[waiters::Change::Freeze, waiters::Change::Kill]).await.expect("the others serve");
     for report in reports {
         assert!(report.moved > 0, "no key has moved: {report:?}");
-        assert!(report.is_right(), "{report:?}");
+        assert!(report.each_client_served_once(), "{report:?}");
     }
 }
 
@@ -72,10 +77,10 @@ async fn node_with_an_endless_command_is_failed_over_and_returns() {
 }
 
 /// Whether network namespaces can be created.
-fn has_networks() -> bool {
+fn can_create_network_namespaces() -> bool {
     let made = Network::new(1);
     if let Err(error) = &made {
-        rondache_test_kit::programs::say_skipped(format_args!(
+        rondache_test_kit::programs::print_skip_reason(format_args!(
             "machines with networks of their own can't be made (root and `ip` are needed): {error}"
         ));
     }
@@ -85,7 +90,7 @@ fn has_networks() -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/ignored incidents"]
 async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
-    if !has_networks() {
+    if !can_create_network_namespaces() {
         return;
     }
     let report = parted::run(Duration::from_secs(12), 4).await.expect("every node serves");
@@ -97,7 +102,7 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/ignored incidents"]
 async fn host_name_of_a_seed_is_resolved_again() {
-    if !has_networks() {
+    if !can_create_network_namespaces() {
         return;
     }
     let report = tokio::task::block_in_place(seed_name::run).expect("machines with names of their own");
@@ -108,7 +113,7 @@ async fn host_name_of_a_seed_is_resolved_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/ignored incidents"]
 async fn node_that_returns_at_another_address_gets_its_share() {
-    if !has_networks() {
+    if !can_create_network_namespaces() {
         return;
     }
     let report = renumbering::run(4).await.expect("the others serve");
@@ -119,17 +124,17 @@ async fn node_that_returns_at_another_address_gets_its_share() {
 }
 
 /// A node that is started by a bash script, in which `"$0" "$@"` is the node's command line.
-fn start_by(script: &str, arguments: &[&str]) -> NodeProcess {
+fn start_via_shell_script(script: &str, arguments: &[&str]) -> NodeProcess {
     let mut command = Command::new("bash");
     command.arg("-c").arg(script).arg(binary());
-    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
     let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
     NodeProcess::start_with(command, addr, &arguments)
 }
 
 /// Situations in which a node cannot write its log: a full disk, a pipe without a reader, no standard error, and a file
 /// with a size limit of 1 KiB.
-const MUTED: [&str; 4] = [
+const UNWRITABLE_LOG_SCRIPTS: [&str; 4] = [
     r#"exec "$0" "$@" >/dev/full 2>&1"#,
     r#"exec "$0" "$@" 2> >(exit)"#,
     r#"exec "$0" "$@" >&- 2>&-"#,
@@ -140,14 +145,14 @@ const MUTED: [&str; 4] = [
 #[ignore = ".ci/ignored incidents"]
 async fn nodes_without_a_writable_log_serve_requests() {
     let mut nodes = Vec::new();
-    for script in MUTED {
+    for script in UNWRITABLE_LOG_SCRIPTS {
         let seed = nodes.first().map(|first: &NodeProcess| first.addr().to_string());
         let join = seed.iter().flat_map(|seed| ["--join", seed.as_str()]);
         // Logs a line for almost every event. The last node could not write a snapshot either, and would exit with 1.
         let arguments: Vec<&str> = ["--loglevel", "debug", "--save", ""].into_iter().chain(join).collect();
-        nodes.push(start_by(script, &arguments));
+        nodes.push(start_via_shell_script(script, &arguments));
     }
-    tokio::task::block_in_place(|| wait_agreed(&mut nodes));
+    tokio::task::block_in_place(|| wait_until_slot_tables_agree(&mut nodes));
     let mut conn = Conn::open(nodes[1].addr()).await.expect("the node accepts connections");
     for index in 0..200 {
         let key = format!("key:{index}");

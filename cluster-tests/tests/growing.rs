@@ -10,19 +10,19 @@ use std::{
 
 use rondache_test_kit::{
     ports,
-    process::{ClusterProcess, NodeProcess, wait_agreed},
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
     wire::Wire,
 };
 
-fn info(node: &NodeProcess, field: &str) -> usize {
-    let info = node.wire().text("INFO clients replication");
+fn info_number(node: &NodeProcess, field: &str) -> usize {
+    let info = node.connect_raw().query_text("INFO clients replication");
     info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).expect("a number")
 }
 
 fn wait_for_blocked(cluster: &mut ClusterProcess, count: usize) {
     let (first, others) = cluster.nodes.split_first_mut().expect("a node");
     first.wait_until("the clients wait at their owners", |first| {
-        others.iter().chain([first]).map(|node| info(node, "blocked_clients")).sum::<usize>() == count
+        others.iter().chain([first]).map(|node| info_number(node, "blocked_clients")).sum::<usize>() == count
     });
 }
 
@@ -30,44 +30,46 @@ fn wait_for_blocked(cluster: &mut ClusterProcess, count: usize) {
 fn waiting_clients_keep_their_turns_and_scripts_stay_known_when_a_node_joins() {
     const QUEUES: usize = 40;
     let mut cluster = ClusterProcess::start(2, &[]);
-    let (mut control, mut waiting) = (cluster.nodes[0].wire(), Vec::new());
-    let digest = control.text("EVAL return(redis.sha1hex('return(7)')) 0");
-    control.call(&format!("EVAL return(7) 0|EVALSHA {digest} 0"), ":7|:7|");
+    let (mut control, mut waiting) = (cluster.nodes[0].connect_raw(), Vec::new());
+    let digest = control.query_text("EVAL return(redis.sha1hex('return(7)')) 0");
+    control.assert_reply(&format!("EVAL return(7) 0|EVALSHA {digest} 0"), ":7|:7|");
     for turn in 0..4 {
         for queue in 0..QUEUES {
-            let mut client = cluster.nodes[turn % 2].wire();
+            let mut client = cluster.nodes[turn % 2].connect_raw();
             client.send(&format!("BLPOP q{queue} 0"));
             waiting.push((client, turn));
         }
         wait_for_blocked(&mut cluster, waiting.len());
     }
     cluster.add();
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     wait_for_blocked(&mut cluster, waiting.len());
-    (0..QUEUES).for_each(|queue| control.call(&format!("RPUSH q{queue} t0 t1 t2 t3"), ":4|"));
+    (0..QUEUES).for_each(|queue| control.assert_reply(&format!("RPUSH q{queue} t0 t1 t2 t3"), ":4|"));
     for (mut client, turn) in waiting {
         client.read_until("|t");
         client.expect(&turn.to_string());
     }
-    cluster.nodes[2].wait_until("knows the script", |node| node.wire().text(&format!("EVALSHA {digest} 0")) == "7");
+    cluster.nodes[2]
+        .wait_until("knows the script", |node| node.connect_raw().query_text(&format!("EVALSHA {digest} 0")) == "7");
 }
 
 #[test]
 fn three_nodes_look_like_one_server() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let (entry, other) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let (mut client, mut redirected) = (entry.wire(), Wire::connect(entry.redirect_addr()));
-    other.wire().call("CONFIG SET slowlog-log-slower-than 0", "+OK|");
-    client.call("CLIENT SETNAME shop", "+OK|");
-    (0..300).for_each(|key| client.call(&format!("SET page:{key} v|SET other:{key} v"), "+OK|+OK|"));
-    let (log, addr) = (other.wire().text("SLOWLOG GET 100"), client.stream().local_addr().expect("an address"));
+    let (mut client, mut redirected) = (entry.connect_raw(), Wire::connect(entry.redirect_addr()));
+    other.connect_raw().assert_reply("CONFIG SET slowlog-log-slower-than 0", "+OK|");
+    client.assert_reply("CLIENT SETNAME shop", "+OK|");
+    (0..300).for_each(|key| client.assert_reply(&format!("SET page:{key} v|SET other:{key} v"), "+OK|+OK|"));
+    let (log, addr) =
+        (other.connect_raw().query_text("SLOWLOG GET 100"), client.clone_stream().local_addr().expect("an address"));
     let found = [
         (log.contains("shop") && log.contains(&addr.to_string())).to_string(),
-        info(entry, "connected_slaves").to_string(),
-        redirected.text("INVALIDATE page:"),
-        redirected.text("FLUSHDB"),
-        client.text("DBSIZE"),
+        info_number(entry, "connected_slaves").to_string(),
+        redirected.query_text("INVALIDATE page:"),
+        redirected.query_text("FLUSHDB"),
+        client.query_text("DBSIZE"),
     ];
     assert_eq!(found, ["true", "1", "300", "OK", "0"]);
 }
@@ -84,7 +86,7 @@ fn single_node_names_what_a_cluster_will_refuse() {
         ("SWAPDB 1 2", "SWAPDB (needs a single node"),
     ];
     let run = |node: &NodeProcess, lines: &str| {
-        let mut client = node.wire();
+        let mut client = node.connect_raw();
         client.send(&format!("CLIENT SETNAME shop|{lines}|PING"));
         client.read_until("+PONG|");
     };
@@ -106,14 +108,14 @@ fn single_node_names_what_a_cluster_will_refuse() {
     cluster.wait_settled(2);
     assert!(cluster.nodes[0].log().contains("the cluster refuses"));
     // The slot of the script's key may belong to either node.
-    cluster.nodes[0].wire().call("CONFIG RESETSTAT", "+OK|");
+    cluster.nodes[0].connect_raw().assert_reply("CONFIG RESETSTAT", "+OK|");
     run(&cluster.nodes[1], "EVAL return(redis.call('GET','b')) 0");
     refused.iter().for_each(|(lines, _)| run(&cluster.nodes[1], lines));
     wait_for_all(&mut cluster.nodes[1], "problems");
 }
 
 /// Forwards bytes with the one-way delay of a 150 ms round trip, without limiting the bandwidth.
-fn delay(mut from: TcpStream, mut to: TcpStream) {
+fn forward_with_delay(mut from: TcpStream, mut to: TcpStream) {
     let (sender, receiver) = mpsc::sync_channel(1024);
     thread::spawn(move || {
         let mut buf = vec![0; 1 << 16];
@@ -132,15 +134,15 @@ fn delay(mut from: TcpStream, mut to: TcpStream) {
     });
 }
 
-/// Starts a node whose bus is reached only through [`delay`].
-fn start_distant(seed: Option<&NodeProcess>) -> NodeProcess {
-    let (port, relay) = (ports::free(), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
+/// Starts a node whose bus is reached only through a relay that delays all traffic.
+fn start_high_latency_node(seed: Option<&NodeProcess>) -> NodeProcess {
+    let (port, relay) = (ports::find_free(), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
     let advertised = format!("--advertise=127.0.0.1:{port}@{}", relay.local_addr().expect("an address").port());
     thread::spawn(move || {
         for outer in relay.incoming().map_while(Result::ok) {
             let Ok(inner) = TcpStream::connect((Ipv4Addr::LOCALHOST, port + ports::BUS_OFFSET)) else { continue };
-            delay(outer.try_clone().expect("a socket"), inner.try_clone().expect("a socket"));
-            delay(inner, outer);
+            forward_with_delay(outer.try_clone().expect("a socket"), inner.try_clone().expect("a socket"));
+            forward_with_delay(inner, outer);
         }
     });
     let join = seed.map(|seed| format!("--join={}", seed.addr()));
@@ -151,13 +153,13 @@ fn start_distant(seed: Option<&NodeProcess>) -> NodeProcess {
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
-    let mut first = start_distant(None);
+    let mut first = start_high_latency_node(None);
     first.wait_ready();
-    let (mut second, mut client, began) = (start_distant(Some(&first)), first.wire(), Instant::now());
+    let (mut second, mut client, began) = (start_high_latency_node(Some(&first)), first.connect_raw(), Instant::now());
     // A busy node hands its slots off at the slowest pace.
     second.wait_until("has its share", |second| {
-        client.call(&["PING"; 300].join("|"), &"+PONG|".repeat(300));
-        second.admin("/readyz").is_ok_and(|(code, _)| code == 200)
+        client.assert_reply(&["PING"; 300].join("|"), &"+PONG|".repeat(300));
+        second.admin_get("/readyz").is_ok_and(|(code, _)| code == 200)
     });
     eprintln!("the join took {:?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(45));

@@ -7,17 +7,17 @@ use std::{
 };
 
 use rondache_test_kit::{
-    process::{ClusterProcess, NodeProcess, binary, wait_agreed},
+    process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
     wire::Wire,
 };
 
-fn code(node: &NodeProcess, path: &str) -> Option<u16> {
-    node.admin(path).ok().map(|(code, _)| code)
+fn http_status(node: &NodeProcess, path: &str) -> Option<u16> {
+    node.admin_get(path).ok().map(|(code, _)| code)
 }
 
-fn whole_database(node: &NodeProcess) -> Wire {
-    let mut wire = node.wire();
-    assert_eq!(wire.text("SELECT 8"), "OK");
+fn connect_to_whole_database(node: &NodeProcess) -> Wire {
+    let mut wire = node.connect_raw();
+    assert_eq!(wire.query_text("SELECT 8"), "OK");
     wire
 }
 
@@ -33,16 +33,16 @@ fn fill(wire: &mut Wire, keys: usize) {
 #[test]
 fn others_stay_ready_while_a_node_leaves_and_say_when_the_next_may() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [first, second, leaving] = &mut cluster.nodes[..] else { unreachable!() };
-    first.wait_until("is healthy", |node| code(node, "/healthz") == Some(200));
+    first.wait_until("is healthy", |node| http_status(node, "/healthz") == Some(200));
     leaving.terminate();
-    leaving.wait_until("is not ready", |node| code(node, "/readyz") == Some(503));
+    leaving.wait_until("is not ready", |node| http_status(node, "/readyz") == Some(503));
     let mut was_unhealthy = false;
     first.wait_until("is healthy again", |first| {
-        assert_eq!([code(first, "/readyz"), code(second, "/readyz")], [Some(200); 2]);
-        was_unhealthy |= code(first, "/healthz") == Some(503);
-        was_unhealthy && code(first, "/healthz") == Some(200)
+        assert_eq!([http_status(first, "/readyz"), http_status(second, "/readyz")], [Some(200); 2]);
+        was_unhealthy |= http_status(first, "/healthz") == Some(503);
+        was_unhealthy && http_status(first, "/healthz") == Some(200)
     });
     assert!(leaving.wait().success());
     let status = Command::new(binary()).args(["status", "--wait", "--node", &second.addr().to_string()]).output();
@@ -74,12 +74,12 @@ fn status_waits_for_a_node_that_restarts_and_shows_only_its_last_run() {
 fn node_that_leaves_serves_while_new_clients_arrive() {
     let mut cluster = ClusterProcess::start(2, &["--replicas", "0"]);
     cluster.nodes[1].wait_ready();
-    assert_eq!(cluster.nodes[1].wire().text("RONDACHE WEIGHT 0"), "OK");
-    wait_agreed(&mut cluster.nodes);
+    assert_eq!(cluster.nodes[1].connect_raw().query_text("RONDACHE WEIGHT 0"), "OK");
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let (leaving, began) = (&mut cluster.nodes[1], Instant::now());
     leaving.terminate();
     leaving.wait_until("has served for a while", |node| {
-        assert_eq!(node.wire().text("SET key value"), "OK");
+        assert_eq!(node.connect_raw().query_text("SET key value"), "OK");
         began.elapsed() > Duration::from_secs(4)
     });
     assert!(leaving.wait().success());
@@ -89,19 +89,19 @@ fn node_that_leaves_serves_while_new_clients_arrive() {
 #[ignore = ".ci/ignored incidents"]
 fn leave_waits_for_a_whole_database_that_moves_slowly() {
     let mut cluster = ClusterProcess::start(1, &["--rebalance-bandwidth", "1mb", "--replicas", "0"]);
-    fill(&mut whole_database(&cluster.nodes[0]), 450);
+    fill(&mut connect_to_whole_database(&cluster.nodes[0]), 450);
     cluster.add().wait_until("has joined", |node| node.log().contains("this node is in a cluster"));
     cluster.nodes[0].wait_until("knows the other", |node| node.log().contains("a member has joined"));
     cluster.nodes[0].terminate();
     assert!(cluster.nodes[0].wait().success());
-    assert_eq!(whole_database(&cluster.nodes[1]).text("DBSIZE"), "450");
+    assert_eq!(connect_to_whole_database(&cluster.nodes[1]).query_text("DBSIZE"), "450");
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn leave_that_gives_up_says_what_is_lost_and_fails() {
     let mut cluster = ClusterProcess::start(1, &["--maxmemory-policy", "noeviction", "--replicas", "0"]);
-    fill(&mut whole_database(&cluster.nodes[0]), 600);
+    fill(&mut connect_to_whole_database(&cluster.nodes[0]), 600);
     cluster.add_with(&["--maxmemory", "30mb"]);
     let leaving = &mut cluster.nodes[0];
     leaving.wait_until("knows the other", |node| node.log().contains("a member has joined"));

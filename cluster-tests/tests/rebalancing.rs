@@ -15,7 +15,7 @@ async fn run(change: Change) -> Report {
     change::run(&plan).await.expect("every node serves")
 }
 
-fn assert_unnoticed(report: &Report) {
+fn assert_no_errors_or_lost_keys(report: &Report) {
     for window in [&report.before, &report.during, &report.after] {
         assert_eq!((window.errors, window.misses), (0, 0), "{report}");
     }
@@ -24,19 +24,19 @@ fn assert_unnoticed(report: &Report) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_under_load_causes_no_error_and_no_miss() {
-    assert_unnoticed(&run(Change::Join).await);
+    assert_no_errors_or_lost_keys(&run(Change::Join).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaving_under_load_causes_no_error_and_loses_no_key() {
-    assert_unnoticed(&run(Change::Leave).await);
+    assert_no_errors_or_lost_keys(&run(Change::Leave).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/ignored long"]
 async fn death_among_nodes_with_partners_causes_no_error_and_loses_no_key() {
     let plan = Plan { nodes: 8, before: REQUESTS_PER_S / 2, ..Plan::new(Change::Kill, KEYS, REQUESTS_PER_S) };
-    assert_unnoticed(&change::run(&plan).await.expect("every node serves"));
+    assert_no_errors_or_lost_keys(&change::run(&plan).await.expect("every node serves"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,6 +53,6 @@ async fn blocked_clients_are_served_once_while_a_node_joins_and_leaves() {
     let reports = waiters::run(&[waiters::Change::Join, waiters::Change::Leave]).await.expect("every node serves");
     for report in reports {
         assert!(report.moved > 0, "no key has moved: {report:?}");
-        assert!(report.is_right(), "{report:?}");
+        assert!(report.each_client_served_once(), "{report:?}");
     }
 }

@@ -10,11 +10,11 @@ use std::{
 const UNSAFE_ALLOWED: [&str; 3] = ["server/store/src/", "server/program/main.rs", "server/program/allocator.rs"];
 
 /// Markers of unfinished work. They are assembled here, so that this file does not contain them.
-fn unfinished() -> [String; 4] {
+fn unfinished_work_markers() -> [String; 4] {
     [["todo", "!("], ["unimplemented", "!("], ["dbg", "!("], ["FIX", "ME"]].map(|parts| parts.concat())
 }
 
-fn root() -> PathBuf {
+fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).expect("the crate lies in the workspace")
 }
 
@@ -30,7 +30,7 @@ impl Source {
     }
 
     /// `path:line` of each line for which `is_bad` holds.
-    fn places(&self, is_bad: impl Fn(&str) -> bool) -> Vec<String> {
+    fn matching_lines(&self, is_bad: impl Fn(&str) -> bool) -> Vec<String> {
         self.lines()
             .filter(|(_, line)| is_bad(line))
             .map(|(number, line)| format!("{}:{number}: {line}", self.path))
@@ -43,7 +43,7 @@ impl Source {
 }
 
 fn sources() -> Vec<Source> {
-    let root = root();
+    let root = workspace_root();
     let mut folders = vec![root.clone()];
     let mut sources = Vec::new();
     while let Some(folder) = folders.pop() {
@@ -63,7 +63,7 @@ fn sources() -> Vec<Source> {
 }
 
 fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).expect(path)
+    fs::read_to_string(workspace_root().join(path)).expect(path)
 }
 
 /// The folders of the workspace's crates, each with a slash at its end.
@@ -73,16 +73,16 @@ fn crates() -> Vec<String> {
     members.map_while(|line| Some(format!("{}/", line.split('"').nth(1)?))).collect()
 }
 
-fn assert_none(what: &str, places: &[String]) {
+fn assert_no_violations(what: &str, places: &[String]) {
     assert!(places.is_empty(), "{what}:\n{}", places.join("\n"));
 }
 
 #[test]
 fn no_work_is_left_unfinished() {
-    let words = unfinished();
+    let words = unfinished_work_markers();
     let is_unfinished = |line: &str| words.iter().any(|word| line.contains(word));
-    let places: Vec<String> = sources().iter().flat_map(|source| source.places(is_unfinished)).collect();
-    assert_none("unfinished work", &places);
+    let places: Vec<String> = sources().iter().flat_map(|source| source.matching_lines(is_unfinished)).collect();
+    assert_no_violations("unfinished work", &places);
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn tests_wait_for_what_they_need_instead_of_sleeping() {
     let calls = ["thread::sleep", "time::sleep"].map(|name| format!("{name}("));
     let is_sleep = |line: &str| calls.iter().any(|call| line.contains(call));
     let places: Vec<String> =
-        sources().iter().filter(|source| source.is_test()).flat_map(|source| source.places(is_sleep)).collect();
-    assert_none("sleeps in tests", &places);
+        sources().iter().filter(|source| source.is_test()).flat_map(|source| source.matching_lines(is_sleep)).collect();
+    assert_no_violations("sleeps in tests", &places);
 }
 
 #[test]
@@ -102,9 +102,12 @@ fn unsafe_code_stays_in_the_core_of_the_store() {
             && !code.contains('"')
     };
     let is_allowed = |source: &&Source| UNSAFE_ALLOWED.iter().any(|prefix| source.path.starts_with(prefix));
-    let places: Vec<String> =
-        sources().iter().filter(|source| !is_allowed(source)).flat_map(|source| source.places(is_unsafe)).collect();
-    assert_none("unsafe code outside the store", &places);
+    let places: Vec<String> = sources()
+        .iter()
+        .filter(|source| !is_allowed(source))
+        .flat_map(|source| source.matching_lines(is_unsafe))
+        .collect();
+    assert_no_violations("unsafe code outside the store", &places);
 }
 
 #[test]
@@ -115,8 +118,9 @@ fn the_store_knows_no_clock_and_no_runtime() {
         names.iter().any(|name| code.contains(name))
     };
     let is_store = |source: &&Source| source.path.starts_with("server/store/");
-    let places: Vec<String> = sources().iter().filter(is_store).flat_map(|source| source.places(is_outside)).collect();
-    assert_none("the store uses a clock, a runtime or files", &places);
+    let places: Vec<String> =
+        sources().iter().filter(is_store).flat_map(|source| source.matching_lines(is_outside)).collect();
+    assert_no_violations("the store uses a clock, a runtime or files", &places);
 }
 
 #[test]
@@ -132,15 +136,16 @@ fn nodes_use_the_words_of_the_vocabulary() {
     };
     // `geo` uses "plane" in its geometric sense.
     let is_node = |source: &&Source| source.path.starts_with("server/") && !source.path.contains("/geo/");
-    let places: Vec<String> = sources().iter().filter(is_node).flat_map(|source| source.places(is_foreign)).collect();
-    assert_none("words that ARCHITECTURE.md has others for", &places);
+    let places: Vec<String> =
+        sources().iter().filter(is_node).flat_map(|source| source.matching_lines(is_foreign)).collect();
+    assert_no_violations("words that ARCHITECTURE.md has others for", &places);
 }
 
 #[test]
 fn lines_hold_no_tabs_and_end_without_blanks() {
     let is_untidy = |line: &str| line.contains('\t') || line.ends_with(' ');
-    let places: Vec<String> = sources().iter().flat_map(|source| source.places(is_untidy)).collect();
-    assert_none("tabs or trailing blanks", &places);
+    let places: Vec<String> = sources().iter().flat_map(|source| source.matching_lines(is_untidy)).collect();
+    assert_no_violations("tabs or trailing blanks", &places);
 }
 
 #[test]
@@ -160,9 +165,9 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     for source in sources().iter().filter(is_node) {
         let (code, _tests) = source.text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&source.text, ""));
         let code = Source { path: source.path.clone(), text: code.to_owned() };
-        places.extend(code.places(|line| calls.iter().any(|call| line.contains(call))));
+        places.extend(code.matching_lines(|line| calls.iter().any(|call| line.contains(call))));
     }
-    assert_none("threads that were not started with Memory::spawn or Memory::runtime", &places);
+    assert_no_violations("threads that were not started with Memory::spawn or Memory::runtime", &places);
 }
 
 #[test]
@@ -172,15 +177,17 @@ fn command_names_are_compared_only_in_their_families() {
     let exempt = ["server/commands/src/handlers/", "server/commands/src/executor/foreign.rs", "benches/"];
     let is_checked = |source: &&Source| !source.is_test() && !exempt.iter().any(|path| source.path.starts_with(path));
     let compares = |line: &str| forms.iter().any(|form| line.contains(form));
-    let places: Vec<String> = sources().iter().filter(is_checked).flat_map(|source| source.places(compares)).collect();
-    assert_none("facts that belong into the command table", &places);
+    let places: Vec<String> =
+        sources().iter().filter(is_checked).flat_map(|source| source.matching_lines(compares)).collect();
+    assert_no_violations("facts that belong into the command table", &places);
 }
 
 #[test]
 fn module_with_a_folder_is_its_mod_rs() {
-    let has_folder = |path: &String| path.strip_suffix(".rs").is_some_and(|folder| root().join(folder).is_dir());
+    let has_folder =
+        |path: &String| path.strip_suffix(".rs").is_some_and(|folder| workspace_root().join(folder).is_dir());
     let places: Vec<String> = sources().into_iter().map(|source| source.path).filter(has_folder).collect();
-    assert_none("files beside a folder of their name", &places);
+    assert_no_violations("files beside a folder of their name", &places);
 }
 
 #[test]
@@ -190,7 +197,7 @@ fn files_that_the_guides_for_engineers_name_exist() {
     let is_path = |code: &&str| !code.contains(char::is_whitespace) && (code.ends_with(".rs") || code.ends_with('/'));
     let is_missing = |path: &&str| !sources.iter().any(|source| source.path.contains(path));
     let places: Vec<String> = text.split('`').filter(is_path).filter(is_missing).map(str::to_owned).collect();
-    assert_none("paths that do not exist", &places);
+    assert_no_violations("paths that do not exist", &places);
 }
 
 #[test]
@@ -200,14 +207,17 @@ fn gate_runs_the_tests_that_the_guarantees_name() {
     let is_run = |name: &&str| {
         let before = sources.iter().find_map(|source| source.text.split_once(&format!("fn {name}()")));
         let attribute = before.and_then(|(before, _)| before.rsplit('\n').nth(1)).unwrap_or_default().trim();
-        attribute == "#[test]" || attribute.starts_with("#[tokio::test") || runs(&gate, attribute)
+        attribute == "#[test]" || attribute.starts_with("#[tokio::test") || runs_ignored_group(&gate, attribute)
     };
     let names = table.split('`').skip(1).step_by(2).filter(|name| !is_run(name));
-    assert_none("tests that do not exist, or that .ci/run leaves out", &Vec::from_iter(names.map(str::to_owned)));
+    assert_no_violations(
+        "tests that do not exist, or that .ci/run leaves out",
+        &Vec::from_iter(names.map(str::to_owned)),
+    );
 }
 
 /// Whether a CI script runs the test group that an `ignore` attribute names.
-fn runs(script: &str, attribute: &str) -> bool {
+fn runs_ignored_group(script: &str, attribute: &str) -> bool {
     let group = attribute.strip_prefix("#[ignore = \".ci/ignored ").and_then(|rest| rest.strip_suffix("\"]"));
     let mut calls = script.lines().filter_map(|line| line.split('#').next()?.split_once(".ci/ignored "));
     calls.any(|(_, arguments)| arguments.split(' ').next() == group)
@@ -224,12 +234,15 @@ fn script_runs_every_ignored_test() {
             let line = line.trim();
             let is_ignored = line.starts_with("#[ignore") || line.starts_with("#[cfg_attr") && line.contains(" ignore");
             // The script finds a test's name in the next line.
-            if is_ignored && !((runs(&gate, line) || may_wait && runs(&nightly, line)) && next.contains("fn ")) {
+            if is_ignored
+                && !((runs_ignored_group(&gate, line) || may_wait && runs_ignored_group(&nightly, line))
+                    && next.contains("fn "))
+            {
                 places.push(format!("{}:{number}: {line}", source.path));
             }
         }
     }
-    assert_none("ignored tests that no script runs: see CONTRIBUTING.md", &places);
+    assert_no_violations("ignored tests that no script runs: see CONTRIBUTING.md", &places);
 }
 
 #[test]
@@ -239,7 +252,7 @@ fn every_file_with_tests_is_a_module_of_its_parent() {
         let (folder, name) = module.rsplit_once('/').expect("a folder");
         let parent = ["mod.rs", "main.rs", "lib.rs"]
             .iter()
-            .find_map(|file| fs::read_to_string(root().join(folder).join(file)).ok());
+            .find_map(|file| fs::read_to_string(workspace_root().join(folder).join(file)).ok());
         let declares = |line: &str| line.ends_with(&format!("mod {name};")) && !line.contains("//");
         // Cargo itself discovers the test files in a folder that has no parent module.
         assert!(
@@ -264,7 +277,7 @@ fn no_crate_has_more_than_40_000_lines() {
 type RustPath = Vec<String>;
 
 /// The paths in the code of `module` that begin with `crate` or `super`. A `use` with braces gives several.
-fn paths_in(module: &[String], code: &str) -> Vec<RustPath> {
+fn crate_paths_in(module: &[String], code: &str) -> Vec<RustPath> {
     let code: Vec<&str> = code.lines().filter_map(|line| line.split("//").next()).collect();
     let spaced = code.join(" ").replace("::", " § ");
     let is_in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
@@ -299,7 +312,7 @@ fn paths_in(module: &[String], code: &str) -> Vec<RustPath> {
 }
 
 /// The modules that each module of a crate imports, apart from tests and from its own submodules.
-fn imports(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
+fn import_graph(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
     let is_for_tests =
         |path: &str| ["tests", "testing", "harness", "simulation"].iter().any(|name| path.contains(name));
     let mut paths = BTreeMap::new();
@@ -307,7 +320,7 @@ fn imports(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
         let Some(file) = source.path.strip_prefix(folder).and_then(|file| file.strip_suffix(".rs")) else { continue };
         let module: RustPath = file.split('/').filter(|name| *name != "mod").map(str::to_owned).collect();
         let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        paths.insert(module.clone(), paths_in(&module, code));
+        paths.insert(module.clone(), crate_paths_in(&module, code));
     }
     let module_of =
         |path: &RustPath| (1..=path.len()).rev().map(|len| path[..len].to_vec()).find(|to| paths.contains_key(to));
@@ -319,23 +332,23 @@ fn imports(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
 
 #[test]
 fn rooms_of_the_server_import_only_those_below_them() {
-    ["server/src/", "server/commands/src/", "server/node/src/"].into_iter().for_each(assert_layers);
+    ["server/src/", "server/commands/src/", "server/node/src/"].into_iter().for_each(assert_no_upward_imports);
 }
 
-fn assert_layers(folder: &str) {
+fn assert_no_upward_imports(folder: &str) {
     let guide = read("ARCHITECTURE.md");
     let list = guide.lines().skip_while(|line| !line.starts_with(folder)).skip(1);
     let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("  ")?.split('/').next()).collect();
     let depth =
         |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
-    let mut imports = imports(folder);
+    let mut imports = import_graph(folder);
     // The crate's root may import every layer.
     imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
     assert!(pairs.len() > 100, "only {} imports were found", pairs.len());
     let upwards = pairs.iter().filter(|(from, to)| depth(to) < depth(from));
     let places: Vec<String> = upwards.map(|(from, to)| format!("{} uses {}", from.join("::"), to.join("::"))).collect();
-    assert_none("imports from a higher room", &places);
+    assert_no_violations("imports from a higher room", &places);
 }
 
 #[test]
@@ -344,7 +357,7 @@ fn circles_of_imports_have_few_files() {
     for imports in crates()
         .iter()
         .filter(|folder| folder.starts_with("server/") || *folder == "client/")
-        .map(|folder| imports(&format!("{folder}src/")))
+        .map(|folder| import_graph(&format!("{folder}src/")))
     {
         let reached_from = |start| {
             let (mut reached, mut next) = (BTreeSet::new(), vec![start]);

@@ -7,9 +7,9 @@ use std::{
     process::Command,
 };
 
-use rondache_cluster_tests::load::{self, Load, Seen};
+use rondache_cluster_tests::load::{self, ClientResults, Load};
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     ports,
     process::{ClusterProcess, NodeProcess, binary},
 };
@@ -17,37 +17,37 @@ use tokio::task::block_in_place;
 
 const NODES: usize = 3;
 const KEYS: u64 = 5_000;
-const ANSWERS: u64 = 2_000;
+const REPLIES_PER_PHASE: u64 = 2_000;
 
-/// Does something to one node, while clients of the others work.
-async fn under_load(
+/// Runs `change` while clients send requests to all nodes except node `at`.
+async fn change_node_under_load(
     cluster: &mut ClusterProcess,
-    seen: &mut Seen,
+    seen: &mut ClientResults,
     at: usize,
     change: impl FnOnce(&mut ClusterProcess),
 ) {
     let others = Vec::from_iter((0..NODES).filter(|node| *node != at));
-    let clients = Load::start_on(&format!("{}-", seen.answered), &cluster.addrs(&others), 4);
-    clients.work(ANSWERS).await;
+    let clients = Load::start_named(&format!("{}-", seen.answered), &cluster.addrs(&others), 4);
+    clients.wait_for_replies(REPLIES_PER_PHASE).await;
     block_in_place(|| change(cluster));
-    clients.work(ANSWERS).await;
+    clients.wait_for_replies(REPLIES_PER_PHASE).await;
     seen.add(clients.finish().await);
 }
 
-fn replace(cluster: &mut ClusterProcess, at: usize, program: &Path) {
+fn restart_with_program(cluster: &mut ClusterProcess, at: usize, program: &Path) {
     cluster.nodes[at].terminate();
     cluster.nodes[at].wait();
     cluster.nodes[at].program = program.to_owned();
     cluster.restart(at);
 }
 
-async fn roll(cluster: &mut ClusterProcess, seen: &mut Seen, program: &Path) {
+async fn rolling_restart(cluster: &mut ClusterProcess, seen: &mut ClientResults, program: &Path) {
     for at in 0..NODES {
         let change = |cluster: &mut ClusterProcess| {
-            replace(cluster, at, program);
+            restart_with_program(cluster, at, program);
             cluster.wait_settled(NODES);
         };
-        under_load(cluster, seen, at, change).await;
+        change_node_under_load(cluster, seen, at, change).await;
     }
 }
 
@@ -55,10 +55,10 @@ async fn roll(cluster: &mut ClusterProcess, seen: &mut Seen, program: &Path) {
 #[ignore = ".ci/ignored upgrade"]
 async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
     let (old, new) = (binary(), PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set")));
-    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), Seen::default());
+    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), ClientResults::default());
     load::fill(cluster.nodes[0].addr(), "old", KEYS, 64).await.expect("the nodes serve");
     for program in [&new, &old, &new] {
-        roll(&mut cluster, &mut seen, program).await;
+        rolling_restart(&mut cluster, &mut seen, program).await;
     }
     assert!(
         cluster
@@ -66,7 +66,7 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
             .iter()
             .all(|node| node.status()["cluster_version"] == 2 && !node.log().contains("version 3 has arrived"))
     );
-    assert!(refusal(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1").contains("cluster version 3"));
+    assert!(expect_error(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1").contains("cluster version 3"));
 
     let raise = |cluster: &mut ClusterProcess| {
         call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET upgrade-delay 1s");
@@ -74,13 +74,13 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
             cluster.nodes.iter_mut().for_each(|node| node.wait_until(news, |node| node.log().contains(news)));
         }
     };
-    under_load(&mut cluster, &mut seen, 0, raise).await;
+    change_node_under_load(&mut cluster, &mut seen, 0, raise).await;
     call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1");
 
     let go_back_too_late = |cluster: &mut ClusterProcess| {
         // The seed of the old program starts after it, and has no catalog yet in its first moments.
         let joining = |seed: SocketAddr| ["--join".to_owned(), seed.to_string()];
-        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
         let mut fresh = NodeProcess::start(&joining(addr));
         let mut seed = NodeProcess::start_with(Command::new(&new), addr, &joining(cluster.nodes[1].addr()));
         fresh.wait_until("is refused", |node| node.log().contains("is too old"));
@@ -88,15 +88,15 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
         seed.terminate();
         seed.wait();
         cluster.wait_settled(NODES);
-        replace(cluster, 0, &old);
+        restart_with_program(cluster, 0, &old);
         assert!(!cluster.nodes[0].wait().success() && cluster.nodes[0].log().contains("this program is too old"));
         cluster.nodes[0].program.clone_from(&new);
         cluster.restart(0);
         cluster.wait_settled(NODES);
     };
-    under_load(&mut cluster, &mut seen, 0, go_back_too_late).await;
+    change_node_under_load(&mut cluster, &mut seen, 0, go_back_too_late).await;
 
-    assert_unharmed(&cluster, &seen).await;
+    assert_no_errors_or_lost_keys(&cluster, &seen).await;
 }
 
 /// Here `TEST_NODE_BINARY` is the program of the last release, and `TEST_NEXT_BINARY` is this one.
@@ -104,7 +104,7 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
 #[ignore = ".ci/ignored last-release"]
 async fn last_release_upgrades_to_this_one_and_back() {
     let (old, new) = (binary(), PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set")));
-    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), Seen::default());
+    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), ClientResults::default());
     load::fill(cluster.nodes[0].addr(), "old", KEYS, 64).await.expect("the nodes serve");
     for line in
         ["HSET h a 1 b two", "RPUSH l 1 two", "SADD s 1 two", "ZADD z 1 a 2.5 b", "CONFIG SET request-deadline 7000"]
@@ -115,7 +115,7 @@ async fn last_release_upgrades_to_this_one_and_back() {
     let content = |node: &NodeProcess| reads.map(|line| call::<Vec<String>>(&mut node.connect(), line));
     let before = content(&cluster.nodes[0]);
     for program in [&new, &old, &new] {
-        roll(&mut cluster, &mut seen, program).await;
+        rolling_restart(&mut cluster, &mut seen, program).await;
         assert_eq!(content(&cluster.nodes[0]), before);
         let [_, deadline]: [String; 2] = call(&mut cluster.nodes[0].connect(), "CONFIG GET request-deadline");
         assert!(["7000", "7s"].contains(&deadline.as_str()), "{deadline}");
@@ -127,15 +127,15 @@ async fn last_release_upgrades_to_this_one_and_back() {
             node.wait_until("the version has risen", |node| node.status()["cluster_version"] == 2);
         }
     };
-    under_load(&mut cluster, &mut seen, 0, raise).await;
-    assert_unharmed(&cluster, &seen).await;
+    change_node_under_load(&mut cluster, &mut seen, 0, raise).await;
+    assert_no_errors_or_lost_keys(&cluster, &seen).await;
 }
 
-async fn assert_unharmed(cluster: &ClusterProcess, seen: &Seen) {
+async fn assert_no_errors_or_lost_keys(cluster: &ClusterProcess, seen: &ClientResults) {
     let addr = cluster.nodes[0].addr();
     assert!(seen.error_count() == 0 && seen.wrong.is_empty(), "{seen}");
-    assert_eq!(load::count_wrong(addr, "old", KEYS, 64).await.expect("it serves"), 0);
-    assert_eq!(load::differences(addr, seen).await.expect("it serves"), [""; 0]);
+    assert_eq!(load::count_missing_or_changed(addr, "old", KEYS, 64).await.expect("it serves"), 0);
+    assert_eq!(load::mismatches_with_acknowledged(addr, seen).await.expect("it serves"), [""; 0]);
     for log in cluster.nodes.iter().map(NodeProcess::log) {
         assert!(!log.contains("does not know") && !log.contains("differed from their owners"), "{log}");
     }

@@ -11,15 +11,15 @@ use rondache_client::{Client, ClientError, Cmd};
 use crate::{
     Error, Result,
     changes::Batch,
-    config::{Config, trusting},
+    config::{Config, tls_config_from_ca_file},
     metrics,
 };
 
-const PIPELINE_KEYS: usize = 2000;
+const KEYS_PER_PIPELINE: usize = 2000;
 /// An owner waits one second for its replica, and then replies anyway. So only a faster reply proves that the replica
 /// has the deletion.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(900);
-const ATTEMPTS: usize = 5;
+const REPLICA_ACK_TIME_MAX: Duration = Duration::from_millis(900);
+const DELETE_ATTEMPTS: usize = 5;
 /// The timeout is long, because INVALIDATE visits every key of the database.
 const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -40,15 +40,15 @@ impl<'a> Cache<'a> {
             builder = builder.password(password);
         }
         if let Some(path) = &nodes.ca_file {
-            builder = builder.tls(trusting(path)?);
-            if let Some(name) = nodes.service_name() {
+            builder = builder.tls(tls_config_from_ca_file(path)?);
+            if let Some(name) = nodes.tls_server_name() {
                 builder = builder.tls_name(name);
             }
         }
         let patient = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
         let for_prefixes = patient.build_lazy().map_err(ClientError::from)?;
         let cache = Self { config, for_keys: builder.build().await?, for_prefixes };
-        cache.refuse_kept_keys().await?;
+        cache.check_no_overlap_with_kept_keys().await?;
         for template in config.tables.values().flat_map(|table| &table.keys) {
             // Check the permission for RELEASE. With an invalid token the command changes nothing.
             cache.for_keys.cmd(Cmd::new("RELEASE").arg(&template.head).arg("void")).await?;
@@ -60,13 +60,13 @@ impl<'a> Cache<'a> {
     pub(crate) async fn delete<'b>(&self, batches: impl Iterator<Item = &'b Batch<'b>> + Clone) -> Result<()> {
         let mut keys = batches.clone().flat_map(Batch::keys).peekable();
         while keys.peek().is_some() {
-            self.release(&Vec::from_iter(keys.by_ref().take(PIPELINE_KEYS))).await?;
+            self.delete_keys_and_leases(&Vec::from_iter(keys.by_ref().take(KEYS_PER_PIPELINE))).await?;
         }
         self.invalidate(batches.flat_map(|batch| batch.prefixes.iter().copied()).collect()).await
     }
 
-    async fn release(&self, keys: &[&str]) -> Result<()> {
-        for _ in 0..ATTEMPTS {
+    async fn delete_keys_and_leases(&self, keys: &[&str]) -> Result<()> {
+        for _ in 0..DELETE_ATTEMPTS {
             let commands =
                 Vec::from_iter(keys.iter().map(|key| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<i64>()));
             let began = Instant::now();
@@ -74,7 +74,7 @@ impl<'a> Cache<'a> {
                 // Fall back to DEL: an owner of version 0.1 does not support `RELEASE … ALL`.
                 self.for_keys.del(keys).await?;
             }
-            if began.elapsed() < ACKNOWLEDGED_WITHIN {
+            if began.elapsed() < REPLICA_ACK_TIME_MAX {
                 metrics::DELETIONS.add(keys.len() as u64);
                 return Ok(());
             }
@@ -84,15 +84,15 @@ impl<'a> Cache<'a> {
 
     pub(crate) async fn invalidate(&self, prefixes: BTreeSet<&str>) -> Result<()> {
         for prefix in prefixes {
-            self.refuse_kept_keys().await?;
+            self.check_no_overlap_with_kept_keys().await?;
             let keys: u64 = self.for_prefixes.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
             tracing::info!(prefix, keys, "invalidated");
-            metrics::PREFIXES.add(1);
+            metrics::PREFIX_INVALIDATIONS.add(1);
         }
         Ok(())
     }
 
-    async fn refuse_kept_keys(&self) -> Result<()> {
+    async fn check_no_overlap_with_kept_keys(&self) -> Result<()> {
         let setting: HashMap<String, String> = self.for_keys.query(Cmd::new("CONFIG").arg("GET").arg("keep")).await?;
         for kept in setting.values().flat_map(|words| words.split_whitespace()) {
             let (first, last) = kept.split_once('-').unwrap_or((kept, kept));

@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_literal;
 
 use crate::{
     Error, Result,
-    config::{Config, Table},
+    config::{Config, TableConfig},
     connection::{Connection, Lsn, Reader},
     metrics,
     pgoutput::{Event, Tuple, decode},
@@ -66,7 +66,7 @@ struct Transaction<'a> {
     prefixes: BTreeSet<&'a str>,
 }
 
-pub(crate) struct Changes<'a> {
+pub(crate) struct ChangeStream<'a> {
     config: &'a Config,
     stream: Reader,
     catalog: Connection,
@@ -74,7 +74,7 @@ pub(crate) struct Changes<'a> {
     transaction: Option<Transaction<'a>>,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> ChangeStream<'a> {
     pub(crate) async fn new(config: &'a Config, stream: Reader) -> Result<Self> {
         let catalog = Connection::open(&config.postgres, &config.postgres.host).await?;
         Ok(Self { config, stream, catalog, relations: HashMap::new(), transaction: None })
@@ -83,7 +83,7 @@ impl<'a> Changes<'a> {
     pub(crate) async fn next(&mut self) -> Result<Batch<'a>> {
         let mut batch = Batch::default();
         loop {
-            match decode(&self.stream.copy_data().await?)? {
+            match decode(&self.stream.read_copy_data().await?)? {
                 // Confirm keepalive positions, too. Otherwise the replication slot would retain WAL while only other
                 // tables change.
                 Event::Keepalive { sent } if self.transaction.is_none() => batch.end = batch.end.max(sent),
@@ -93,11 +93,13 @@ impl<'a> Changes<'a> {
                 }
                 Event::Commit { end } => (self.transaction, batch.end) = (None, end),
                 Event::Relation { oid, name, identity } => {
-                    let relation = self.resolve(oid, name, &identity).await?;
+                    let relation = self.resolve_relation(oid, name, &identity).await?;
                     self.relations.insert(oid, relation);
                 }
-                Event::Rows { oid, rows } => self.add(&mut batch, oid, Some(&rows))?,
-                Event::Truncate { oids } => oids.iter().try_for_each(|oid| self.add(&mut batch, *oid, None))?,
+                Event::Rows { oid, rows } => self.add_changed_rows(&mut batch, oid, Some(&rows))?,
+                Event::Truncate { oids } => {
+                    oids.iter().try_for_each(|oid| self.add_changed_rows(&mut batch, *oid, None))?
+                }
             }
             if batch.keys.len() >= BATCH_BYTES || !self.stream.has_message() {
                 batch.keys.shrink_to_fit();
@@ -107,7 +109,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Adds the keys of changed rows to the batch. `rows` is `None` if all rows have changed (TRUNCATE).
-    fn add(&mut self, batch: &mut Batch<'a>, oid: u32, rows: Option<&[Tuple<'_>]>) -> Result<()> {
+    fn add_changed_rows(&mut self, batch: &mut Batch<'a>, oid: u32, rows: Option<&[Tuple<'_>]>) -> Result<()> {
         let (Some(transaction), Some(relation)) = (&mut self.transaction, self.relations.get(&oid)) else {
             return Err(Error::Protocol("row"));
         };
@@ -121,17 +123,17 @@ impl<'a> Changes<'a> {
             // start includes the commit.
             batch.commits.replayed = transaction.commit_start.saturating_add(1);
         }
-        metrics::ROWS.add(rows.is_some().into());
+        metrics::CHANGED_ROWS.add(rows.is_some().into());
         Ok(())
     }
 
-    async fn resolve(&mut self, oid: u32, name: &str, identity: &[(&str, usize)]) -> Result<Relation<'a>> {
+    async fn resolve_relation(&mut self, oid: u32, name: &str, identity: &[(&str, usize)]) -> Result<Relation<'a>> {
         let mut relation = Relation::default();
-        let mut tables = self.tables_of(oid).await?;
+        let mut tables = self.configured_tables_of(oid).await?;
         if tables.is_empty() {
             // The current transaction may have created the partition. Wait until it is visible, and look again.
             await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
-            tables = self.tables_of(oid).await?;
+            tables = self.configured_tables_of(oid).await?;
         }
         // PostgreSQL's catalog is newer than the WAL being read. A relation that was dropped, renamed or detached since
         // may have been a configured table.
@@ -140,7 +142,7 @@ impl<'a> Changes<'a> {
             escape_literal(name),
             self.config.postgres.publication
         );
-        if tables.is_empty() && !self.catalog.holds(&is_unchanged).await? {
+        if tables.is_empty() && !self.catalog.query_bool(&is_unchanged).await? {
             tracing::warn!("{name} has been dropped, renamed or detached, so its last changes invalidate all prefixes");
             return Ok(Relation { prefixes: self.config.prefixes().collect(), is_opaque: true, ..relation });
         }
@@ -161,7 +163,7 @@ impl<'a> Changes<'a> {
     }
 
     /// The configured tables among this relation and its ancestors.
-    async fn tables_of(&mut self, oid: u32) -> Result<Vec<&'a Table>> {
+    async fn configured_tables_of(&mut self, oid: u32) -> Result<Vec<&'a TableConfig>> {
         let names = Vec::from_iter(self.config.tables.keys().map(|name| escape_literal(name))).join(",");
         let sql = format!(
             "WITH RECURSIVE up(id) AS (SELECT {oid}::oid UNION SELECT inhparent FROM pg_inherits, up WHERE inhrelid = id)

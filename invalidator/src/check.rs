@@ -5,7 +5,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 
 use crate::{
     Error, Result,
-    config::{Config, Postgres, Table},
+    config::{Config, PostgresConfig, TableConfig},
     connection::{APPLICATION_NAME, Connection},
     template::Template,
 };
@@ -31,18 +31,18 @@ impl Findings {
 
     /// Adds an SQL comment. Control characters are replaced to prevent SQL injection: any database user can put a line
     /// break into a name, and a superuser runs the script.
-    fn comment(&mut self, text: &str) {
+    fn add_sql_comment(&mut self, text: &str) {
         self.script.push(format!("-- {}", text.replace(char::is_control, " ")));
     }
 
-    fn wrong_table(&mut self, problem: String) {
-        self.comment(&problem);
+    fn add_unfixable_problem(&mut self, problem: String) {
+        self.add_sql_comment(&problem);
         self.has_wrong_table = true;
     }
 }
 
 /// Checks the server's settings and the user.
-pub(crate) async fn server(primary: &mut Connection, config: &Postgres) -> Result<Findings> {
+pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresConfig) -> Result<Findings> {
     let grant =
         format!("-- The user may not read the log.\nALTER ROLE {} REPLICATION;", escape_identifier(&config.user));
     let faults = [
@@ -67,14 +67,14 @@ pub(crate) async fn server(primary: &mut Connection, config: &Postgres) -> Resul
             &grant,
         ),
     ];
-    let found = primary.row::<5>(&format!("SELECT {}", faults.map(|(condition, _)| condition).join(","))).await?;
+    let found = primary.query_row::<5>(&format!("SELECT {}", faults.map(|(condition, _)| condition).join(","))).await?;
     let script = found.iter().zip(faults).filter(|(found, _)| *found == "t").map(|(_, (_, text))| text.to_owned());
     Ok(Findings { script: script.collect(), ..Findings::default() })
 }
 
 /// Checks the server, the tables and the publication.
 pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
-    let mut findings = server(primary, &config.postgres).await?;
+    let mut findings = server_settings(primary, &config.postgres).await?;
     let publication = &config.postgres.publication;
     for (name, table) in &config.tables {
         check_table(primary, name, table, publication, &mut findings).await?;
@@ -90,7 +90,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
         );
         let is_ours = |name: &String| findings.parts.contains(name) || findings.tables.iter().any(|[it, _]| it == name);
         if let Some([other]) = primary.query(&sql).await?.iter().find(|[name]| !is_ours(name)) {
-            findings.wrong_table(format!(
+            findings.add_unfixable_problem(format!(
                 "The publication lacks changes, and has {other} for another reader. Drop it, or change `publication`."
             ));
         }
@@ -98,7 +98,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
     // Publish the tables last, because UPDATE fails on a published table without a replica identity.
     if findings.has_gap && !findings.has_wrong_table {
         let tables = Vec::from_iter(findings.tables.iter().map(|[name, _]| name.as_str())).join(", ");
-        findings.comment("The publication must have all changes of the tables.");
+        findings.add_sql_comment("The publication must have all changes of the tables.");
         findings.script.extend(found.first().map(|_| format!("DROP PUBLICATION \"{publication}\";")));
         findings.script.push(format!("CREATE PUBLICATION \"{publication}\" FOR TABLE {tables};"));
     }
@@ -108,7 +108,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
 async fn check_table(
     primary: &mut Connection,
     name: &str,
-    table: &Table,
+    table: &TableConfig,
     publication: &str,
     findings: &mut Findings,
 ) -> Result<()> {
@@ -120,23 +120,26 @@ async fn check_table(
     let logged = primary.query::<1>(&sql).await?.into_flattened();
     let columns = || table.keys.iter().flat_map(Template::columns);
     if logged.is_empty() {
-        findings.wrong_table(format!("There is no table {name}. Correct the name, or add its schema."));
+        findings.add_unfixable_problem(format!("There is no table {name}. Correct the name, or add its schema."));
         return Ok(());
     }
     if let Some(column) = columns().find(|column| !logged.iter().any(|name| name == column)) {
-        findings
-            .wrong_table(format!("The log has no column {name}.{column}. Its `keys` can use: {}.", logged.join(", ")));
+        findings.add_unfixable_problem(format!(
+            "The log has no column {name}.{column}. Its `keys` can use: {}.",
+            logged.join(", ")
+        ));
         return Ok(());
     }
     let sql = format!(
         "SELECT oid::regclass, oid, relkind = 'p' AND oid NOT IN (SELECT indrelid FROM pg_index WHERE indisprimary)
          FROM pg_class WHERE oid = to_regclass({literal})"
     );
-    let [quoted, oid, lacks_key] = primary.row(&sql).await?;
+    let [quoted, oid, lacks_key] = primary.query_row(&sql).await?;
     findings.tables.push([quoted, oid]);
     if lacks_key == "t" {
-        findings
-            .wrong_table(format!("Give {name} a primary key. Once published, its new partitions would refuse UPDATE."));
+        findings.add_unfixable_problem(format!(
+            "Give {name} a primary key. Once published, its new partitions would refuse UPDATE."
+        ));
     }
     let sql = include_str!("tables.sql")
         .replace("$publication", &escape_literal(publication))
@@ -144,11 +147,11 @@ async fn check_table(
         .replace("$columns", &format!("ARRAY[{}]::name[]", Vec::from_iter(columns().map(escape_literal)).join(",")));
     for [part, is_logged, has_identity, is_published] in primary.query(&sql).await? {
         if is_logged != "t" {
-            findings.wrong_table(format!("{part} writes no log. Name only ordinary, logged tables."));
+            findings.add_unfixable_problem(format!("{part} writes no log. Name only ordinary, logged tables."));
             continue;
         }
         if has_identity != "t" {
-            findings.comment(&format!("The log lacks old values that the keys of {part} need."));
+            findings.add_sql_comment(&format!("The log lacks old values that the keys of {part} need."));
             // Set a lock timeout: while the ALTER waits for its lock, it blocks all queries of the table.
             findings.script.push(format!("SET lock_timeout = '1s'; ALTER TABLE {part} REPLICA IDENTITY FULL;"));
         }

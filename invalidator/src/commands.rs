@@ -10,7 +10,7 @@ use std::{
 use tokio::time::sleep;
 
 use crate::{
-    Error, Result, cache::Cache, changes::Changes, check, config::Config, connection::Connection, metrics, passes,
+    Error, Result, cache::Cache, changes::ChangeStream, check, config::Config, connection::Connection, metrics, passes,
     slot, visibility::Standby,
 };
 
@@ -34,8 +34,8 @@ pub(crate) async fn check(config: &Config) -> Result<()> {
         return Err(Error::NotReady(vec!["-- Review the lines above, and run them in psql.".to_owned()]));
     }
     Connection::open_for_replication(&config.postgres).await?;
-    for mut standby in Standby::all(&config.postgres) {
-        standby.poll(&config.postgres).await?;
+    for mut standby in Standby::all_configured(&config.postgres) {
+        standby.poll_replay_position(&config.postgres).await?;
     }
     Cache::connect(config).await?;
     print("-- The database and the cache are ready.")
@@ -57,9 +57,9 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     check::all(&mut primary, config).await?.into_result()?;
     let mut stream = Connection::open_for_replication(&config.postgres).await?;
     let create = "pg_create_logical_replication_slot('rondache_dry_run_' || pg_backend_pid(), 'pgoutput', true)";
-    let [slot] = stream.row(&format!("SELECT slot_name FROM {create}")).await?;
-    let (reader, writer) = stream.replicate(&slot, &config.postgres.publication).await?;
-    let (mut changes, done, mut has_gap) = (Changes::new(config, reader).await?, Cell::new(0), false);
+    let [slot] = stream.query_row(&format!("SELECT slot_name FROM {create}")).await?;
+    let (reader, writer) = stream.start_replication(&slot, &config.postgres.publication).await?;
+    let (mut changes, done, mut has_gap) = (ChangeStream::new(config, reader).await?, Cell::new(0), false);
     tracing::info!(slot, "reading the log");
     let printing = async {
         loop {
@@ -71,20 +71,23 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     };
     tokio::select! {
         error = printing => error,
-        error = passes::confirm(writer, &done) => error,
-        error = watch(&mut primary, config, &mut has_gap) => error,
+        error = passes::confirm_position_periodically(writer, &done) => error,
+        error = repeat_database_checks(&mut primary, config, &mut has_gap) => error,
     }
 }
 
 /// Runs the invalidator. A permanent error ends the program only during startup. After that every error is retried, so
 /// that the metrics keep reporting the replication slot.
 pub(crate) async fn run(config: &Config) -> Result<Infallible> {
-    for mut standby in Standby::all(&config.postgres) {
-        standby.poll(&config.postgres).await.or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
+    for mut standby in Standby::all_configured(&config.postgres) {
+        standby
+            .poll_replay_position(&config.postgres)
+            .await
+            .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
     }
     let (mut has_started, mut is_slot_broken) = (false, false);
     loop {
-        let Err(error) = attempt(config, &mut has_started, &mut is_slot_broken).await;
+        let Err(error) = stream_until_error(config, &mut has_started, &mut is_slot_broken).await;
         if !has_started && !error.is_transient() {
             return Err(error);
         }
@@ -97,10 +100,10 @@ pub(crate) async fn run(config: &Config) -> Result<Infallible> {
 
 /// Streams changes until an error occurs. Returning closes all connections, so PostgreSQL never waits for an instance
 /// that cannot confirm positions.
-async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut bool) -> Result<Infallible> {
+async fn stream_until_error(config: &Config, has_started: &mut bool, is_slot_broken: &mut bool) -> Result<Infallible> {
     let postgres = &config.postgres;
     let mut primary = open_primary(config).await?;
-    slot::observe(&mut primary, postgres).await?;
+    slot::update_metrics(&mut primary, postgres).await?;
     if !slot::try_lock(&mut primary, postgres).await? {
         check::all(&mut primary, config).await?.into_result()?;
         Cache::connect(config).await?;
@@ -108,7 +111,7 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
         (*has_started, *is_slot_broken) = (true, false);
         while !slot::try_lock(&mut primary, postgres).await? {
             sleep(TICK).await;
-            slot::observe(&mut primary, postgres).await?;
+            slot::update_metrics(&mut primary, postgres).await?;
         }
     }
     let findings = check::all(&mut primary, config).await?;
@@ -120,7 +123,8 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
     findings.into_result()?;
     let cache = Cache::connect(config).await?;
     let slot = slot::ensure(&mut primary, config, &cache).await?;
-    let stream = Connection::open_for_replication(postgres).await?.replicate(&slot, &postgres.publication).await?;
+    let stream =
+        Connection::open_for_replication(postgres).await?.start_replication(&slot, &postgres.publication).await?;
     tracing::info!(slot, "reading the log");
     metrics::ACTIVE.set(1);
     *has_started = true;
@@ -129,20 +133,20 @@ async fn attempt(config: &Config, has_started: &mut bool, is_slot_broken: &mut b
             *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if STUCK_STREAM_SQLSTATES.contains(&code.as_str()));
             Err(error)
         }
-        error = watch(&mut primary, config, is_slot_broken) => error,
+        error = repeat_database_checks(&mut primary, config, is_slot_broken) => error,
     }
 }
 
 /// Repeats the database checks until one fails. This also detects a PostgreSQL shutdown, which closes ordinary
 /// connections first and then waits for replication streams to end.
-async fn watch(primary: &mut Connection, config: &Config, has_gap: &mut bool) -> Result<Infallible> {
+async fn repeat_database_checks(primary: &mut Connection, config: &Config, has_gap: &mut bool) -> Result<Infallible> {
     // The timeout releases the advisory lock of a frozen instance, so that another instance can take over.
     primary.query::<0>("SET idle_session_timeout = '20s'").await?;
     let tables = check::all(primary, config).await?.tables;
     loop {
         for _ in 0..TICKS_PER_TABLE_CHECK {
-            check::server(primary, &config.postgres).await?.into_result()?;
-            slot::observe(primary, &config.postgres).await?;
+            check::server_settings(primary, &config.postgres).await?.into_result()?;
+            slot::update_metrics(primary, &config.postgres).await?;
             sleep(TICK).await;
         }
         let findings = check::all(primary, config).await?;

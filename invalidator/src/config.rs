@@ -20,16 +20,16 @@ use crate::{Error, Result, template::Template};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
-    pub(crate) postgres: Postgres,
+    pub(crate) postgres: PostgresConfig,
     #[serde(default)]
-    pub(crate) cache: Nodes,
+    pub(crate) cache: CacheConfig,
     /// The configured tables, by their SQL names.
-    pub(crate) tables: BTreeMap<String, Table>,
+    pub(crate) tables: BTreeMap<String, TableConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct Postgres {
+pub(crate) struct PostgresConfig {
     pub(crate) host: String,
     pub(crate) user: String,
     pub(crate) database: String,
@@ -52,23 +52,24 @@ fn default_publication() -> String {
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct Nodes {
+pub(crate) struct CacheConfig {
     pub(crate) nodes: Vec<String>,
     pub(crate) user: Option<String>,
     pub(crate) db: u32,
     pub(crate) ca_file: Option<PathBuf>,
 }
 
-impl Nodes {
-    /// A single host name stands for the whole cluster. Its certificate cannot list the changing addresses of pods.
-    pub(crate) fn service_name(&self) -> Option<&str> {
+impl CacheConfig {
+    /// Returns the host name if `nodes` is exactly one DNS name. TLS then verifies all nodes against it, because a
+    /// certificate cannot list the changing addresses of pods.
+    pub(crate) fn tls_server_name(&self) -> Option<&str> {
         let [node] = self.nodes.as_slice() else { return None };
         let host = node.rsplit_once(':').map_or(node.as_str(), |(host, _)| host);
         (!node.contains(['/', '[']) && host.parse::<Ipv4Addr>().is_err()).then_some(host)
     }
 }
 
-impl Default for Nodes {
+impl Default for CacheConfig {
     fn default() -> Self {
         Self { nodes: vec!["127.0.0.1:6379".to_owned()], user: None, db: 0, ca_file: None }
     }
@@ -76,34 +77,34 @@ impl Default for Nodes {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Table {
+pub(crate) struct TableConfig {
     pub(crate) keys: Vec<Template>,
     /// The key prefixes that are invalidated when the changed rows are not known.
     pub(crate) prefixes: Vec<String>,
 }
 
-fn in_file(path: &Path, problem: impl ToString) -> Error {
+fn file_error(path: &Path, problem: impl ToString) -> Error {
     Error::File { path: path.to_owned(), problem: problem.to_string() }
 }
 
 impl Config {
     pub(crate) fn read(path: &Path) -> Result<Self> {
-        let text = fs::read_to_string(path).map_err(|error| in_file(path, error))?;
+        let text = fs::read_to_string(path).map_err(|error| file_error(path, error))?;
         let config: Self = toml::from_str(&text).map_err(|error| {
             // Report only the line number and the message. The full TOML error quotes the line, which may hold a
             // password.
             let line =
                 text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
-            in_file(path, format_args!("line {}: {}", line + 1, error.message()))
+            file_error(path, format_args!("line {}: {}", line + 1, error.message()))
         })?;
-        config.mistake().map_or(Ok(config), |mistake| Err(in_file(path, mistake)))
+        config.validation_error().map_or(Ok(config), |mistake| Err(file_error(path, mistake)))
     }
 
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = &str> {
         self.tables.values().flat_map(|table| &table.prefixes).map(String::as_str)
     }
 
-    fn mistake(&self) -> Option<String> {
+    fn validation_error(&self) -> Option<String> {
         // Restrict the name, because it is inserted into SQL statements without escaping.
         let name = &self.postgres.publication;
         if !(1..=40).contains(&name.len()) || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
@@ -134,14 +135,14 @@ impl Config {
 }
 
 /// Returns settings of TLS that trust only the authorities in this file.
-pub(crate) fn trusting(path: &Path) -> Result<Arc<ClientConfig>> {
+pub(crate) fn tls_config_from_ca_file(path: &Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    let pem = fs::read(path).map_err(|error| in_file(path, error))?;
+    let pem = fs::read(path).map_err(|error| file_error(path, error))?;
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
     if roots.is_empty() {
-        return Err(in_file(path, "`ca-file` must hold certificates as PEM"));
+        return Err(file_error(path, "`ca-file` must hold certificates as PEM"));
     }
     let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| in_file(path, error))?;
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| file_error(path, error))?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth().into())
 }

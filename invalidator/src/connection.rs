@@ -23,7 +23,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use crate::{
     Error, Result,
-    config::{Postgres, trusting},
+    config::{PostgresConfig, tls_config_from_ca_file},
 };
 
 /// A position in PostgreSQL's write-ahead log (WAL), in bytes.
@@ -33,9 +33,9 @@ pub(crate) const APPLICATION_NAME: &str = "rondache_invalidator";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the server. Longer than `statement_timeout`, so that a live server cancels a slow statement
 /// first.
-const SILENCE_MAX: Duration = Duration::from_secs(70);
+const READ_TIMEOUT: Duration = Duration::from_secs(70);
 const READ_BYTES: usize = 64 << 10;
-const SETTINGS: [(&str, &str); 13] = [
+const SESSION_SETTINGS: [(&str, &str); 13] = [
     ("application_name", APPLICATION_NAME),
     ("statement_timeout", "60s"),
     ("idle_session_timeout", "0"),
@@ -56,7 +56,7 @@ const SETTINGS: [(&str, &str); 13] = [
 /// A row of a result, as text. NULL is empty.
 pub(crate) type Row<const N: usize> = [String; N];
 
-pub(crate) fn number<T: FromStr>(text: &str) -> Result<T> {
+pub(crate) fn parse_number<T: FromStr>(text: &str) -> Result<T> {
     text.parse().map_err(|_| Error::Protocol("number"))
 }
 
@@ -74,20 +74,20 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) async fn open(config: &Postgres, host: &str) -> Result<Self> {
+    pub(crate) async fn open(config: &PostgresConfig, host: &str) -> Result<Self> {
         Self::connect(config, host).await?.log_in(config, "false").await
     }
 
-    pub(crate) async fn open_for_replication(config: &Postgres) -> Result<Self> {
+    pub(crate) async fn open_for_replication(config: &PostgresConfig) -> Result<Self> {
         Self::connect(config, &config.host).await?.log_in(config, "database").await
     }
 
-    fn over(socket: impl AsyncRead + AsyncWrite + 'static) -> Self {
+    fn from_socket(socket: impl AsyncRead + AsyncWrite + 'static) -> Self {
         let (read, write) = tokio::io::split(socket);
         Self { reader: Reader { socket: Box::new(read), buffer: BytesMut::new() }, writer: Writer(Box::new(write)) }
     }
 
-    async fn connect(config: &Postgres, host: &str) -> Result<Self> {
+    async fn connect(config: &PostgresConfig, host: &str) -> Result<Self> {
         let with_port = host.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
         let (name, port) = with_port.unwrap_or((host, 5432));
         let name = name.trim_matches(['[', ']']);
@@ -95,7 +95,7 @@ impl Connection {
         let steps = async {
             let mut socket = TcpStream::connect((name, port)).await.map_err(unreachable)?;
             socket.set_nodelay(true)?;
-            let Some(ca_file) = &config.ca_file else { return Ok(Self::over(socket)) };
+            let Some(ca_file) = &config.ca_file else { return Ok(Self::from_socket(socket)) };
             let mut request = BytesMut::new();
             frontend::ssl_request(&mut request);
             socket.write_all(&request).await?;
@@ -103,36 +103,36 @@ impl Connection {
                 return Err(Error::Login("it has no TLS. Set `ssl = on` there, or remove `ca-file`"));
             }
             let name = ServerName::try_from(name.to_owned()).map_err(|error| Error::Tls(error.to_string()))?;
-            match TlsConnector::from(trusting(ca_file)?).connect(name, socket).await {
+            match TlsConnector::from(tls_config_from_ca_file(ca_file)?).connect(name, socket).await {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Tls(error.to_string())),
-                socket => Ok(Self::over(socket?)),
+                socket => Ok(Self::from_socket(socket?)),
             }
         };
         timeout(CONNECT_TIMEOUT, steps).await.map_err(|elapsed| unreachable(elapsed.into()))?
     }
 
-    async fn log_in(mut self, config: &Postgres, replication: &str) -> Result<Self> {
+    async fn log_in(mut self, config: &PostgresConfig, replication: &str) -> Result<Self> {
         let login = [("user", &*config.user), ("database", &config.database), ("replication", replication)];
-        self.writer.send(|out| frontend::startup_message(login.into_iter().chain(SETTINGS), out)).await?;
-        match self.reader.message().await? {
+        self.writer.send(|out| frontend::startup_message(login.into_iter().chain(SESSION_SETTINGS), out)).await?;
+        match self.reader.read_message().await? {
             Message::AuthenticationOk => {}
-            Message::AuthenticationSasl(_) => self.scram().await?,
+            Message::AuthenticationSasl(_) => self.authenticate_with_scram().await?,
             _ => return Err(Error::Login("use scram-sha-256 in pg_hba.conf, and for the user's password")),
         }
-        self.rows::<0>().await?;
+        self.read_rows::<0>().await?;
         Ok(self)
     }
 
-    async fn scram(&mut self) -> Result<()> {
+    async fn authenticate_with_scram(&mut self) -> Result<()> {
         let password = env::var("PGPASSWORD").map_err(|_| Error::Login("set PGPASSWORD"))?;
         let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
         self.writer.send(|out| frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), out)).await?;
-        let Message::AuthenticationSaslContinue(challenge) = self.reader.message().await? else {
+        let Message::AuthenticationSaslContinue(challenge) = self.reader.read_message().await? else {
             return Err(Error::Protocol("step of SCRAM"));
         };
         scram.update(challenge.data())?;
         self.writer.send(|out| frontend::sasl_response(scram.message(), out)).await?;
-        match self.reader.message().await? {
+        match self.reader.read_message().await? {
             Message::AuthenticationSaslFinal(proof) => Ok(scram.finish(proof.data())?),
             _ => Err(Error::Protocol("step of SCRAM")),
         }
@@ -140,22 +140,22 @@ impl Connection {
 
     pub(crate) async fn query<const N: usize>(&mut self, sql: &str) -> Result<Vec<Row<N>>> {
         self.writer.send(|out| frontend::query(sql, out)).await?;
-        self.rows().await
+        self.read_rows().await
     }
 
-    pub(crate) async fn row<const N: usize>(&mut self, sql: &str) -> Result<Row<N>> {
+    pub(crate) async fn query_row<const N: usize>(&mut self, sql: &str) -> Result<Row<N>> {
         self.query(sql).await?.pop().ok_or(Error::Protocol("empty result"))
     }
 
     /// Evaluates an SQL condition on the server.
-    pub(crate) async fn holds(&mut self, condition: &str) -> Result<bool> {
-        Ok(self.row(&format!("SELECT {condition}")).await? == ["t"])
+    pub(crate) async fn query_bool(&mut self, condition: &str) -> Result<bool> {
+        Ok(self.query_row(&format!("SELECT {condition}")).await? == ["t"])
     }
 
-    async fn rows<const N: usize>(&mut self) -> Result<Vec<Row<N>>> {
+    async fn read_rows<const N: usize>(&mut self) -> Result<Vec<Row<N>>> {
         let mut rows = Vec::new();
         loop {
-            match self.reader.message().await? {
+            match self.reader.read_message().await? {
                 Message::DataRow(row) => {
                     let text = |range| String::from_utf8_lossy(&row.buffer()[range]).into_owned();
                     let texts: Vec<_> = row.ranges().map(|range| Ok(range.map(text).unwrap_or_default())).collect()?;
@@ -168,7 +168,7 @@ impl Connection {
     }
 
     /// Starts the stream at the slot's confirmed position.
-    pub(crate) async fn replicate(mut self, slot: &str, publication: &str) -> Result<(Reader, Writer)> {
+    pub(crate) async fn start_replication(mut self, slot: &str, publication: &str) -> Result<(Reader, Writer)> {
         let options = format!("proto_version '1', publication_names '{publication}'");
         let command = format!("START_REPLICATION SLOT \"{slot}\" LOGICAL 0/0 ({options})");
         self.writer.send(|out| frontend::query(&command, out)).await?;
@@ -183,26 +183,26 @@ impl Reader {
     }
 
     /// Returns the next message of the replication stream.
-    pub(crate) async fn copy_data(&mut self) -> Result<Bytes> {
-        match self.message().await? {
+    pub(crate) async fn read_copy_data(&mut self) -> Result<Bytes> {
+        match self.read_message().await? {
             Message::CopyData(data) => Ok(data.into_bytes()),
             _ => Err(io::Error::other("the server has ended the stream").into()),
         }
     }
 
-    async fn message(&mut self) -> Result<Message> {
+    async fn read_message(&mut self) -> Result<Message> {
         loop {
             match Header::parse(&self.buffer)?.filter(|_| self.has_message()) {
                 // The library does not know CopyBothResponse, which only announces the stream.
                 Some(header) if header.tag() == b'W' => self.buffer.advance(header.len() as usize + 1),
                 Some(_) => match Message::parse(&mut self.buffer)? {
-                    Some(Message::ErrorResponse(body)) => return Err(refusal(&body)),
+                    Some(Message::ErrorResponse(body)) => return Err(error_from_response(&body)),
                     Some(Message::NoticeResponse(_) | Message::ParameterStatus(_)) | None => {}
                     Some(message) => return Ok(message),
                 },
                 None => {
                     self.buffer.reserve(READ_BYTES);
-                    let read = timeout(SILENCE_MAX, self.socket.read_buf(&mut self.buffer));
+                    let read = timeout(READ_TIMEOUT, self.socket.read_buf(&mut self.buffer));
                     if read.await.map_err(io::Error::from)?? == 0 {
                         return Err(io::Error::other("the server has closed it").into());
                     }
@@ -212,7 +212,7 @@ impl Reader {
     }
 }
 
-fn refusal(body: &ErrorResponseBody) -> Error {
+fn error_from_response(body: &ErrorResponseBody) -> Error {
     let text = |kinds: &[u8]| {
         let fields = body.fields().iterator().map_while(Result::ok).filter(|field| kinds.contains(&field.type_()));
         Vec::from_iter(fields.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned())).join(": ")

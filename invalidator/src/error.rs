@@ -22,7 +22,7 @@ pub(crate) enum Error {
     Login(&'static str),
     #[error("TLS to PostgreSQL has failed: {0}. Its certificate must name `host`, and be signed by `ca-file`")]
     Tls(String),
-    #[error("PostgreSQL: {message} ({code}){}", remedy(code))]
+    #[error("PostgreSQL: {message} ({code}){}", hint_for_sqlstate(code))]
     Postgres { code: String, message: String },
     #[error("PostgreSQL has sent an unexpected {0}")]
     Protocol(&'static str),
@@ -40,7 +40,7 @@ pub(crate) enum Error {
     System(&'static str, io::Error),
 }
 
-fn remedy(sqlstate: &str) -> &'static str {
+fn hint_for_sqlstate(sqlstate: &str) -> &'static str {
     match sqlstate {
         "28P01" => ". Set PGPASSWORD to the password of `user`",
         "28000" => ". Check `user` and pg_hba.conf. For TLS, set `ca-file`",

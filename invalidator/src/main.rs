@@ -65,19 +65,19 @@ async fn execute(options: Options) -> Result<()> {
     match options.command {
         Command::Check => commands::check(&config).await,
         Command::DropSlot => commands::drop_slot(&config).await,
-        Command::DryRun => until_stopped(commands::dry_run(&config)).await,
+        Command::DryRun => run_until_signal(commands::dry_run(&config)).await,
         Command::Run { metrics } => {
             if let Some(address) = metrics {
                 metrics::serve(address).await.map_err(|error| Error::System("listen at --metrics", error))?;
             }
-            until_stopped(commands::run(&config)).await
+            run_until_signal(commands::run(&config)).await
         }
     }
 }
 
 /// Runs `work` until a signal stops it. There is nothing to save, but a handler is needed: PID 1 of a container ignores
 /// unhandled signals.
-async fn until_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<()> {
+async fn run_until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<()> {
     let listen = |kind| signal(kind).map_err(|error| Error::System("handle signals", error));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     tokio::select! {

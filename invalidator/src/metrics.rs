@@ -17,17 +17,17 @@ use tokio::net::TcpListener;
 use crate::connection::Lsn;
 
 pub(crate) static ACTIVE: Metric = Metric::new("active", "1 while this instance reads the log.");
-pub(crate) static ROWS: Metric = Metric::new("rows_total", "Changed rows.");
+pub(crate) static CHANGED_ROWS: Metric = Metric::new("rows_total", "Changed rows.");
 pub(crate) static DELETIONS: Metric = Metric::new("deletions_total", "Deletions of keys, in all three passes.");
-pub(crate) static PREFIXES: Metric = Metric::new("prefix_invalidations_total", "INVALIDATE commands.");
+pub(crate) static PREFIX_INVALIDATIONS: Metric = Metric::new("prefix_invalidations_total", "INVALIDATE commands.");
 pub(crate) static ERRORS: Metric = Metric::new("errors_total", "Errors after which this instance began anew.");
-pub(crate) static SLOT_BYTES: Metric = Metric::new("slot_bytes", "The log that the replication slot holds.");
+pub(crate) static RETAINED_WAL_BYTES: Metric = Metric::new("slot_bytes", "The log that the replication slot holds.");
 static LAG: Metric = Metric::new("lag_seconds", "The age of the newest log position that is known to be confirmed.");
 
 /// Samples of the WAL's end position with their times, for the lag metric. Only the first sample is confirmed. Skipping
 /// samples can only overstate the lag.
-static MARKS: Mutex<VecDeque<(Lsn, Instant)>> = Mutex::new(VecDeque::new());
-const MARKS_MAX: usize = 3600;
+static WAL_SAMPLES: Mutex<VecDeque<(Lsn, Instant)>> = Mutex::new(VecDeque::new());
+const WAL_SAMPLES_MAX: usize = 3600;
 
 pub(crate) struct Metric {
     name: &'static str,
@@ -55,25 +55,27 @@ impl Metric {
     }
 }
 
-pub(crate) fn record_positions(written: Lsn, confirmed: Lsn) {
-    let mut marks = MARKS.lock().unwrap_or_else(PoisonError::into_inner);
-    marks.truncate(MARKS_MAX);
+pub(crate) fn record_wal_positions(written: Lsn, confirmed: Lsn) {
+    let mut marks = WAL_SAMPLES.lock().unwrap_or_else(PoisonError::into_inner);
+    marks.truncate(WAL_SAMPLES_MAX);
     marks.push_back((written, Instant::now()));
     let newest = marks.iter().rposition(|(position, _)| *position <= confirmed);
     marks.drain(..newest.unwrap_or(0));
 }
 
-async fn page() -> String {
-    let marks = MARKS.lock().unwrap_or_else(PoisonError::into_inner);
+async fn render_metrics() -> String {
+    let marks = WAL_SAMPLES.lock().unwrap_or_else(PoisonError::into_inner);
     LAG.set(marks.front().map_or(0, |(_, at)| at.elapsed().as_secs()));
-    [&ACTIVE, &LAG, &SLOT_BYTES, &ROWS, &DELETIONS, &PREFIXES, &ERRORS].map(Metric::render).concat()
+    [&ACTIVE, &LAG, &RETAINED_WAL_BYTES, &CHANGED_ROWS, &DELETIONS, &PREFIX_INVALIDATIONS, &ERRORS]
+        .map(Metric::render)
+        .concat()
 }
 
 pub(crate) async fn serve(address: SocketAddr) -> io::Result<()> {
     // Take a first sample, so that the lag grows even if PostgreSQL is never reached.
-    record_positions(0, 0);
+    record_wal_positions(0, 0);
     let listener = TcpListener::bind(address).await?;
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr()?);
-    tokio::spawn(axum::serve(listener, Router::new().route("/metrics", get(page))).into_future());
+    tokio::spawn(axum::serve(listener, Router::new().route("/metrics", get(render_metrics))).into_future());
     Ok(())
 }

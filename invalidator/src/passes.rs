@@ -23,38 +23,38 @@ use tokio::{
 use crate::{
     Result,
     cache::Cache,
-    changes::{Batch, Changes},
+    changes::{Batch, ChangeStream},
     config::Config,
     connection::{Lsn, Reader, Writer},
-    visibility::{POLL_INTERVAL, Visibility},
+    visibility::{CommitVisibility, POLL_INTERVAL},
 };
 
-pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const THIRD_PASS_DELAY: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// The bound of both queues together. When it is reached, further changes wait in PostgreSQL's log.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 
-struct Entry<'a> {
+struct QueuedBatch<'a> {
     batch: Batch<'a>,
     due: Instant,
     _room: SemaphorePermit<'a>,
 }
 
 #[derive(Default)]
-struct Queue<'a> {
-    entries: RefCell<VecDeque<Entry<'a>>>,
+struct DelayQueue<'a> {
+    entries: RefCell<VecDeque<QueuedBatch<'a>>>,
     pushed: Notify,
 }
 
-impl<'a> Queue<'a> {
-    fn push(&self, entry: Entry<'a>) {
+impl<'a> DelayQueue<'a> {
+    fn push(&self, entry: QueuedBatch<'a>) {
         self.entries.borrow_mut().push_back(entry);
         self.pushed.notify_one();
     }
 
     /// Returns the first entry slightly after it is due, so that the following entries can be deleted in the same
     /// requests.
-    async fn pop(&self) -> Entry<'a> {
+    async fn pop_when_due(&self) -> QueuedBatch<'a> {
         loop {
             let first = self.entries.borrow_mut().pop_front();
             if let Some(entry) = first {
@@ -66,7 +66,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Returns `first` with the following entries that are due and ready.
-    fn group(&self, first: Entry<'a>, is_ready: impl Fn(&Batch<'_>) -> bool) -> Vec<Entry<'a>> {
+    fn take_due_group(&self, first: QueuedBatch<'a>, is_ready: impl Fn(&Batch<'_>) -> bool) -> Vec<QueuedBatch<'a>> {
         let (mut entries, now) = (self.entries.borrow_mut(), Instant::now());
         let count = entries.iter().take_while(|entry| entry.due <= now && is_ready(&entry.batch)).count();
         [first].into_iter().chain(entries.drain(..count)).collect()
@@ -74,10 +74,10 @@ impl<'a> Queue<'a> {
 }
 
 pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (Reader, Writer)) -> Result<Infallible> {
-    let mut changes = Changes::new(config, reader).await?;
-    let mut visibility = Visibility::new(&config.postgres).await?;
+    let mut changes = ChangeStream::new(config, reader).await?;
+    let mut visibility = CommitVisibility::new(&config.postgres).await?;
     let room = Semaphore::new(QUEUED_BYTES_MAX);
-    let (deleted_once, deleted_twice, done) = (Queue::default(), Queue::default(), Cell::new(0));
+    let (deleted_once, deleted_twice, done) = (DelayQueue::default(), DelayQueue::default(), Cell::new(0));
     let first_pass = async {
         loop {
             let batch = changes.next().await?;
@@ -85,24 +85,24 @@ pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (R
             cache.delete([&batch].into_iter()).await?;
             // Count the entry four times: there are two queues, and each may have allocated twice the capacity that it
             // uses.
-            let bytes = (batch.heap_bytes() + 4 * size_of::<Entry<'_>>()).min(QUEUED_BYTES_MAX);
+            let bytes = (batch.heap_bytes() + 4 * size_of::<QueuedBatch<'_>>()).min(QUEUED_BYTES_MAX);
             let _room = room.acquire_many(bytes as u32).await.expect("the semaphore is never closed");
-            deleted_once.push(Entry { batch, due, _room });
+            deleted_once.push(QueuedBatch { batch, due, _room });
         }
     };
     let second_pass = async {
         loop {
-            let first = deleted_once.pop().await;
-            visibility.wait(&first.batch.commits).await?;
-            let group = deleted_once.group(first, |batch| visibility.shows(&batch.commits));
+            let first = deleted_once.pop_when_due().await;
+            visibility.wait_until_visible(&first.batch.commits).await?;
+            let group = deleted_once.take_due_group(first, |batch| visibility.are_visible(&batch.commits));
             cache.delete(group.iter().map(|entry| &entry.batch)).await?;
-            let due = Instant::now() + REPEAT_AFTER;
-            group.into_iter().for_each(|entry| deleted_twice.push(Entry { due, ..entry }));
+            let due = Instant::now() + THIRD_PASS_DELAY;
+            group.into_iter().for_each(|entry| deleted_twice.push(QueuedBatch { due, ..entry }));
         }
     };
     let third_pass = async {
         loop {
-            let group = deleted_twice.group(deleted_twice.pop().await, |_| true);
+            let group = deleted_twice.take_due_group(deleted_twice.pop_when_due().await, |_| true);
             cache.delete(group.iter().map(|entry| &entry.batch)).await?;
             done.set(group.iter().map(|entry| entry.batch.end).fold(done.get(), Lsn::max));
         }
@@ -111,11 +111,11 @@ pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (R
         error = first_pass => error,
         error = second_pass => error,
         error = third_pass => error,
-        error = confirm(writer, &done) => error,
+        error = confirm_position_periodically(writer, &done) => error,
     }
 }
 
-pub(crate) async fn confirm(mut writer: Writer, done: &Cell<Lsn>) -> Result<Infallible> {
+pub(crate) async fn confirm_position_periodically(mut writer: Writer, done: &Cell<Lsn>) -> Result<Infallible> {
     loop {
         sleep(CONFIRM_INTERVAL).await;
         writer.confirm(done.get()).await?;

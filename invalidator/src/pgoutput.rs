@@ -56,17 +56,18 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
             Event::Commit { end }
         }
         b'R' => {
-            let (oid, _schema, name, _kind) = (input.try_get_u32()?, string(input)?, string(input)?, take(input, 1)?);
+            let (oid, _schema, name, _kind) =
+                (input.try_get_u32()?, read_c_string(input)?, read_c_string(input)?, take(input, 1)?);
             let mut identity = Vec::new();
             for index in 0..input.try_get_u16()?.into() {
-                let (flags, column, _type) = (input.try_get_u8()?, string(input)?, take(input, 8)?);
+                let (flags, column, _type) = (input.try_get_u8()?, read_c_string(input)?, take(input, 8)?);
                 identity.extend((flags & 1 == 1).then_some((column, index)));
             }
             Event::Relation { oid, name, identity }
         }
         b'I' | b'U' | b'D' => {
-            let (oid, first) = (input.try_get_u32()?, tuple(input, &[])?);
-            let second = input.has_remaining().then(|| tuple(input, &first)).transpose()?;
+            let (oid, first) = (input.try_get_u32()?, read_tuple(input, &[])?);
+            let second = input.has_remaining().then(|| read_tuple(input, &first)).transpose()?;
             Event::Rows { oid, rows: [first].into_iter().chain(second).collect() }
         }
         b'T' => {
@@ -79,7 +80,7 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
     })
 }
 
-fn tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple<'a>> {
+fn read_tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple<'a>> {
     let (_kind, count) = (input.try_get_u8()?, input.try_get_u16()?);
     let column = |index: usize| match input.try_get_u8()? {
         b'n' => Ok(None),
@@ -99,7 +100,7 @@ fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
     input.split_off(..len).ok_or(Error::Protocol("end of a message"))
 }
 
-fn string<'a>(input: &mut &'a [u8]) -> Result<&'a str> {
+fn read_c_string<'a>(input: &mut &'a [u8]) -> Result<&'a str> {
     let text = CStr::from_bytes_until_nul(input).ok().and_then(|text| text.to_str().ok());
     text.inspect(|text| input.advance(text.len() + 1)).ok_or(Error::Protocol("name"))
 }

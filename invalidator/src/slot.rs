@@ -12,15 +12,15 @@ use tokio::time::sleep;
 use crate::{
     Error, Result,
     cache::Cache,
-    config::{Config, Postgres},
-    connection::{Connection, number},
+    config::{Config, PostgresConfig},
+    connection::{Connection, parse_number},
     metrics,
-    passes::REPEAT_AFTER,
-    visibility::{Commits, Visibility},
+    passes::THIRD_PASS_DELAY,
+    visibility::{CommitVisibility, Commits},
 };
 
 /// An SQL fragment for a FROM clause that selects this invalidator's replication slots of all timelines.
-fn slots(config: &Postgres) -> String {
+fn own_slots_sql(config: &PostgresConfig) -> String {
     format!(
         "pg_replication_slots WHERE database = current_database() AND slot_name ~ '^{}_t[0-9]+$'",
         config.publication
@@ -28,27 +28,27 @@ fn slots(config: &Postgres) -> String {
 }
 
 /// Tries to make this instance the only one that uses the slot, until the connection ends.
-pub(crate) async fn try_lock(primary: &mut Connection, config: &Postgres) -> Result<bool> {
+pub(crate) async fn try_lock(primary: &mut Connection, config: &PostgresConfig) -> Result<bool> {
     let attempt = format!("pg_try_advisory_lock(hashtextextended('rondache-invalidator {}', 0))", config.publication);
-    primary.holds(&attempt).await
+    primary.query_bool(&attempt).await
 }
 
 /// Drops this invalidator's replication slots, and returns their names.
-pub(crate) async fn remove(primary: &mut Connection, config: &Postgres) -> Result<Vec<String>> {
-    let sql = format!("SELECT slot_name, pg_drop_replication_slot(slot_name) FROM {}", slots(config));
+pub(crate) async fn remove(primary: &mut Connection, config: &PostgresConfig) -> Result<Vec<String>> {
+    let sql = format!("SELECT slot_name, pg_drop_replication_slot(slot_name) FROM {}", own_slots_sql(config));
     Ok(primary.query(&sql).await?.into_iter().map(|[name, _]| name).collect())
 }
 
 /// Updates the metrics of the slot.
-pub(crate) async fn observe(primary: &mut Connection, config: &Postgres) -> Result<()> {
+pub(crate) async fn update_metrics(primary: &mut Connection, config: &PostgresConfig) -> Result<()> {
     let sql = format!(
         "SELECT pg_current_wal_flush_lsn() - '0/0', coalesce(min(confirmed_flush_lsn) - '0/0', 0),
             coalesce(pg_current_wal_insert_lsn() - min(restart_lsn), 0) FROM {} HAVING NOT pg_is_in_recovery()",
-        slots(config)
+        own_slots_sql(config)
     );
     for [written, confirmed, held_bytes] in primary.query(&sql).await? {
-        metrics::record_positions(number(&written)?, number(&confirmed)?);
-        metrics::SLOT_BYTES.set(number(&held_bytes)?);
+        metrics::record_wal_positions(parse_number(&written)?, parse_number(&confirmed)?);
+        metrics::RETAINED_WAL_BYTES.set(parse_number(&held_bytes)?);
     }
     Ok(())
 }
@@ -57,32 +57,38 @@ pub(crate) async fn observe(primary: &mut Connection, config: &Postgres) -> Resu
 /// lock.
 pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Cache<'_>) -> Result<String> {
     let postgres = &config.postgres;
-    let [_, timeline, _, _] = Connection::open_for_replication(postgres).await?.row("IDENTIFY_SYSTEM").await?;
-    let name = format!("{}_t{}", postgres.publication, number::<u32>(&timeline)?);
+    let [_, timeline, _, _] = Connection::open_for_replication(postgres).await?.query_row("IDENTIFY_SYSTEM").await?;
+    let name = format!("{}_t{}", postgres.publication, parse_number::<u32>(&timeline)?);
     if primary
-        .holds(&format!("'{name}' IN (SELECT slot_name FROM {} AND wal_status <> 'lost')", slots(postgres)))
+        .query_bool(&format!(
+            "'{name}' IN (SELECT slot_name FROM {} AND wal_status <> 'lost')",
+            own_slots_sql(postgres)
+        ))
         .await?
     {
         return Ok(name);
     }
     remove(primary, postgres).await?;
-    if primary.holds(&format!("'{name}' IN (SELECT slot_name FROM pg_replication_slots)")).await? {
+    if primary.query_bool(&format!("'{name}' IN (SELECT slot_name FROM pg_replication_slots)")).await? {
         return Err(Error::NotReady(vec![format!("-- Another database has the slot {name}. Change `publication`.")]));
     }
     tracing::warn!("the slot {name} is new or was lost: invalidating all prefixes when open transactions have ended");
     // Reserve a replication slot for the permanent copy made below. If none were free, each attempt would empty the
     // cache and then fail.
-    primary.row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
+    primary.query_row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
     let create = format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
-    let [start] = primary.row(&create).await?;
+    let [start] = primary.query_row(&create).await?;
     // A transaction that is still open may have logged its commit before the slot's start, so the stream would miss it.
     // Wait for all open transactions.
     let open = primary.query("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'").await?;
-    let xids = open.iter().map(|[xid]| number(xid)).collect::<Result<_>>()?;
+    let xids = open.iter().map(|[xid]| parse_number(xid)).collect::<Result<_>>()?;
 
     cache.invalidate(config.prefixes().collect()).await?;
-    Visibility::new(postgres).await?.wait(&Commits { xids, replayed: number(&start)? }).await?;
-    for pause in [Duration::from_millis(postgres.delay_ms.into()), REPEAT_AFTER] {
+    CommitVisibility::new(postgres)
+        .await?
+        .wait_until_visible(&Commits { xids, replayed: parse_number(&start)? })
+        .await?;
+    for pause in [Duration::from_millis(postgres.delay_ms.into()), THIRD_PASS_DELAY] {
         sleep(pause).await;
         cache.invalidate(config.prefixes().collect()).await?;
     }

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use crate::{
     Error, Result,
-    config::Postgres,
-    connection::{Connection, Lsn, number},
+    config::PostgresConfig,
+    connection::{Connection, Lsn, parse_number},
 };
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -32,11 +32,11 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Parses `xmin:xmax:running,running`.
     fn parse(text: &str) -> Result<Self> {
-        let mut xids = text.split_terminator([':', ',']).map(|xid| number::<u64>(xid).map(|xid| xid as u32));
+        let mut xids = text.split_terminator([':', ',']).map(|xid| parse_number::<u64>(xid).map(|xid| xid as u32));
         Ok(Self { xmax: xids.nth(1).ok_or(Error::Protocol("snapshot"))??, running: xids.collect::<Result<_>>()? })
     }
 
-    fn shows(&self, xids: &[u32]) -> bool {
+    fn sees_all(&self, xids: &[u32]) -> bool {
         xids.iter().all(|xid| xid.wrapping_sub(self.xmax).cast_signed() < 0 && !self.running.contains(xid))
     }
 }
@@ -44,9 +44,9 @@ impl Snapshot {
 /// Returns the first snapshot in which these transactions have ended.
 pub(crate) async fn await_snapshot(primary: &mut Connection, xids: &[u32]) -> Result<Snapshot> {
     loop {
-        let [text] = primary.row("SELECT pg_current_snapshot()").await?;
+        let [text] = primary.query_row("SELECT pg_current_snapshot()").await?;
         let snapshot = Snapshot::parse(&text)?;
-        if snapshot.shows(xids) {
+        if snapshot.sees_all(xids) {
             return Ok(snapshot);
         }
         sleep(POLL_INTERVAL).await;
@@ -60,49 +60,50 @@ pub(crate) struct Standby<'a> {
 }
 
 impl<'a> Standby<'a> {
-    pub(crate) fn all(config: &'a Postgres) -> Vec<Self> {
+    pub(crate) fn all_configured(config: &'a PostgresConfig) -> Vec<Self> {
         config.standbys.iter().map(|host| Self { host, connection: None, replayed: 0 }).collect()
     }
 
-    pub(crate) async fn poll(&mut self, config: &Postgres) -> Result<()> {
+    pub(crate) async fn poll_replay_position(&mut self, config: &PostgresConfig) -> Result<()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Connection::open(config, self.host).await?,
         };
         let mut rows = connection.query("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()").await?;
         let [replayed] = rows.pop().ok_or_else(|| Error::NotStandby(self.host.to_owned()))?;
-        (self.replayed, self.connection) = (number(&replayed)?, Some(connection));
+        (self.replayed, self.connection) = (parse_number(&replayed)?, Some(connection));
         Ok(())
     }
 }
 
 /// Tracks which commits are visible on the primary and the standbys. It caches each server's last reply, so that it
 /// needs no query per commit.
-pub(crate) struct Visibility<'a> {
-    config: &'a Postgres,
+pub(crate) struct CommitVisibility<'a> {
+    config: &'a PostgresConfig,
     primary: Connection,
     snapshot: Snapshot,
     standbys: Vec<Standby<'a>>,
 }
 
-impl<'a> Visibility<'a> {
-    pub(crate) async fn new(config: &'a Postgres) -> Result<Self> {
+impl<'a> CommitVisibility<'a> {
+    pub(crate) async fn new(config: &'a PostgresConfig) -> Result<Self> {
         let mut primary = Connection::open(config, &config.host).await?;
         let snapshot = await_snapshot(&mut primary, &[]).await?;
-        Ok(Self { config, primary, snapshot, standbys: Standby::all(config) })
+        Ok(Self { config, primary, snapshot, standbys: Standby::all_configured(config) })
     }
 
     /// Whether the commits were visible at the end of the last wait.
-    pub(crate) fn shows(&self, commits: &Commits) -> bool {
-        self.snapshot.shows(&commits.xids) && self.standbys.iter().all(|standby| standby.replayed >= commits.replayed)
+    pub(crate) fn are_visible(&self, commits: &Commits) -> bool {
+        self.snapshot.sees_all(&commits.xids)
+            && self.standbys.iter().all(|standby| standby.replayed >= commits.replayed)
     }
 
     /// Waits until the commits are visible on all servers. That includes a standby that is down, because it will serve
     /// old rows when it returns.
-    pub(crate) async fn wait(&mut self, commits: &Commits) -> Result<()> {
+    pub(crate) async fn wait_until_visible(&mut self, commits: &Commits) -> Result<()> {
         for standby in &mut self.standbys {
             while standby.replayed < commits.replayed {
-                if let Err(error) = standby.poll(self.config).await {
+                if let Err(error) = standby.poll_replay_position(self.config).await {
                     tracing::warn!("waiting for the standby {}: {error}", standby.host);
                     sleep(RECONNECT_PAUSE).await;
                 }
@@ -121,7 +122,7 @@ mod tests {
     #[test]
     fn snapshot_is_right_where_ids_wrap_around() {
         let snapshot = Snapshot::parse("4294967295:4294967302:4294967295,4294967300").unwrap();
-        assert!(snapshot.shows(&[u32::MAX - 1, 3, 5]));
-        assert!([u32::MAX, 4, 6, 7].iter().all(|xid| !snapshot.shows(&[*xid])));
+        assert!(snapshot.sees_all(&[u32::MAX - 1, 3, 5]));
+        assert!([u32::MAX, 4, 6, 7].iter().all(|xid| !snapshot.sees_all(&[*xid])));
     }
 }

@@ -10,7 +10,7 @@ pub const SLOTS: u16 = 16384;
 #[inline]
 #[must_use]
 pub fn slot_of(key: &[u8]) -> u16 {
-    let (crc, has_brace) = crc16_and_brace(key);
+    let (crc, has_brace) = crc16_and_has_brace(key);
     let crc = if has_brace { crc16(hashed_part(key)) } else { crc };
     crc & (SLOTS - 1)
 }
@@ -22,7 +22,7 @@ pub struct WholeDatabases(u16);
 
 impl WholeDatabases {
     /// All but database 0.
-    pub const ALL: Self = Self::from_bits(!1);
+    pub const ALL_BUT_DB_0: Self = Self::from_bits(!1);
 
     /// The set with one bit for each database.
     #[inline]
@@ -79,7 +79,7 @@ impl Database {
 
     /// Another database of the same cluster.
     #[must_use]
-    pub const fn other(self, number: usize) -> Self {
+    pub const fn sibling_database(self, number: usize) -> Self {
         self.whole.database(number)
     }
 }
@@ -100,13 +100,13 @@ pub fn hashed_part(key: &[u8]) -> &[u8] {
 /// CRC16 in its XMODEM form (polynomial 0x1021, initial value 0, no reflection).
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    crc16_and_brace(bytes).0
+    crc16_and_has_brace(bytes).0
 }
 
 /// The checksum, and whether the bytes contain a `{`, in one pass of eight bytes a step.
 #[inline(always)]
-fn crc16_and_brace(bytes: &[u8]) -> (u16, bool) {
-    // Leading zeros do not change a checksum that starts at zero. So the odd bytes go first, padded to a whole word.
+fn crc16_and_has_brace(bytes: &[u8]) -> (u16, bool) {
+    // Leading zeros do not change a checksum that starts at zero. So pad the first `len % 8` bytes to a whole word.
     let odd = bytes.len() % 8;
     let (head, words) = bytes.split_at(odd);
     let first = match bytes.first_chunk::<8>() {
@@ -115,21 +115,21 @@ fn crc16_and_brace(bytes: &[u8]) -> (u16, bool) {
         _ => head.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)),
     };
     let mut crc = if odd > 0 { crc16_step(0, first) } else { 0 };
-    let mut braces = zero_bytes(first ^ BRACES);
+    let mut braces = detect_zero_byte(first ^ OPEN_BRACE_IN_EVERY_BYTE);
     let (chunks, _) = words.as_chunks::<8>();
     for chunk in chunks {
         let word = u64::from_be_bytes(*chunk);
         crc = crc16_step(crc, word);
-        braces |= zero_bytes(word ^ BRACES);
+        braces |= detect_zero_byte(word ^ OPEN_BRACE_IN_EVERY_BYTE);
     }
     (crc, braces != 0)
 }
 
-const BRACES: u64 = u64::from_ne_bytes([b'{'; 8]);
+const OPEN_BRACE_IN_EVERY_BYTE: u64 = u64::from_ne_bytes([b'{'; 8]);
 
 /// Non-zero exactly if one of the word's bytes is zero.
 #[inline(always)]
-const fn zero_bytes(word: u64) -> u64 {
+const fn detect_zero_byte(word: u64) -> u64 {
     const LOW_BITS: u64 = u64::from_ne_bytes([0x01; 8]);
     const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
     word.wrapping_sub(LOW_BITS) & !word & HIGH_BITS
@@ -144,9 +144,9 @@ fn crc16_step(crc: u16, word: u64) -> u16 {
 }
 
 /// `TABLES[zeros][byte]` is the checksum of a byte that is followed by this many zero bytes.
-static TABLES: [[u16; 256]; 8] = tables();
+static TABLES: [[u16; 256]; 8] = build_crc16_tables();
 
-const fn tables() -> [[u16; 256]; 8] {
+const fn build_crc16_tables() -> [[u16; 256]; 8] {
     let mut tables = [[0u16; 256]; 8];
     let mut byte = 0;
     while byte < 256 {

@@ -11,23 +11,28 @@ use std::{
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// The argument with which this program builds the unchanged Lua.
-const UNCHANGED: &str = "unchanged";
+const BUILD_UNPATCHED_ARG: &str = "unchanged";
 
 fn main() -> Result<()> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    if env::args().any(|argument| argument == UNCHANGED) {
-        lua_src::Build::new().out_dir(out.join(UNCHANGED)).opt_level("0").debug(false).try_build(lua_src::Lua51)?;
+    if env::args().any(|argument| argument == BUILD_UNPATCHED_ARG) {
+        lua_src::Build::new()
+            .out_dir(out.join(BUILD_UNPATCHED_ARG))
+            .opt_level("0")
+            .debug(false)
+            .try_build(lua_src::Lua51)?;
         return Ok(());
     }
     let sources = out.join("sources");
     fs::create_dir_all(&sources)?;
-    for file in files_in(&find_sources(&out)?)?.into_iter().chain(files_in(Path::new("c"))?) {
+    for file in files_in(&find_lua_source_dir(&out)?)?.into_iter().chain(files_in(Path::new("c"))?) {
         fs::write(sources.join(file.file_name().ok_or("a file has a name")?), fs::read(&file)?)?;
     }
-    apply(&fs::read_to_string("c/lua.patch")?, &sources)?;
+    apply_patch(&fs::read_to_string("c/lua.patch")?, &sources)?;
     let c_files = files_in(&sources)?.into_iter().filter(|file| file.extension().is_some_and(|end| end == "c"));
     let mut build = cc::Build::new();
-    // mlua calls Lua without depending on this crate. GNU ld would drop what only mlua needs before it gets there.
+    // mlua calls Lua without depending on this crate. Link the whole archive: otherwise GNU ld drops the symbols that
+    // only mlua needs.
     build.link_lib_modifier("+whole-archive");
     build.files(c_files).define("LUA_USE_POSIX", None).warnings(false).try_compile("lua")?;
     println!("cargo::rerun-if-changed=c");
@@ -41,12 +46,12 @@ fn files_in(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// The folder with Lua's sources. `lua-src` can only compile them, so the compiler is asked which files it has read.
-fn find_sources(out: &Path) -> Result<PathBuf> {
+fn find_lua_source_dir(out: &Path) -> Result<PathBuf> {
     let flags = format!("{} -MD", env::var("CFLAGS").unwrap_or_default());
-    if !Command::new(env::current_exe()?).arg(UNCHANGED).env("CFLAGS", flags).status()?.success() {
+    if !Command::new(env::current_exe()?).arg(BUILD_UNPATCHED_ARG).env("CFLAGS", flags).status()?.success() {
         return Err("Lua does not compile".into());
     }
-    let objects = files_in(&out.join(UNCHANGED).join("lib"))?;
+    let objects = files_in(&out.join(BUILD_UNPATCHED_ARG).join("lib"))?;
     let rule = objects.iter().find(|file| file.to_string_lossy().ends_with("lapi.d"));
     // A rule of make: `object: source header …`, in which a backslash escapes blanks and line ends.
     let rule = fs::read_to_string(rule.ok_or("the C compiler does not support -MD")?)?;
@@ -55,8 +60,8 @@ fn find_sources(out: &Path) -> Result<PathBuf> {
     Ok(folder.replace("\\\n", "").replace("\\ ", " ").trim_start().into())
 }
 
-/// Applies the changes. The head of the file describes its format.
-fn apply(patch: &str, sources: &Path) -> Result<()> {
+/// Applies `patch` to the files in `sources`. The head of `c/lua.patch` describes the format.
+fn apply_patch(patch: &str, sources: &Path) -> Result<()> {
     for change in patch.split("\n@ ").skip(1) {
         let mut lines = change.lines();
         let file = sources.join(lines.next().ok_or("a change names its file")?);

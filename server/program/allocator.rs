@@ -9,7 +9,7 @@ use std::{
 };
 
 use rondache_node::memory::Allocator;
-use rondache_store::compact::Pages;
+use rondache_store::compact::DefragHints;
 use rondache_system::os;
 use tikv_jemalloc_sys::{mallctlbymib, mallctlnametomib};
 
@@ -24,24 +24,24 @@ static MALLOC_CONF: Option<&'static c_char> =
     Some(unsafe { &*os::ALLOCATOR_OPTIONS.as_ptr() });
 
 /// A size class is not defragmented if fewer than one in this many of its blocks are free.
-const FREE_SHARE_MIN: usize = 64;
+const DEFRAG_FREE_BLOCKS_DIVISOR: usize = 64;
 
 /// In jemalloc's control names, the arena index 4096 means all arenas.
-static PURGE: LazyLock<Control> = LazyLock::new(|| Control::named(c"arena.4096.purge"));
-static DECAY: LazyLock<Control> = LazyLock::new(|| Control::named(c"arena.4096.decay"));
-static ARENA_OF_BLOCK: LazyLock<Control> = LazyLock::new(|| Control::named(c"arenas.lookup"));
-static UTILIZATION: LazyLock<Control> = LazyLock::new(|| Control::named(c"experimental.utilization.query"));
-static THREAD_ARENA: LazyLock<Control> = LazyLock::new(|| Control::named(c"thread.arena"));
-static THREAD_CACHE: LazyLock<Control> = LazyLock::new(|| Control::named(c"thread.tcache.enabled"));
+static PURGE: LazyLock<Mallctl> = LazyLock::new(|| Mallctl::named(c"arena.4096.purge"));
+static DECAY: LazyLock<Mallctl> = LazyLock::new(|| Mallctl::named(c"arena.4096.decay"));
+static ARENA_OF_BLOCK: LazyLock<Mallctl> = LazyLock::new(|| Mallctl::named(c"arenas.lookup"));
+static UTILIZATION: LazyLock<Mallctl> = LazyLock::new(|| Mallctl::named(c"experimental.utilization.query"));
+static THREAD_ARENA: LazyLock<Mallctl> = LazyLock::new(|| Mallctl::named(c"thread.arena"));
+static THREAD_CACHE: LazyLock<Mallctl> = LazyLock::new(|| Mallctl::named(c"thread.tcache.enabled"));
 
 thread_local! {
     static ARENA: Cell<Option<c_uint>> = const { Cell::new(None) };
 }
 
 /// A `mallctl` name, translated to its numeric path (MIB). Empty if jemalloc does not know the name.
-struct Control(Vec<usize>);
+struct Mallctl(Vec<usize>);
 
-impl Control {
+impl Mallctl {
     fn named(name: &CStr) -> Self {
         let mut path = vec![0; 3];
         let mut len = path.len();
@@ -71,7 +71,7 @@ impl Control {
 /// The use of a slab, which is a run of pages with blocks of one size, and of all such slabs of its arena.
 #[derive(Default)]
 #[repr(C)]
-struct Utilization {
+struct SlabUtilization {
     /// The address of the slab that gets the next block.
     next_slab: usize,
     free: usize,
@@ -97,14 +97,14 @@ impl Allocator for Jemalloc {
     }
 }
 
-impl Pages for Jemalloc {
+impl DefragHints for Jemalloc {
     fn is_sparse(&self, block: *const u8) -> bool {
         // SAFETY: `ARENA_OF_BLOCK` accepts any address. `UTILIZATION` gets only an address that this lookup has found,
-        // and returns the six words of `Utilization`.
+        // and returns the six words of `SlabUtilization`.
         let slab = unsafe { ARENA_OF_BLOCK.call::<_, c_uint>(block).and_then(|_| UTILIZATION.call(block)) };
-        let Some(slab): Option<Utilization> = slab else { return false };
+        let Some(slab): Option<SlabUtilization> = slab else { return false };
         let is_next = block.addr().wrapping_sub(slab.next_slab) < slab.bytes;
-        let is_worthwhile = slab.all_free >= (2 * slab.blocks).max(slab.all_blocks / FREE_SHARE_MIN);
+        let is_worthwhile = slab.all_free >= (2 * slab.blocks).max(slab.all_blocks / DEFRAG_FREE_BLOCKS_DIVISOR);
         // Do not drain a slab with less than half of the average free space. It should receive blocks instead.
         is_worthwhile && !is_next && 2 * slab.free * slab.all_blocks >= slab.all_free * slab.blocks
     }

@@ -19,7 +19,7 @@ use std::{
     thread,
 };
 
-use rondache_cli::{self as cli, Demo, Invocation};
+use rondache_cli::{self as cli, DemoOptions, Invocation};
 use rondache_node::{
     Node,
     report::{log_queue, logging},
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         Ok(invocation) => invocation,
         Err(ConfigError::Usage(usage)) => usage.exit(),
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::from(EXIT_USAGE);
         }
     };
@@ -61,13 +61,13 @@ fn main() -> ExitCode {
             })
         }
         Invocation::Transfer(transfer) => run_transfer(&transfer),
-        Invocation::Check(settings) => check(*settings),
+        Invocation::Check(settings) => check_settings(*settings),
         Invocation::Demo(demo) => run_demo(demo),
         Invocation::Status(options) => cli::status::run(&options).map_err(Into::into),
         Invocation::Doctor(target) => cli::doctor::run(&target).map_err(Into::into),
         Invocation::Advise(target, is_json) => cli::advise::run(&target, is_json).map_err(Into::into),
         Invocation::Order(order) => cli::orders::run(&order).map_err(Into::into),
-        Invocation::Secret => print_secret(),
+        Invocation::Secret => print_new_secret(),
         Invocation::Print(text) => io::stdout().write_all(&text).map_err(Into::into),
     };
     log_queue::flush();
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Print the error regardless of the log level, because it explains why the program exits.
-            complain(&*error);
+            print_error(&*error);
             ExitCode::FAILURE
         }
     }
@@ -93,7 +93,7 @@ fn resolve_without_plugins() {
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }
 
-fn complain(error: &dyn Error) {
+fn print_error(error: &dyn Error) {
     // If the output cannot be written, for example on a full disk, the exit code is sufficient. Do not panic.
     let _ = writeln!(io::stderr(), "rondache: {error}");
 }
@@ -102,7 +102,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     // Install the signal handlers first, so that no signal gets the system's default handling once the node runs.
     let signals = Signals::new()?;
     let hangup = signals.listen(SignalKind::hangup())?;
-    if settings.process.is_daemon && detach(&settings)? {
+    if settings.process.is_daemon && daemonize(&settings)? {
         return Ok(());
     }
     // Start without huge pages. With a huge page for each arena, an empty node would need 11 MB more.
@@ -112,14 +112,14 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
     start::enter_dir(&settings)?;
     settings.cluster.is_saved = true;
-    limits::fit_memory(&mut settings);
+    limits::default_memory_limits_from_container(&mut settings);
     let running = RunningNode::start(settings.clone())?;
     let node = running.node().clone();
-    node.memory.own_process(starts_small, &allocator::Jemalloc);
+    node.memory.manage_process_memory(starts_small, &allocator::Jemalloc);
     signals.runtime.spawn(systemd::report(node.clone()));
-    signals.runtime.spawn(reload_at(hangup, node.clone(), settings, started_in.clone()));
+    signals.runtime.spawn(reload_config_on_signal(hangup, node.clone(), settings, started_in.clone()));
     let stopped = node.clone();
-    signals.end(move || stopped.stop())?;
+    signals.spawn_shutdown_handler(move || stopped.stop())?;
     let pid_file = Some(node.settings.load().process.pid_file.clone()).filter(|path| !path.is_empty());
     if let Some(Err(error)) = pid_file.as_ref().map(|path| fs::write(path, format!("{}\n", std::process::id()))) {
         tracing::warn!("cannot write the pidfile: {error}");
@@ -129,7 +129,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let _ = pid_file.map(fs::remove_file);
     if finish_merge(&node)? {
         log_queue::flush();
-        // Restart with `exec`, so that the merge needs no supervisor.
+        // To merge into another cluster, the node must restart. Do that with `exec`, so that no supervisor is needed.
         let mut args = env::args_os();
         let mut again = Command::new(env::current_exe()?);
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
@@ -138,31 +138,35 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
 }
 
 /// Daemonizes by starting the program again in a new session. Returns `false` in the new process, and under systemd.
-fn detach(settings: &Settings) -> Result<bool, Box<dyn Error>> {
-    const MARK: &str = "IS_RONDACHE_DAEMON";
+fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
+    const DAEMON_MARKER_ENV_VAR: &str = "IS_RONDACHE_DAEMON";
     if env::var_os("NOTIFY_SOCKET").is_some() {
         return Ok(false);
     }
-    if env::var_os(MARK).is_some() {
+    if env::var_os(DAEMON_MARKER_ENV_VAR).is_some() {
         // `setsid` fails harmlessly if the process has restarted for a merge, and is already a session leader.
         let _ = rustix::process::setsid();
         return Ok(false);
     }
     let (mut args, mut daemon) = (env::args_os(), Command::new(env::current_exe()?));
-    daemon.arg0(args.next().unwrap_or_default()).args(args).env(MARK, "1").current_dir(env::current_dir()?);
+    daemon
+        .arg0(args.next().unwrap_or_default())
+        .args(args)
+        .env(DAEMON_MARKER_ENV_VAR, "1")
+        .current_dir(env::current_dir()?);
     // Validate the settings before detaching, while errors can still reach the terminal.
     start::enter_dir(settings)?;
-    start::prepare(&mut settings.clone())?;
+    start::load_and_validate_settings(&mut settings.clone())?;
     daemon.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     Ok(true)
 }
 
 /// Reads the configuration again at each signal. `configured` is the configuration at startup.
-async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
+async fn reload_config_on_signal(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
     while signal.recv().await.is_some() {
         let read = Settings::from_sources_in(&started_in, env::args_os(), env::vars_os());
         let reloaded = read.map_err(|error| error.to_string()).and_then(|mut read| {
-            limits::fit_memory(&mut read);
+            limits::default_memory_limits_from_container(&mut read);
             reload(&node, &configured, &read).map(|()| read)
         });
         match reloaded {
@@ -175,15 +179,15 @@ async fn reload_at(mut signal: Signal, node: Arc<Node>, mut configured: Settings
     }
 }
 
-fn check(mut settings: Settings) -> Result<(), Box<dyn Error>> {
+fn check_settings(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     start::enter_dir(&settings)?;
-    start::prepare(&mut settings)?;
+    start::load_and_validate_settings(&mut settings)?;
     settings.warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))?;
     Ok(writeln!(io::stdout(), "The settings have no mistake. Ports and other nodes were not tried.")?)
 }
 
-fn print_secret() -> Result<(), Box<dyn Error>> {
-    writeln!(io::stdout(), "{}", cli::secret::new()?)?;
+fn print_new_secret() -> Result<(), Box<dyn Error>> {
+    writeln!(io::stdout(), "{}", cli::secret::generate()?)?;
     Ok(())
 }
 
@@ -191,16 +195,16 @@ fn print_secret() -> Result<(), Box<dyn Error>> {
 fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>> {
     let is_stopped = Arc::new(AtomicBool::new(false));
     let stop = is_stopped.clone();
-    Signals::new()?.end(move || stop.store(true, Ordering::Relaxed))?;
+    Signals::new()?.spawn_shutdown_handler(move || stop.store(true, Ordering::Relaxed))?;
     Ok(cli::transfer::run(transfer, &is_stopped)?)
 }
 
 /// Runs a cluster in this process until a key or a signal ends it.
-fn run_demo(demo: Demo) -> Result<(), Box<dyn Error>> {
+fn run_demo(demo: DemoOptions) -> Result<(), Box<dyn Error>> {
     let signals = Signals::new()?;
-    let (keys, pressed) = mpsc::sync_channel(demo::KEYS_MAX);
+    let (keys, pressed) = mpsc::sync_channel(demo::QUEUED_KEY_PRESSES_MAX);
     let quit = keys.clone();
-    signals.end(move || _ = quit.send(demo::QUIT))?;
+    signals.spawn_shutdown_handler(move || _ = quit.send(demo::QUIT_KEY))?;
     Ok(demo::run(demo, keys, &pressed)?)
 }
 
@@ -230,14 +234,14 @@ impl Signals {
     }
 
     /// The first SIGTERM or SIGINT stops the node in an orderly way, the second one at once.
-    fn end(self, stop: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    fn spawn_shutdown_handler(self, stop: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let Self { runtime, mut terminate, mut interrupt } = self;
         thread::Builder::new().name("signals".to_owned()).spawn(move || {
             runtime.block_on(async {
-                let first = either(&mut terminate, &mut interrupt).await;
+                let first = next_shutdown_signal(&mut terminate, &mut interrupt).await;
                 tracing::info!("{first} received");
                 stop();
-                let second = either(&mut terminate, &mut interrupt).await;
+                let second = next_shutdown_signal(&mut terminate, &mut interrupt).await;
                 tracing::warn!("{second} received again: ending at once");
                 std::process::exit(EXIT_INTERRUPTED);
             });
@@ -246,7 +250,7 @@ impl Signals {
     }
 }
 
-async fn either(terminate: &mut Signal, interrupt: &mut Signal) -> &'static str {
+async fn next_shutdown_signal(terminate: &mut Signal, interrupt: &mut Signal) -> &'static str {
     tokio::select! {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",

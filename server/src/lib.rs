@@ -15,7 +15,7 @@ pub use rondache_config::{
     ConfigError,
     cluster::{PartitionPolicy, ReadFrom},
     settings::Settings,
-    tls::{ClientCertificates, TlsSettings},
+    tls::{ClientCertPolicy, TlsSettings},
 };
 
 pub use self::runtime::{local::LocalNode, start::RunningNode};
@@ -36,7 +36,7 @@ pub mod testing {
 
     pub use crate::{
         net::tls::decrypt_pieces,
-        remote::owner::Wire,
-        replication::{Outlets, Replication, apply::Applier, storage::NodeStorage},
+        remote::owner::SocketlessLink,
+        replication::{Replication, ReplicationReceivers, apply::Applier, storage::NodeStorage},
     };
 }

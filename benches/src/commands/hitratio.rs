@@ -10,14 +10,14 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::error::{BenchError, Result};
-use crate::output::{self, Cell, Format, Table, note, progress};
+use crate::output::{self, Cell, Format, Table, print_note, progress};
 use crate::proc::server::Dialect;
 use crate::proc::{Server, ServerSpec};
 use crate::sim::PolicyKind;
 use crate::trace::{self, Trace};
 
-use super::lookaside::{LookAside, Replayed, spread};
-use super::servers::{ServerArgs, memory_limit, parse_bytes, rss_limit_bytes};
+use super::lookaside::{LookAsideReplay, ReplayResult, hash_to_index};
+use super::servers::{ServerArgs, parse_bytes, rss_limit_bytes, with_memory_limit};
 
 /// Memory that a process needs besides its entries.
 const PROCESS_ALLOWANCE_BYTES: u64 = 4 << 20;
@@ -32,7 +32,7 @@ const REDIS_POLICIES: [&str; 2] = ["allkeys-lru", "allkeys-lfu"];
 
 /// How the sizes of random values vary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Sizes {
+enum ValueSizePattern {
     /// All are equal
     Equal,
     /// From an eighth of the value size to four times of it, by key
@@ -42,7 +42,7 @@ enum Sizes {
     Changing,
 }
 
-impl Sizes {
+impl ValueSizePattern {
     const FACTOR_MAX: usize = 4;
 
     fn apply(self, trace: &mut Trace, size: usize) {
@@ -50,8 +50,8 @@ impl Sizes {
         for (at, access) in trace.accesses.iter_mut().enumerate() {
             let size = match self {
                 Self::Equal => size,
-                Self::Mixed => (size * Self::FACTOR_MAX) >> spread(access.key, 6),
-                Self::Changing if at >= half && spread(access.key, 4) > 0 => size * Self::FACTOR_MAX,
+                Self::Mixed => (size * Self::FACTOR_MAX) >> hash_to_index(access.key, 6),
+                Self::Changing if at >= half && hash_to_index(access.key, 4) > 0 => size * Self::FACTOR_MAX,
                 Self::Changing => size / 4,
             };
             access.size = u32::try_from(size).ok();
@@ -81,7 +81,7 @@ pub struct HitRatioArgs {
     value_size: Option<usize>,
     /// How the sizes vary; each kind is a run of its own
     #[arg(long, value_enum, value_delimiter = ',', default_value = "equal")]
-    sizes: Vec<Sizes>,
+    sizes: Vec<ValueSizePattern>,
     /// A file with real values, one on each line, such as benches/scripts/values.py prints
     #[arg(long, conflicts_with_all = ["sizes", "value_size"])]
     values: Option<PathBuf>,
@@ -111,8 +111,8 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
     let text = args.values.as_ref().map(std::fs::read).transpose().map_err(unreadable)?.unwrap_or_default();
     let values: Vec<&[u8]> = text.split(|&byte| byte == b'\n').filter(|line| !line.is_empty()).collect();
     let args = &HitRatioArgs { value_size: text.len().checked_div(values.len()).or(args.value_size), ..args.clone() };
-    let servers = args.servers.choose()?;
-    let placement = args.servers.placement()?;
+    let servers = args.servers.selected_servers()?;
+    let placement = args.servers.core_placement()?;
     let mut table = Table::new(
         "hit ratio, cold start",
         &[
@@ -142,18 +142,18 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
         let mut trace = Trace::load(file, None)?;
         let size = args.value_size_for(&trace);
         sizes.apply(&mut trace, size);
-        for maxmemory_bytes in args.limits(&trace) {
+        for maxmemory_bytes in args.memory_limits(&trace) {
             for spec in &servers {
                 let factor = if spec.dialect == Dialect::Rondache { 1.0 } else { args.others_memory };
                 let maxmemory_bytes = (maxmemory_bytes as f64 * factor) as u64;
                 for policy in args.policies(spec) {
-                    let Some(limited) = memory_limit(spec, maxmemory_bytes, policy.as_deref()) else {
-                        note(&format!("{} cannot be given a memory limit; left out", spec.name));
+                    let Some(limited) = with_memory_limit(spec, maxmemory_bytes, policy.as_deref()) else {
+                        print_note(&format!("{} cannot be given a memory limit; left out", spec.name));
                         continue;
                     };
                     let server = Server::start(&limited, &placement)?;
                     let replayed = replay(args, &server, &trace, &values)?;
-                    table.row(row(args, (&trace, sizes), maxmemory_bytes, &limited, &replayed));
+                    table.push_row(result_row(args, (&trace, sizes), maxmemory_bytes, &limited, &replayed));
                 }
             }
         }
@@ -161,12 +161,12 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
     output::print(&[table], args.output)
 }
 
-fn replay(args: &HitRatioArgs, server: &Server, trace: &Trace, values: &[&[u8]]) -> Result<Replayed> {
-    let look_aside = LookAside {
+fn replay(args: &HitRatioArgs, server: &Server, trace: &Trace, values: &[&[u8]]) -> Result<ReplayResult> {
+    let look_aside = LookAsideReplay {
         window: args.window,
         connections: 1,
         value_size: args.value_size_for(trace),
-        trace_sizes_max: Some(args.value_size_for(trace) * Sizes::FACTOR_MAX),
+        trace_sizes_max: Some(args.value_size_for(trace) * ValueSizePattern::FACTOR_MAX),
         values,
         rate: args.rate,
         samples: 400,
@@ -183,7 +183,7 @@ impl HitRatioArgs {
         self.value_size.unwrap_or(by_trace as usize)
     }
 
-    fn limits(&self, trace: &Trace) -> Vec<u64> {
+    fn memory_limits(&self, trace: &Trace) -> Vec<u64> {
         if !self.maxmemory.is_empty() {
             return self.maxmemory.clone();
         }
@@ -201,12 +201,12 @@ impl HitRatioArgs {
     }
 }
 
-fn row(
+fn result_row(
     args: &HitRatioArgs,
-    (trace, sizes): (&Trace, Sizes),
+    (trace, sizes): (&Trace, ValueSizePattern),
     maxmemory_bytes: u64,
     spec: &ServerSpec,
-    replayed: &Replayed,
+    replayed: &ReplayResult,
 ) -> Vec<Cell> {
     let after = spec.arguments.iter().skip_while(|argument| *argument != "--maxmemory-policy").nth(1);
     let policy = after.map_or("default", String::as_str);

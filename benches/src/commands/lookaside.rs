@@ -11,7 +11,7 @@ use crate::trace::{Access, Trace};
 
 /// How a trace is replayed.
 #[derive(Debug, Clone)]
-pub struct LookAside<'a> {
+pub struct LookAsideReplay<'a> {
     /// Requests in flight together. A key that occurs twice ends a window early, so that order is kept per key.
     pub window: usize,
     /// Connections that a window is spread over, by key.
@@ -30,8 +30,8 @@ pub struct LookAside<'a> {
 
 /// The result of a replay.
 #[derive(Debug, Clone, Default)]
-pub struct Replayed {
-    /// Hits.
+pub struct ReplayResult {
+    /// The number of GETs that found their key.
     pub hits: u64,
     /// Counts, errors and latencies of the windows' GETs.
     pub outcome: Outcome,
@@ -39,19 +39,19 @@ pub struct Replayed {
     pub refused_sets: u64,
     /// Mean number of keys held, over the samples.
     pub entries_mean: f64,
-    /// Largest resident size among the samples, and the kernel's own high-water mark at the end.
+    /// The peak RSS: the maximum of all samples and of the kernel's high-water mark at the end.
     pub peak_rss_bytes: u64,
 }
 
-impl Replayed {
+impl ReplayResult {
     /// Hits among all accesses, 0 to 1.
     pub fn hit_ratio(&self) -> f64 {
         self.hits as f64 / self.outcome.requests.max(1) as f64
     }
 }
 
-struct Run<'a> {
-    options: &'a LookAside<'a>,
+struct ReplayState<'a> {
+    options: &'a LookAsideReplay<'a>,
     clients: Vec<Client>,
     /// Requests for each connection: SETs of the window before, then this window's GETs.
     out: Vec<Vec<u8>>,
@@ -60,10 +60,10 @@ struct Run<'a> {
     asked: Vec<Vec<Access>>,
     values: ValuePool,
     rng: fastrand::Rng,
-    result: Replayed,
+    result: ReplayResult,
 }
 
-impl LookAside<'_> {
+impl LookAsideReplay<'_> {
     /// Replays `trace` on the server behind `sampler`; `pid` is its process, if it runs on this machine.
     ///
     /// # Errors
@@ -74,15 +74,15 @@ impl LookAside<'_> {
         sampler: &mut Client,
         pid: Option<u32>,
         mut on_progress: impl FnMut(u64),
-    ) -> Result<Replayed> {
-        let mut run = Run::new(self, sampler)?;
+    ) -> Result<ReplayResult> {
+        let mut run = ReplayState::new(self, sampler)?;
         let sample_every = (trace.accesses.len() / self.samples.max(1)).max(1);
         let mut next_sample = sample_every;
         let mut entries = Vec::new();
         let start = std::time::Instant::now();
         let mut at = 0;
         while at < trace.accesses.len() {
-            at += run.window(&trace.accesses[at..])?;
+            at += run.replay_window(&trace.accesses[at..])?;
             if let Some(rate) = self.rate {
                 std::thread::sleep((std::time::Duration::from_secs(at as u64) / rate).saturating_sub(start.elapsed()));
             }
@@ -105,7 +105,7 @@ impl LookAside<'_> {
         Ok(result)
     }
 
-    fn size_of(&self, access: &Access) -> usize {
+    fn value_size_of(&self, access: &Access) -> usize {
         match (self.trace_sizes_max, access.size) {
             (Some(max), Some(size)) => (size as usize).clamp(1, max.max(1)),
             _ => self.value_size,
@@ -113,8 +113,8 @@ impl LookAside<'_> {
     }
 }
 
-impl<'a> Run<'a> {
-    fn new(options: &'a LookAside<'a>, sampler: &Client) -> Result<Self> {
+impl<'a> ReplayState<'a> {
+    fn new(options: &'a LookAsideReplay<'a>, sampler: &Client) -> Result<Self> {
         if options.window == 0 || options.connections == 0 {
             return Err(BenchError::Usage("window and connections must be at least 1".to_owned()));
         }
@@ -131,15 +131,15 @@ impl<'a> Run<'a> {
             asked: vec![Vec::new(); connections],
             values: ValuePool::new(sizes, SizeSpread::Uniform, &mut rng),
             rng,
-            result: Replayed::default(),
+            result: ReplayResult::default(),
         })
     }
 
     /// Sends as many accesses as fit into a window and returns their number.
-    fn window(&mut self, accesses: &[Access]) -> Result<usize> {
+    fn replay_window(&mut self, accesses: &[Access]) -> Result<usize> {
         let mut taken = 0;
         for access in accesses.iter().take(self.options.window) {
-            let connection = spread(access.key, self.clients.len());
+            let connection = hash_to_index(access.key, self.clients.len());
             if self.asked[connection].iter().any(|other| other.key == access.key) {
                 break;
             }
@@ -191,8 +191,8 @@ impl<'a> Run<'a> {
 
     fn push_set(&mut self, connection: usize, access: &Access) {
         let value = match self.options.values {
-            [] => self.values.cut(self.options.size_of(access), &mut self.rng),
-            real => real[spread(access.key, real.len())],
+            [] => self.values.random_slice(self.options.value_size_of(access), &mut self.rng),
+            real => real[hash_to_index(access.key, real.len())],
         };
         let out = &mut self.out[connection];
         out.extend_from_slice(b"*3\r\n$3\r\nSET\r\n");
@@ -209,7 +209,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Keys are names of 16 bytes or a little more, so that small and large numbers cost the same.
+/// Appends the key as a bulk string, zero-padded to 16 digits so that small and large numbers cost the same.
 fn push_key(out: &mut Vec<u8>, key: u64) {
     let mut name = Vec::with_capacity(24);
     push_decimal(&mut name, key);
@@ -221,6 +221,6 @@ fn push_key(out: &mut Vec<u8>, key: u64) {
 }
 
 /// Hashes a key to a number below `count`, which scatters neighbouring keys.
-pub(super) fn spread(key: u64, count: usize) -> usize {
+pub(super) fn hash_to_index(key: u64, count: usize) -> usize {
     (key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) as usize % count
 }

@@ -1,4 +1,4 @@
-//! `rondache-bench pairs`: two processes that work together against two others, by the CPU that they use together.
+//! `rondache-bench pairs`: compares the total CPU time of two cooperating nodes with that of another pair of processes.
 //!
 //! - *forward*: a node that owns nothing in front of one that owns everything, against twemproxy in front of Valkey:
 //!   what a GET through any node costs.
@@ -20,9 +20,9 @@ use crate::load::engine::{Engine, LoadPlan};
 use crate::load::generator::Generator;
 use crate::load::operation::{Mix, Operation};
 use crate::load::prepare;
-use crate::load::schedule::Stop;
+use crate::load::schedule::StopCondition;
 use crate::net::{Client, Value};
-use crate::output::{self, Cell, Format, Table, note};
+use crate::output::{self, Cell, Format, Table, print_note};
 use crate::proc::server::free_address;
 use crate::proc::{Server, ServerSpec, usage};
 use crate::stats::median;
@@ -33,12 +33,12 @@ use super::run::DataArgs;
 const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_CHECKS_MAX: u32 = 60;
 
-/// A measured pair of operations.
+/// The comparison to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Case {
     /// A GET through a node that does not own the key.
     Forward,
-    /// The same over an encrypted link, against one in clear.
+    /// A forwarded GET over an encrypted link, compared with an unencrypted link.
     Encrypt,
     /// A SET with one replica.
     Replicate,
@@ -101,47 +101,47 @@ struct Sample {
 pub fn run(args: &PairsArgs) -> Result<()> {
     let operation = if args.case == Case::Replicate { Operation::Set } else { Operation::Get };
     let pairs = match args.case {
-        Case::Forward => [forwarding_nodes(args, "rondache + rondache", &[])?, proxy_and_server(args)?],
+        Case::Forward => [start_forwarding_nodes(args, "rondache + rondache", &[])?, start_proxy_and_valkey(args)?],
         Case::Encrypt => [
-            forwarding_nodes(args, "encrypted", &["--cluster-secret", "a secret for this measurement"])?,
-            forwarding_nodes(args, "in clear", &[])?,
+            start_forwarding_nodes(args, "encrypted", &["--cluster-secret", "a secret for this measurement"])?,
+            start_forwarding_nodes(args, "in clear", &[])?,
         ],
-        Case::Replicate => [owner_and_replica(args)?, primary_and_replica(args)?],
+        Case::Replicate => [start_owner_and_replica(args)?, start_valkey_with_replica(args)?],
     };
     for pair in &pairs {
-        let config = args.data.generator(Mix::only(Operation::Set), DistributionKind::Uniform, None);
-        prepare::fill(&plan(args, pair, config.keys), &config, |_| ())?;
+        let config = args.data.generator_config(Mix::only(Operation::Set), DistributionKind::Uniform, None);
+        prepare::fill(&load_plan(args, pair, config.keys), &config, |_| ())?;
     }
     let mut samples: [Vec<Sample>; 2] = Default::default();
     for round in 0..args.rounds {
         let order = if round % 2 == 0 { [0, 1] } else { [1, 0] };
         for at in order {
-            let mut config = args.data.generator(Mix::only(operation), DistributionKind::Uniform, None);
+            let mut config = args.data.generator_config(Mix::only(operation), DistributionKind::Uniform, None);
             config.seed = config.seed.wrapping_add(u64::from(round));
-            samples[at].push(sample(args, &pairs[at], &mut Generator::new(&config)?)?);
+            samples[at].push(measure_round(args, &pairs[at], &mut Generator::new(&config)?)?);
         }
-        note(&format!("round {} of {}", round + 1, args.rounds));
+        print_note(&format!("round {} of {}", round + 1, args.rounds));
     }
-    output::print(&[table(args, &pairs, &samples)], args.output)
+    output::print(&[results_table(args, &pairs, &samples)], args.output)
 }
 
-fn plan(args: &PairsArgs, pair: &Pair, requests: u64) -> LoadPlan {
+fn load_plan(args: &PairsArgs, pair: &Pair, requests: u64) -> LoadPlan {
     LoadPlan {
         addr: pair.addr,
         connections: args.connections,
         pipeline: args.pipeline,
-        stop: Stop::Requests(requests),
+        stop: StopCondition::Requests(requests),
         rate: None,
         resp3: false,
     }
 }
 
-fn sample(args: &PairsArgs, pair: &Pair, generator: &mut Generator) -> Result<Sample> {
+fn measure_round(args: &PairsArgs, pair: &Pair, generator: &mut Generator) -> Result<Sample> {
     for server in &pair.servers {
         usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
     }
     let before = [pair.servers[0].cpu_ns()?, pair.servers[1].cpu_ns()?];
-    let outcome = Engine::run(&plan(args, pair, args.requests), generator, |_| ())?;
+    let outcome = Engine::run(&load_plan(args, pair, args.requests), generator, |_| ())?;
     for server in &pair.servers {
         // A replica may be behind. The rest of its work belongs to this round.
         usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
@@ -155,7 +155,7 @@ fn sample(args: &PairsArgs, pair: &Pair, generator: &mut Generator) -> Result<Sa
     Ok(Sample { throughput: outcome.throughput(), cpu_ns: [used(0)?, used(1)?] })
 }
 
-fn table(args: &PairsArgs, pairs: &[Pair; 2], samples: &[Vec<Sample>; 2]) -> Table {
+fn results_table(args: &PairsArgs, pairs: &[Pair; 2], samples: &[Vec<Sample>; 2]) -> Table {
     let operation = if args.case == Case::Replicate { "replicated SET" } else { "GET through another node" };
     let title = format!("{operation}, {} deep, medians of {} rounds", args.pipeline, args.rounds);
     let columns = ["pair", "requests/s", "CPU ns front", "CPU ns behind", "CPU ns together", "×"];
@@ -163,7 +163,7 @@ fn table(args: &PairsArgs, pairs: &[Pair; 2], samples: &[Vec<Sample>; 2]) -> Tab
     let of = |at: usize, figure: &dyn Fn(&Sample) -> f64| median(&samples[at].iter().map(figure).collect::<Vec<_>>());
     let together = |sample: &Sample| sample.cpu_ns.iter().sum::<f64>();
     for (at, pair) in pairs.iter().enumerate() {
-        table.row(vec![
+        table.push_row(vec![
             pair.name.into(),
             Cell::Number(of(at, &|sample| sample.throughput), 0),
             Cell::Number(of(at, &|sample| sample.cpu_ns[0]), 0),
@@ -177,27 +177,27 @@ fn table(args: &PairsArgs, pairs: &[Pair; 2], samples: &[Vec<Sample>; 2]) -> Tab
 
 /// Starts a node of a cluster with one worker, on free ports throughout. Also returns the address at which others join
 /// it.
-fn node(args: &PairsArgs, own: &[&str]) -> Result<(Server, String)> {
+fn start_node(args: &PairsArgs, own: &[&str]) -> Result<(Server, String)> {
     let bus = free_address()?;
     let bus_listen = bus.to_string();
     let arguments = ["--bus-listen", &bus_listen].iter().chain(own).map(|&argument| argument.to_owned()).collect();
     let spec = ServerSpec::new("rondache", args.rondache.clone(), arguments);
-    let server = Server::start(&spec, &crate::proc::affinity::Placement::unpinned())?;
+    let server = Server::start(&spec, &crate::proc::affinity::CorePlacement::unpinned())?;
     let seed = format!("{}@{}", server.addr, bus.port());
     Ok((server, seed))
 }
 
-fn forwarding_nodes(args: &PairsArgs, name: &'static str, further: &[&str]) -> Result<Pair> {
-    let (behind, seed) = node(args, &[&["--replicas", "0"], further].concat())?;
-    let (front, _) = node(args, &[&["--replicas", "0", "--weight", "0", "--join", &seed], further].concat())?;
-    wait_for(&front, "to forward everything", |client| Ok(owned_slots(client)? == 0))?;
+fn start_forwarding_nodes(args: &PairsArgs, name: &'static str, further: &[&str]) -> Result<Pair> {
+    let (behind, seed) = start_node(args, &[&["--replicas", "0"], further].concat())?;
+    let (front, _) = start_node(args, &[&["--replicas", "0", "--weight", "0", "--join", &seed], further].concat())?;
+    wait_for(&front, "to forward everything", |client| Ok(owned_slot_count(client)? == 0))?;
     Ok(Pair { name, addr: front.addr, servers: [front, behind] })
 }
 
-fn owner_and_replica(args: &PairsArgs) -> Result<Pair> {
-    let (front, seed) = node(args, &["--replicas", "1"])?;
+fn start_owner_and_replica(args: &PairsArgs) -> Result<Pair> {
+    let (front, seed) = start_node(args, &["--replicas", "1"])?;
     // With this weight the node owns almost no slots, and serves as a replica.
-    let (behind, _) = node(args, &["--replicas", "1", "--weight", "0.01", "--join", &seed])?;
+    let (behind, _) = start_node(args, &["--replicas", "1", "--weight", "0.01", "--join", &seed])?;
     wait_for(&behind, "to hold all replicas", |client| {
         let info = text(client.call(&["INFO", "cluster"])?);
         let replicas = info.lines().find_map(|line| line.strip_prefix("cluster_slots_copied:")?.trim().parse().ok());
@@ -206,7 +206,7 @@ fn owner_and_replica(args: &PairsArgs) -> Result<Pair> {
     Ok(Pair { name: "rondache + copy", addr: front.addr, servers: [front, behind] })
 }
 
-fn owned_slots(client: &mut Client) -> Result<u32> {
+fn owned_slot_count(client: &mut Client) -> Result<u32> {
     let info = text(client.call(&["INFO", "cluster"])?);
     let owned = info.lines().find_map(|line| line.strip_prefix("cluster_slots_owned:")?.trim().parse().ok());
     Ok(owned.unwrap_or(u32::MAX))
@@ -229,13 +229,13 @@ fn wait_for(server: &Server, what: &str, mut holds: impl FnMut(&mut Client) -> R
     Ok(())
 }
 
-fn valkey(args: &PairsArgs, own: &[String]) -> Result<Server> {
+fn start_valkey(args: &PairsArgs, own: &[String]) -> Result<Server> {
     let spec = ServerSpec::new("valkey", args.valkey.clone(), own.to_vec());
-    Server::start(&spec, &crate::proc::affinity::Placement::unpinned())
+    Server::start(&spec, &crate::proc::affinity::CorePlacement::unpinned())
 }
 
-fn proxy_and_server(args: &PairsArgs) -> Result<Pair> {
-    let behind = valkey(args, &[])?;
+fn start_proxy_and_valkey(args: &PairsArgs) -> Result<Pair> {
+    let behind = start_valkey(args, &[])?;
     let config = std::env::temp_dir().join(format!("rondache-bench-{}.yml", std::process::id()));
     let addr = free_address()?;
     let pool = format!(
@@ -248,14 +248,14 @@ fn proxy_and_server(args: &PairsArgs) -> Result<Pair> {
     let line = format!("twemproxy={proxy} -c {config} -s {stats} -m 16384 -o /dev/null");
     let mut spec: ServerSpec = line.parse().map_err(BenchError::Usage)?;
     spec.dialect = crate::proc::server::Dialect::Verbatim;
-    let front = Server::start_at(&spec, &crate::proc::affinity::Placement::unpinned(), addr)?;
+    let front = Server::start_at(&spec, &crate::proc::affinity::CorePlacement::unpinned(), addr)?;
     Ok(Pair { name: "twemproxy + valkey", addr: front.addr, servers: [front, behind] })
 }
 
-fn primary_and_replica(args: &PairsArgs) -> Result<Pair> {
-    let front = valkey(args, &[])?;
+fn start_valkey_with_replica(args: &PairsArgs) -> Result<Pair> {
+    let front = start_valkey(args, &[])?;
     let port = front.addr.port().to_string();
-    let behind = valkey(args, &["--replicaof".to_owned(), "127.0.0.1".to_owned(), port])?;
+    let behind = start_valkey(args, &["--replicaof".to_owned(), "127.0.0.1".to_owned(), port])?;
     wait_for(&behind, "in sync", |client| {
         Ok(text(client.call(&["INFO", "replication"])?).contains("master_link_status:up"))
     })?;

@@ -12,7 +12,7 @@ use crate::load::generator::{Generator, GeneratorConfig};
 use crate::load::operation::{Mix, Operation};
 use crate::load::outcome::Outcome;
 use crate::load::prepare;
-use crate::load::schedule::Stop;
+use crate::load::schedule::StopCondition;
 use crate::load::values::{SizeRange, SizeSpread};
 use crate::net::Client;
 use crate::output::{self, Cell, Format, Table, progress};
@@ -36,7 +36,7 @@ pub struct DataArgs {
 
 impl DataArgs {
     /// A generator configuration with this data.
-    pub fn generator(&self, mix: Mix, distribution: DistributionKind, ttl: Option<Duration>) -> GeneratorConfig {
+    pub fn generator_config(&self, mix: Mix, distribution: DistributionKind, ttl: Option<Duration>) -> GeneratorConfig {
         GeneratorConfig {
             keys: self.keys,
             key_size: self.key_size,
@@ -125,11 +125,11 @@ pub fn resolve(host: &str, port: u16) -> Result<SocketAddr> {
 /// The load fails.
 pub fn run(args: &RunArgs) -> Result<()> {
     let mix = args.mix.clone().unwrap_or_else(|| Mix::only(args.command));
-    let config = args.data.generator(mix.clone(), args.distribution, args.ttl);
+    let config = args.data.generator_config(mix.clone(), args.distribution, args.ttl);
     let stop = match (args.requests, args.duration) {
-        (Some(requests), _) => Stop::Requests(requests),
-        (None, Some(duration)) => Stop::After(duration),
-        (None, None) => Stop::Requests(1_000_000),
+        (Some(requests), _) => StopCondition::Requests(requests),
+        (None, Some(duration)) => StopCondition::After(duration),
+        (None, None) => StopCondition::Requests(1_000_000),
     };
     if args.rate.is_some_and(|rate| rate.is_nan() || rate <= 0.0) {
         return Err(BenchError::Usage("--rate must be above 0".to_owned()));
@@ -149,12 +149,12 @@ pub fn run(args: &RunArgs) -> Result<()> {
         bar.finish_and_clear();
     }
     if mix.operations().any(|operation| matches!(operation, Operation::Lrange(_))) {
-        prepare::collections(&mut Client::connect(plan.addr)?, &mix, &config)?;
+        prepare::reset_collections(&mut Client::connect(plan.addr)?, &mix, &config)?;
     }
     let total = match (stop, args.rate) {
-        (Stop::Requests(requests), _) => Some(requests),
-        (Stop::After(duration), Some(rate)) => Some((duration.as_secs_f64() * rate) as u64),
-        (Stop::After(_), None) => None,
+        (StopCondition::Requests(requests), _) => Some(requests),
+        (StopCondition::After(duration), Some(rate)) => Some((duration.as_secs_f64() * rate) as u64),
+        (StopCondition::After(_), None) => None,
     };
     let bar = progress::bar("load", total);
     let outcome = Engine::run(&plan, &mut generator, |done| bar.set_position(done))?;
@@ -163,7 +163,7 @@ pub fn run(args: &RunArgs) -> Result<()> {
 }
 
 /// The figures with their units, in the order in which they are shown.
-fn figures(outcome: &Outcome) -> [(&'static str, Cell, &'static str); 12] {
+fn labelled_metrics(outcome: &Outcome) -> [(&'static str, Cell, &'static str); 12] {
     let latencies = &outcome.latencies;
     let quantile = |q| Cell::Number(latencies.quantile_us(q), 1);
     [
@@ -184,14 +184,14 @@ fn figures(outcome: &Outcome) -> [(&'static str, Cell, &'static str); 12] {
 
 /// A line per figure for people, or one row with a column per figure for programs.
 fn report(outcome: &Outcome, format: Format) -> Table {
-    let figures = figures(outcome);
+    let figures = labelled_metrics(outcome);
     if format == Format::Text {
         let mut table = Table::new("load", &["figure", "value", "unit"]);
         for (figure, value, unit) in figures {
-            table.row(vec![figure.into(), value, unit.into()]);
+            table.push_row(vec![figure.into(), value, unit.into()]);
         }
         for (word, count) in &outcome.errors {
-            table.row(vec![format!("  {word}").into(), (*count).into(), "".into()]);
+            table.push_row(vec![format!("  {word}").into(), (*count).into(), "".into()]);
         }
         return table;
     }
@@ -204,6 +204,6 @@ fn report(outcome: &Outcome, format: Format) -> Table {
     let names: Vec<&str> = columns.iter().map(String::as_str).collect();
     let mut table = Table::new("load", &names);
     let values = figures.into_iter().map(|(_, value, _)| value);
-    table.row(values.chain([outcome.errors_text().into()]).collect());
+    table.push_row(values.chain([outcome.errors_text().into()]).collect());
     table
 }

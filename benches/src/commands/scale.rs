@@ -16,23 +16,23 @@ use crate::error::{BenchError, Context, Result};
 use crate::net::encode::push_request;
 use crate::net::{Client, Reply, Value};
 use crate::output::svg::{Plot, Series};
-use crate::output::{self, Cell, Format, Table, note};
-use crate::proc::affinity::Placement;
+use crate::output::{self, Cell, Format, Table, print_note};
+use crate::proc::affinity::CorePlacement;
 use crate::proc::{Server, ServerSpec};
 use crate::stats::median;
 
 const KEYS: usize = 100_000;
 const VALUE: &[u8] = &[b'v'; 64];
-const PIPELINE: usize = 16;
+const PIPELINE_DEPTH: usize = 16;
 const CONNECTIONS: usize = 48;
 /// Each connection repeats this many different pipelines.
-const BATCHES: usize = 128;
-const FORMING_TIMEOUT: Duration = Duration::from_secs(300);
+const PIPELINES_PER_CONNECTION: usize = 128;
+const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait after a round, so that the replicas finish its work.
 const REPLICA_DRAIN_TIME: Duration = Duration::from_millis(50);
 
 /// The run with a hot key: its nodes, its clients, and the percentage of the reads that ask for that key.
-const HOT: (usize, usize, usize) = (6, 200, 90);
+const HOT_KEY_NODES_CLIENTS_PERCENT: (usize, usize, usize) = (6, 200, 90);
 
 /// Arguments of `scale`.
 #[derive(Debug, Clone, Args)]
@@ -93,30 +93,31 @@ pub fn run(args: &ScaleArgs) -> Result<()> {
     ];
     let columns: Vec<&str> = ["owners"].into_iter().chain(CASES).chain(["idle, % of a core per node"]).collect();
     let mut table =
-        Table::new(format!("processor time of all processes, µs a request, pipelines of {PIPELINE}"), &columns);
+        Table::new(format!("processor time of all processes, µs a request, pipelines of {PIPELINE_DEPTH}"), &columns);
     let mut series = CASES.map(|label| Series { label: label.to_owned(), points: Vec::new() });
     for &count in &args.nodes {
-        note(&format!("{count} owners"));
-        let ours = rondache(args, count)?;
+        print_note(&format!("{count} owners"));
+        let ours = start_rondache_cluster(args, count)?;
         let idle = ours
-            .spent_ns(|| {
+            .cpu_ns_during(|| {
                 std::thread::sleep(Duration::from_secs(2));
                 Ok(())
             })?
             .iter()
             .sum::<u64>();
-        let theirs = (count <= args.valkey_max).then(|| valkey(args, count)).transpose()?;
+        let theirs = (count <= args.valkey_max).then(|| start_valkey_cluster(args, count)).transpose()?;
         let entry = vec![ours.servers[0].addr; SLOTS.into()];
         let routes =
             [(&ours, &ours.owners), (&ours, &entry)].into_iter().chain(theirs.iter().map(|it| (it, &it.owners)));
         let mut cases = Vec::new();
         for ((cluster, routes), is_set) in routes.flat_map(|route| [(route, true), (route, false)]) {
-            cases.push((cluster, Load::routed(routes, is_set)?, Vec::new()));
+            cases.push((cluster, Load::routed_by_slot(routes, is_set)?, Vec::new()));
         }
         for _ in 0..args.rounds {
             for (cluster, load, times) in &mut cases {
                 let mut done = 0;
-                let spent = cluster.spent_ns(|| load.run(args.requests, args.in_turn).map(|count| done = count))?;
+                let spent =
+                    cluster.cpu_ns_during(|| load.run(args.requests, args.in_turn).map(|count| done = count))?;
                 times.push(spent.iter().sum::<u64>() as f64 / 1000.0 / done as f64);
             }
         }
@@ -127,40 +128,41 @@ pub fn run(args: &ScaleArgs) -> Result<()> {
             row.push(time.map_or("".into(), |time| Cell::Number(time, 2)));
         }
         row.push(Cell::Number(idle as f64 / 2e7 / count as f64, 2));
-        table.row(row);
+        table.push_row(row);
     }
     if let Some(path) = &args.svg {
         let plot = Plot {
             title: "Processor time of a request, in all processes together".to_owned(),
-            subtitle: format!("one replica, one thread per process, pipelines of {PIPELINE}, all on one machine"),
+            subtitle: format!("one replica, one thread per process, pipelines of {PIPELINE_DEPTH}, all on one machine"),
             x_label: "owners".to_owned(),
             y_label: "µs".to_owned(),
             series: series.into_iter().filter(|series| !series.label.starts_with("plain")).collect(),
         };
         std::fs::write(path, plot.to_svg()).context(|| format!("writing {}", path.display()))?;
     }
-    output::print(&[table, hot_key(args)?], args.output)
+    output::print(&[table, measure_hot_key(args)?], args.output)
 }
 
-fn hot_key(args: &ScaleArgs) -> Result<Table> {
-    let (count, clients, percent) = HOT;
+fn measure_hot_key(args: &ScaleArgs) -> Result<Table> {
+    let (count, clients, percent) = HOT_KEY_NODES_CLIENTS_PERCENT;
     let title = format!("{percent} % of the reads on one key, {clients} plain clients at {count} nodes");
     let mut table = Table::new(title, &["pipeline", "owner, µs a request", "each other node", "ratio"]);
-    let (cluster, mut rng) = (rondache(args, count)?, fastrand::Rng::with_seed(1));
-    Load::routed(&cluster.owners, true)?.run(KEYS, false)?;
+    let (cluster, mut rng) = (start_rondache_cluster(args, count)?, fastrand::Rng::with_seed(1));
+    Load::routed_by_slot(&cluster.owners, true)?.run(KEYS, false)?;
     cluster.servers[0].client()?.call_ok(&["SET", "hot", &"v".repeat(1000)])?;
     let port = cluster.owners[usize::from(slot_of(b"hot"))].port().to_string();
     let is_owner = |server: &Server| redirect_addr(server).is_ok_and(|addr| addr.port().to_string() == port);
     let owner = cluster.servers.iter().position(is_owner).unwrap_or(0);
-    for depth in [1, PIPELINE] {
-        let mut key = || if rng.usize(..100) < percent { "hot".to_owned() } else { name(rng.usize(..KEYS)) };
-        let connect = |server: &Server| Ok((server.client()?, batches(depth, false, &mut key)));
+    for depth in [1, PIPELINE_DEPTH] {
+        let mut key = || if rng.usize(..100) < percent { "hot".to_owned() } else { key_name(rng.usize(..KEYS)) };
+        let connect = |server: &Server| Ok((server.client()?, encode_pipelines(depth, false, &mut key)));
         let connections = cluster.servers.iter().cycle().take(clients).map(connect).collect::<Result<_>>()?;
         let (mut load, mut done) = (Load { connections, depth }, 0);
-        let spent = cluster.spent_ns(|| load.run(args.requests * depth.isqrt(), false).map(|count| done = count))?;
+        let spent =
+            cluster.cpu_ns_during(|| load.run(args.requests * depth.isqrt(), false).map(|count| done = count))?;
         let own = spent[owner] as f64 / 1000.0 / done as f64;
         let other = (spent.iter().sum::<u64>() - spent[owner]) as f64 / 1000.0 / done as f64 / (count - 1) as f64;
-        table.row(vec![
+        table.push_row(vec![
             (depth as u64).into(),
             Cell::Number(own, 2),
             Cell::Number(other, 2),
@@ -170,11 +172,11 @@ fn hot_key(args: &ScaleArgs) -> Result<Table> {
     Ok(table)
 }
 
-fn name(number: usize) -> String {
+fn key_name(number: usize) -> String {
     format!("key:{number:012}")
 }
 
-fn batches(depth: usize, is_set: bool, mut key: impl FnMut() -> String) -> Vec<Vec<u8>> {
+fn encode_pipelines(depth: usize, is_set: bool, mut key: impl FnMut() -> String) -> Vec<Vec<u8>> {
     let batch = |_| {
         let mut out = Vec::new();
         for key in std::iter::repeat_with(&mut key).take(depth) {
@@ -183,23 +185,26 @@ fn batches(depth: usize, is_set: bool, mut key: impl FnMut() -> String) -> Vec<V
         }
         out
     };
-    (0..BATCHES).map(batch).collect()
+    (0..PIPELINES_PER_CONNECTION).map(batch).collect()
 }
 
 impl Load {
     /// Builds a load that sends each key to the address of its slot. The same routes give the same keys, so GETs find
     /// the keys that the SETs wrote.
-    fn routed(routes: &[SocketAddr], is_set: bool) -> Result<Self> {
+    fn routed_by_slot(routes: &[SocketAddr], is_set: bool) -> Result<Self> {
         let mut keys = std::collections::BTreeMap::<SocketAddr, Vec<String>>::new();
         (0..KEYS)
-            .map(name)
+            .map(key_name)
             .for_each(|key| keys.entry(routes[usize::from(slot_of(key.as_bytes()))]).or_default().push(key));
         let mut rng = fastrand::Rng::with_seed(1);
         let connect = |(addr, keys): (&SocketAddr, &Vec<String>)| {
-            Ok((Client::connect(*addr)?, batches(PIPELINE, is_set, || keys[rng.usize(..keys.len())].clone())))
+            Ok((
+                Client::connect(*addr)?,
+                encode_pipelines(PIPELINE_DEPTH, is_set, || keys[rng.usize(..keys.len())].clone()),
+            ))
         };
         let connections = keys.iter().cycle().take(CONNECTIONS.next_multiple_of(keys.len())).map(connect);
-        Ok(Self { connections: connections.collect::<Result<_>>()?, depth: PIPELINE })
+        Ok(Self { connections: connections.collect::<Result<_>>()?, depth: PIPELINE_DEPTH })
     }
 
     /// Each connection sends its next pipeline when it has the replies to the last. With `in_turn`, it also waits for
@@ -209,7 +214,7 @@ impl Load {
         for turn in usize::from(in_turn)..=turns {
             for (client, batches) in &mut self.connections {
                 if in_turn {
-                    client.send(&batches[turn % BATCHES])?;
+                    client.send(&batches[turn % PIPELINES_PER_CONNECTION])?;
                 }
                 client.receive(if turn > 0 { self.depth } else { 0 }, |reply| {
                     if let Reply::Error(line) = reply {
@@ -217,7 +222,7 @@ impl Load {
                     }
                 })?;
                 if !in_turn && turn < turns {
-                    client.send(&batches[turn % BATCHES])?;
+                    client.send(&batches[turn % PIPELINES_PER_CONNECTION])?;
                 }
             }
         }
@@ -228,7 +233,7 @@ impl Load {
 
 impl Cluster {
     /// The processor time of each process during `work`.
-    fn spent_ns(&self, work: impl FnOnce() -> Result<()>) -> Result<Vec<u64>> {
+    fn cpu_ns_during(&self, work: impl FnOnce() -> Result<()>) -> Result<Vec<u64>> {
         let before: Vec<u64> = self.servers.iter().map(Server::cpu_ns).collect::<Result<_>>()?;
         work()?;
         std::thread::sleep(REPLICA_DRAIN_TIME);
@@ -253,12 +258,12 @@ impl Cluster {
 }
 
 /// Waits until the reply of each server to a command contains all of these texts.
-fn wait_for(servers: &[Server], command: &[&str], texts: &[&str]) -> Result<()> {
+fn wait_until_replies_contain(servers: &[Server], command: &[&str], texts: &[&str]) -> Result<()> {
     let began = Instant::now();
     for server in servers {
         let mut client = server.client()?;
         while !client.call(command).map(|reply| texts.iter().all(|text| reply.to_text().contains(text)))? {
-            if began.elapsed() > FORMING_TIMEOUT {
+            if began.elapsed() > CLUSTER_FORM_TIMEOUT {
                 return Err(BenchError::Server {
                     name: server.spec.name.clone(),
                     reason: format!("never said {texts:?}"),
@@ -273,19 +278,19 @@ fn wait_for(servers: &[Server], command: &[&str], texts: &[&str]) -> Result<()> 
 /// Finds a free port below the ephemeral range. An ephemeral port could be taken by one of the many links between nodes
 /// before the server listens.
 fn free_address() -> Result<SocketAddr> {
-    static NEXT: AtomicU16 = AtomicU16::new(5000);
-    let mut candidates = (0..1000).map(|_| SocketAddr::from((Ipv4Addr::LOCALHOST, NEXT.fetch_add(1, Relaxed))));
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(5000);
+    let mut candidates = (0..1000).map(|_| SocketAddr::from((Ipv4Addr::LOCALHOST, NEXT_PORT.fetch_add(1, Relaxed))));
     candidates.find(|addr| TcpListener::bind(addr).is_ok()).ok_or_else(|| BenchError::Usage("no free port".to_owned()))
 }
 
-fn start(name: &str, program: &std::path::Path, arguments: &str) -> Result<Server> {
+fn start_server(name: &str, program: &std::path::Path, arguments: &str) -> Result<Server> {
     let arguments = arguments.split_whitespace().map(str::to_owned).collect();
-    Server::start_at(&ServerSpec::new(name, program.to_owned(), arguments), &Placement::unpinned(), free_address()?)
+    Server::start_at(&ServerSpec::new(name, program.to_owned(), arguments), &CorePlacement::unpinned(), free_address()?)
 }
 
 /// A new folder for the files of a cluster. With the files of an earlier run, the cluster would wait for its former
 /// members.
-fn folder(name: &str) -> Result<PathBuf> {
+fn create_cluster_dir(name: &str) -> Result<PathBuf> {
     let folder = std::env::temp_dir().join(format!("rondache-bench-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&folder).context(|| format!("making {}", folder.display()))?;
     Ok(folder)
@@ -298,27 +303,31 @@ fn redirect_addr(server: &Server) -> Result<SocketAddr> {
     Ok(reply.last().and_then(|addr| addr.to_text().parse().ok()).unwrap_or(server.addr))
 }
 
-fn rondache(args: &ScaleArgs, count: usize) -> Result<Cluster> {
+fn start_rondache_cluster(args: &ScaleArgs, count: usize) -> Result<Cluster> {
     let bus = free_address()?;
-    let folder = folder(&bus.port().to_string())?;
+    let folder = create_cluster_dir(&bus.port().to_string())?;
     let mut servers =
-        vec![start("rondache", &args.rondache, &format!("--bus-listen {bus} --dir {}", folder.display()))?];
+        vec![start_server("rondache", &args.rondache, &format!("--bus-listen {bus} --dir {}", folder.display()))?];
     for _ in 1..count {
-        servers.push(start("rondache", &args.rondache, &format!("--join {}@{}", servers[0].addr, bus.port()))?);
+        servers.push(start_server("rondache", &args.rondache, &format!("--join {}@{}", servers[0].addr, bus.port()))?);
     }
-    wait_for(&servers, &["INFO", "cluster"], &["cluster_settled:1", &format!("cluster_members_alive:{count}\r")])?;
+    wait_until_replies_contain(
+        &servers,
+        &["INFO", "cluster"],
+        &["cluster_settled:1", &format!("cluster_members_alive:{count}\r")],
+    )?;
     let addr = redirect_addr(&servers[0])?;
     Cluster::new(servers, addr)
 }
 
-fn valkey(args: &ScaleArgs, count: usize) -> Result<Cluster> {
+fn start_valkey_cluster(args: &ScaleArgs, count: usize) -> Result<Cluster> {
     let (mut servers, first_bus) = (Vec::<Server>::new(), free_address()?.port());
-    let folder = folder(&format!("valkey-{count}"))?;
+    let folder = create_cluster_dir(&format!("valkey-{count}"))?;
     for at in 0..2 * count {
         let (bus, dir) = (if at == 0 { first_bus } else { free_address()?.port() }, folder.display());
         let files = format!("--dir {dir} --cluster-config-file {at}.conf --dbfilename {at}.rdb");
         let line = format!("--cluster-enabled yes --cluster-port {bus} --repl-diskless-sync-delay 0 {files}");
-        servers.push(start("valkey", &args.valkey, &line)?);
+        servers.push(start_server("valkey", &args.valkey, &line)?);
         let (mut client, bound) = (servers[at].client()?, |at: usize| usize::from(SLOTS) * at / count);
         if at < count {
             client.call_ok(&["CLUSTER", "ADDSLOTSRANGE", &bound(at).to_string(), &(bound(at + 1) - 1).to_string()])?;
@@ -333,10 +342,10 @@ fn valkey(args: &ScaleArgs, count: usize) -> Result<Cluster> {
     }
     for (owner, replica) in servers[..count].iter().zip(servers[count..].chunks(1)) {
         let id = owner.client()?.call_ok(&["CLUSTER", "MYID"])?.to_text();
-        wait_for(replica, &["CLUSTER", "REPLICATE", &id], &["OK"])?;
+        wait_until_replies_contain(replica, &["CLUSTER", "REPLICATE", &id], &["OK"])?;
     }
-    wait_for(&servers[count..], &["INFO", "replication"], &["master_link_status:up"])?;
-    wait_for(&servers, &["CLUSTER", "INFO"], &["cluster_state:ok"])?;
+    wait_until_replies_contain(&servers[count..], &["INFO", "replication"], &["master_link_status:up"])?;
+    wait_until_replies_contain(&servers, &["CLUSTER", "INFO"], &["cluster_state:ok"])?;
     let addr = servers[0].addr;
     Cluster::new(servers, addr)
 }

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::error::{BenchError, Result};
-use crate::output::note;
+use crate::output::print_note;
 use crate::proc::ServerSpec;
-use crate::proc::affinity::Placement;
+use crate::proc::affinity::CorePlacement;
 use crate::proc::server::Dialect;
 
 /// The name of this project's server in reports.
-pub const OWN_NAME: &str = "rondache";
+pub const RONDACHE_NAME: &str = "rondache";
 
 /// Options that name servers.
 #[derive(Debug, Clone, Args)]
@@ -42,7 +42,7 @@ impl ServerArgs {
     ///
     /// # Errors
     /// [`BenchError::Usage`] when this project's server is not built, names clash or nothing is left.
-    pub fn choose(&self) -> Result<Vec<ServerSpec>> {
+    pub fn selected_servers(&self) -> Result<Vec<ServerSpec>> {
         let mut servers = Vec::new();
         if !self.no_rondache {
             if !self.rondache.is_file() {
@@ -52,11 +52,11 @@ impl ServerArgs {
                     self.rondache.display()
                 )));
             }
-            servers.push(ServerSpec::new(OWN_NAME, self.rondache.clone(), Vec::new()));
+            servers.push(ServerSpec::new(RONDACHE_NAME, self.rondache.clone(), Vec::new()));
         }
         servers.extend(self.servers.iter().cloned());
         if !self.no_path {
-            for found in ServerSpec::on_path() {
+            for found in ServerSpec::find_on_path() {
                 if servers.iter().all(|server| server.name != found.name) {
                     servers.push(found);
                 }
@@ -77,21 +77,21 @@ impl ServerArgs {
     ///
     /// # Errors
     /// When the allowed cores cannot be read.
-    pub fn placement(&self) -> Result<Placement> {
-        let default = Placement::one_core_each()?;
-        let placement = Placement {
+    pub fn core_placement(&self) -> Result<CorePlacement> {
+        let default = CorePlacement::one_core_each()?;
+        let placement = CorePlacement {
             server: self.server_cores.clone().unwrap_or(default.server),
             generator: self.generator_cores.clone().unwrap_or(default.generator),
         };
         if placement.server == placement.generator {
-            note("servers and the generator share their cores: latencies include waiting for each other");
+            print_note("servers and the generator share their cores: latencies include waiting for each other");
         }
         Ok(placement)
     }
 }
 
 /// Adds the arguments that limit a server's memory. `None` for a server of unknown dialect.
-pub fn memory_limit(spec: &ServerSpec, bytes: u64, policy: Option<&str>) -> Option<ServerSpec> {
+pub fn with_memory_limit(spec: &ServerSpec, bytes: u64, policy: Option<&str>) -> Option<ServerSpec> {
     let mut arguments = vec!["--maxmemory".to_owned(), bytes.to_string()];
     if let Some(policy) = policy {
         arguments.extend(["--maxmemory-policy".to_owned(), policy.to_owned()]);
@@ -142,6 +142,6 @@ mod tests {
     #[test]
     fn server_of_unknown_dialect_gets_no_memory_limit() {
         let spec: ServerSpec = "x=y --port {port}".parse().expect("well formed");
-        assert!(memory_limit(&spec, 1, None).is_none());
+        assert!(with_memory_limit(&spec, 1, None).is_none());
     }
 }

@@ -17,7 +17,7 @@ use rustix::net::{RecvFlags, recv};
 use crate::error::{BenchError, Context, Result};
 use crate::load::Workload;
 use crate::load::outcome::Outcome;
-use crate::load::schedule::{Schedule, Stop};
+use crate::load::schedule::{Schedule, StopCondition};
 use crate::net::encode::push_request;
 use crate::net::{Reply, ReplySkipper, Value};
 
@@ -25,14 +25,14 @@ use crate::net::{Reply, ReplySkipper, Value};
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The rest of a long string is discarded in the kernel, at most this much at once.
 const DISCARD_BYTES_MAX: usize = 8 << 20;
-/// A shorter rest is read, because discarding costs a system call of its own.
+/// If fewer bytes of a string remain, they are read normally, because discarding costs a system call of its own.
 const DISCARD_BYTES_MIN: usize = 4 << 10;
 /// Requests that may be outstanding on one connection of an open loop. Further ones are sent late, and count as late.
-const OPEN_OUTSTANDING_MAX: u64 = 1024;
+const OPEN_LOOP_OUTSTANDING_MAX: u64 = 1024;
 /// A server that sends nothing for this long counts as stalled.
-const STALL_LIMIT: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Epoll's timer is too coarse below this, so shorter waits of an open loop spin.
-const SPIN_BELOW: Duration = Duration::from_millis(2);
+const SPIN_WAIT_THRESHOLD: Duration = Duration::from_millis(2);
 const PROGRESS_EVERY_NS: u64 = 100_000_000;
 
 /// How a load is run.
@@ -45,7 +45,7 @@ pub struct LoadPlan {
     /// Requests in a batch of the closed loop.
     pub pipeline: u64,
     /// When to end.
-    pub stop: Stop,
+    pub stop: StopCondition,
     /// Requests per second of an open loop.
     pub rate: Option<f64>,
     /// Send `HELLO 3` first.
@@ -96,7 +96,7 @@ impl Engine {
         }
         let mut engine = Engine::connect(plan)?;
         engine.start = Instant::now();
-        engine.drive(workload, on_progress)?;
+        engine.run_event_loop(workload, on_progress)?;
         engine.outcome.elapsed = engine.start.elapsed();
         Ok(engine.outcome)
     }
@@ -129,18 +129,18 @@ impl Engine {
         self.start.elapsed().as_nanos() as u64
     }
 
-    fn drive(&mut self, workload: &mut impl Workload, mut on_progress: impl FnMut(u64)) -> Result<()> {
+    fn run_event_loop(&mut self, workload: &mut impl Workload, mut on_progress: impl FnMut(u64)) -> Result<()> {
         let mut events = Events::with_capacity(1024);
         let mut heard_ns = 0;
         let mut progress_ns = PROGRESS_EVERY_NS;
-        if !self.schedule.is_open() {
+        if !self.schedule.is_open_loop() {
             for index in 0..self.connections.len() {
                 self.issue_batch(index, workload)?;
             }
         }
         loop {
-            if self.schedule.is_open() {
-                self.issue_due(workload)?;
+            if self.schedule.is_open_loop() {
+                self.issue_due_requests(workload)?;
             }
             let next_due_ns = self.schedule.next_due_ns();
             if self.outstanding == 0 && next_due_ns.is_none() {
@@ -157,7 +157,7 @@ impl Engine {
                 if event.is_readable() || event.is_read_closed() || event.is_error() {
                     self.read(index)?;
                     heard_ns = self.now_ns();
-                    if self.connections[index].outstanding == 0 && !self.schedule.is_open() {
+                    if self.connections[index].outstanding == 0 && !self.schedule.is_open_loop() {
                         self.issue_batch(index, workload)?;
                     }
                 }
@@ -170,10 +170,10 @@ impl Engine {
             if self.outstanding == 0 {
                 heard_ns = now_ns;
             }
-            if now_ns.saturating_sub(heard_ns) > STALL_LIMIT.as_nanos() as u64 {
+            if now_ns.saturating_sub(heard_ns) > STALL_TIMEOUT.as_nanos() as u64 {
                 return Err(BenchError::Stalled {
                     addr: self.plan.addr,
-                    seconds: STALL_LIMIT.as_secs(),
+                    seconds: STALL_TIMEOUT.as_secs(),
                     outstanding: self.outstanding,
                 });
             }
@@ -185,7 +185,7 @@ impl Engine {
             None => Duration::from_millis(500),
             Some(due_ns) => {
                 let wait = Duration::from_nanos(due_ns.saturating_sub(self.now_ns()));
-                wait.saturating_sub(SPIN_BELOW).min(Duration::from_millis(500))
+                wait.saturating_sub(SPIN_WAIT_THRESHOLD).min(Duration::from_millis(500))
             }
         }
     }
@@ -193,7 +193,7 @@ impl Engine {
     /// Sends the next batch of a closed loop.
     fn issue_batch(&mut self, index: usize, workload: &mut impl Workload) -> Result<()> {
         let now_ns = self.now_ns();
-        let count = self.schedule.take(self.plan.pipeline, now_ns);
+        let count = self.schedule.take_requests(self.plan.pipeline, now_ns);
         if count == 0 {
             return Ok(());
         }
@@ -206,14 +206,14 @@ impl Engine {
     }
 
     /// Sends every request of an open loop whose time has come.
-    fn issue_due(&mut self, workload: &mut impl Workload) -> Result<()> {
+    fn issue_due_requests(&mut self, workload: &mut impl Workload) -> Result<()> {
         let now_ns = self.now_ns();
         let mut skipped = 0;
         while let Some(due_ns) = self.schedule.next_due_ns().filter(|&due_ns| due_ns <= now_ns) {
             let index = self.turn;
             self.turn = (self.turn + 1) % self.connections.len();
             let connection = &mut self.connections[index];
-            if connection.outstanding >= OPEN_OUTSTANDING_MAX {
+            if connection.outstanding >= OPEN_LOOP_OUTSTANDING_MAX {
                 skipped += 1;
                 if skipped == self.connections.len() {
                     break;
@@ -256,7 +256,7 @@ impl Engine {
     fn read(&mut self, index: usize) -> Result<()> {
         loop {
             let connection = &mut self.connections[index];
-            let skippable = connection.skipper.skippable().min(DISCARD_BYTES_MAX);
+            let skippable = connection.skipper.skippable_bytes().min(DISCARD_BYTES_MAX);
             if skippable >= DISCARD_BYTES_MIN {
                 match recv(&connection.stream, &mut self.discarded[..skippable], RecvFlags::TRUNC) {
                     // The read below detects the end of the connection.
@@ -282,7 +282,7 @@ impl Engine {
                 }
                 Ok(n) => {
                     self.outcome.bytes_in += n as u64;
-                    self.digest(index, n)?;
+                    self.count_replies(index, n)?;
                     // A short read means that the socket is drained. Edge-triggered epoll reports any further data.
                     if n < self.buffer.len() {
                         return Ok(());
@@ -299,7 +299,7 @@ impl Engine {
     }
 
     /// Counts the replies in the first `n` bytes of the buffer and records their latencies.
-    fn digest(&mut self, index: usize, n: usize) -> Result<()> {
+    fn count_replies(&mut self, index: usize, n: usize) -> Result<()> {
         let now_ns = self.now_ns();
         let connection = &mut self.connections[index];
         let outcome = &mut self.outcome;
@@ -341,8 +341,8 @@ impl Connection {
             self.out.extend_from_slice(&body);
         }
         workload.encode(&mut self.out);
-        self.body = workload.take_body();
-        workload.requests()
+        self.body = workload.take_shared_body();
+        workload.last_request_count()
     }
 
     fn has_unsent(&self) -> bool {

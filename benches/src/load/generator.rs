@@ -7,11 +7,11 @@ use crate::load::Workload;
 use crate::load::distribution::{Distribution, DistributionKind};
 use crate::load::keys::KeyFormat;
 use crate::load::operation::{Mix, Operation};
-use crate::load::prepare::LIMITER_SHA;
+use crate::load::prepare::RATE_LIMITER_SHA;
 use crate::load::values::{SizeRange, SizeSpread, ValuePool};
-use crate::net::encode::{push_bulk, push_bulk_header, push_decimal, push_header, push_request};
+use crate::net::encode::{push_array_header, push_bulk, push_bulk_header, push_decimal, push_request};
 
-/// Values of at least this size, if all have the same size, are all the same bytes and are sent without copying them.
+/// With a fixed value size of at least this and no TTL, all SETs share one value, which is sent without copying.
 const SHARED_VALUE_BYTES_MIN: usize = 8 << 10;
 
 /// The settings of a generator.
@@ -76,7 +76,7 @@ impl Generator {
             keys: KeyFormat::new(config.key_size, config.keys)?,
             keyspace: config.keys.max(1),
             distribution: Distribution::new(config.distribution, config.keys),
-            shared_value: is_shared.then(|| [values.cut(max, &mut rng), b"\r\n"].concat().into()),
+            shared_value: is_shared.then(|| [values.random_slice(max, &mut rng), b"\r\n"].concat().into()),
             ends_in_shared_value: false,
             requests: 1,
             acknowledged: 0,
@@ -91,7 +91,7 @@ impl Generator {
     ///
     /// # Errors
     /// As [`Generator::new`].
-    pub fn fill(config: &GeneratorConfig) -> crate::Result<Self> {
+    pub fn for_filling(config: &GeneratorConfig) -> crate::Result<Self> {
         Self::new(&GeneratorConfig {
             distribution: DistributionKind::Sequential,
             mix: Mix::only(Operation::Set),
@@ -104,7 +104,7 @@ impl Generator {
         self.keys.push(n, out);
     }
 
-    fn push_keyed(&mut self, out: &mut Vec<u8>, head: &[u8]) {
+    fn push_head_and_key(&mut self, out: &mut Vec<u8>, head: &[u8]) {
         out.extend_from_slice(head);
         self.push_key(out);
     }
@@ -122,7 +122,7 @@ impl Generator {
             Some(_) => b"*5\r\n$3\r\nSET\r\n",
             None => b"*3\r\n$3\r\nSET\r\n",
         };
-        self.push_keyed(out, head);
+        self.push_head_and_key(out, head);
         if let Some(value) = &self.shared_value {
             push_bulk_header(out, value.len() - b"\r\n".len());
             self.ends_in_shared_value = true;
@@ -134,7 +134,7 @@ impl Generator {
         }
     }
 
-    fn push_collection(&mut self, operation: Operation, out: &mut Vec<u8>) {
+    fn push_collection_request(&mut self, operation: Operation, out: &mut Vec<u8>) {
         match operation {
             Operation::Lpush => {
                 out.extend_from_slice(b"*3\r\n$5\r\nLPUSH\r\n$6\r\nmylist\r\n");
@@ -181,7 +181,7 @@ impl Generator {
         }
     }
 
-    fn push_consume(&mut self, out: &mut Vec<u8>) {
+    fn push_xreadgroup_and_xack(&mut self, out: &mut Vec<u8>) {
         self.acknowledged += 1;
         push_request(out, &[b"XREADGROUP", b"GROUP", b"g", b"c", b"COUNT", b"1", b"STREAMS", b"myqueue", b">"]);
         push_request(out, &[b"XACK", b"myqueue", b"g", self.acknowledged.to_string().as_bytes()]);
@@ -200,8 +200,8 @@ impl Generator {
         self.requests = u64::from(sets) + 2;
     }
 
-    fn push_many(&mut self, n: u32, with_values: bool, out: &mut Vec<u8>) {
-        push_header(out, 1 + n as usize * if with_values { 2 } else { 1 });
+    fn push_mget_or_mset(&mut self, n: u32, with_values: bool, out: &mut Vec<u8>) {
+        push_array_header(out, 1 + n as usize * if with_values { 2 } else { 1 });
         out.extend_from_slice(if with_values { b"$4\r\nMSET\r\n" } else { b"$4\r\nMGET\r\n" });
         for _ in 0..n {
             self.push_key(out);
@@ -216,7 +216,7 @@ impl Workload for Generator {
     fn encode(&mut self, out: &mut Vec<u8>) {
         self.requests = 1;
         match self.mix.draw(&mut self.rng) {
-            Operation::Get => self.push_keyed(out, b"*2\r\n$3\r\nGET\r\n"),
+            Operation::Get => self.push_head_and_key(out, b"*2\r\n$3\r\nGET\r\n"),
             Operation::Set => self.push_set(out),
             Operation::Ping => out.extend_from_slice(b"*1\r\n$4\r\nPING\r\n"),
             Operation::Incr => {
@@ -225,33 +225,33 @@ impl Workload for Generator {
                 push_padded(out, n, 12);
                 out.extend_from_slice(b"\r\n");
             }
-            Operation::Del => self.push_keyed(out, b"*2\r\n$3\r\nDEL\r\n"),
-            Operation::Exists => self.push_keyed(out, b"*2\r\n$6\r\nEXISTS\r\n"),
+            Operation::Del => self.push_head_and_key(out, b"*2\r\n$3\r\nDEL\r\n"),
+            Operation::Exists => self.push_head_and_key(out, b"*2\r\n$6\r\nEXISTS\r\n"),
             Operation::Expire => {
-                self.push_keyed(out, b"*3\r\n$6\r\nEXPIRE\r\n");
+                self.push_head_and_key(out, b"*3\r\n$6\r\nEXPIRE\r\n");
                 out.extend_from_slice(b"$3\r\n100\r\n");
             }
-            Operation::Mget(n) => self.push_many(n, false, out),
-            Operation::Mset(n) => self.push_many(n, true, out),
+            Operation::Mget(n) => self.push_mget_or_mset(n, false, out),
+            Operation::Mset(n) => self.push_mget_or_mset(n, true, out),
             Operation::Xadd => push_xadd(out, b"mystream", b"*"),
             Operation::Xrange(n) => {
                 push_request(out, &[b"XRANGE", b"myqueue", b"-", b"+", b"COUNT", n.to_string().as_bytes()])
             }
-            Operation::Consume => self.push_consume(out),
+            Operation::Consume => self.push_xreadgroup_and_xack(out),
             Operation::Limiter => {
                 let key = format!("limit:{}", self.distribution.draw(&mut self.rng));
-                push_request(out, &[b"EVALSHA", LIMITER_SHA, b"1", key.as_bytes(), b"3600"]);
+                push_request(out, &[b"EVALSHA", RATE_LIMITER_SHA, b"1", key.as_bytes(), b"3600"]);
             }
             Operation::Multi(n) => self.push_transaction(n, out),
-            other => self.push_collection(other, out),
+            other => self.push_collection_request(other, out),
         }
     }
 
-    fn requests(&self) -> u64 {
+    fn last_request_count(&self) -> u64 {
         self.requests
     }
 
-    fn take_body(&mut self) -> Option<Arc<[u8]>> {
+    fn take_shared_body(&mut self) -> Option<Arc<[u8]>> {
         if std::mem::take(&mut self.ends_in_shared_value) { self.shared_value.clone() } else { None }
     }
 }
@@ -297,7 +297,7 @@ mod tests {
         }
     }
 
-    fn one(config: &GeneratorConfig) -> Vec<u8> {
+    fn first_request(config: &GeneratorConfig) -> Vec<u8> {
         let mut out = Vec::new();
         Generator::new(config).expect("fits").encode(&mut out);
         out
@@ -328,7 +328,7 @@ mod tests {
             "mget10",
             "mset10",
         ] {
-            let bytes = one(&config(name));
+            let bytes = first_request(&config(name));
             let mut rest = &bytes[..];
             let value = crate::net::read_value(&mut rest).expect("a RESP array");
             assert!(rest.is_empty(), "{name}");
@@ -342,7 +342,7 @@ mod tests {
     fn a_ttl_becomes_an_ex_argument() {
         let mut with_ttl = config("set");
         with_ttl.ttl = Some(Duration::from_secs(30));
-        let bytes = one(&with_ttl);
+        let bytes = first_request(&with_ttl);
         assert!(bytes.ends_with(b"$2\r\nEX\r\n$2\r\n30\r\n"));
     }
 
@@ -353,15 +353,15 @@ mod tests {
         let mut generator = Generator::new(&config).expect("fits");
         let mut out = Vec::new();
         generator.encode(&mut out);
-        out.extend_from_slice(&generator.take_body().expect("a body"));
-        assert!(generator.take_body().is_none());
+        out.extend_from_slice(&generator.take_shared_body().expect("a body"));
+        assert!(generator.take_shared_body().is_none());
         let Ok(Value::Array(arguments)) = crate::net::read_value(&mut &out[..]) else { panic!("no array") };
         assert!(matches!(&arguments[2], Value::Bulk(value) if value.len() == 20_000));
     }
 
     #[test]
     fn fill_sets_every_key_once() {
-        let mut fill = Generator::fill(&config("get")).expect("fits");
+        let mut fill = Generator::for_filling(&config("get")).expect("fits");
         let mut seen = std::collections::HashSet::new();
         for _ in 0..100 {
             let mut out = Vec::new();

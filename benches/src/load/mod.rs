@@ -26,13 +26,13 @@ pub trait Workload {
     fn encode(&mut self, out: &mut Vec<u8>);
 
     /// The number of requests that the last call of `encode` appended. A transaction consists of several.
-    fn requests(&self) -> u64 {
+    fn last_request_count(&self) -> u64 {
         1
     }
 
     /// The end of the request that was just encoded, if it is long and is sent without being copied: copying it for
     /// every request would make the generator the bottleneck.
-    fn take_body(&mut self) -> Option<Arc<[u8]>> {
+    fn take_shared_body(&mut self) -> Option<Arc<[u8]>> {
         None
     }
 }

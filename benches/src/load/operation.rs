@@ -61,7 +61,7 @@ pub enum Operation {
 }
 
 /// Largest number of elements in one operation.
-const COUNT_MAX: u32 = 10_000;
+const OPERATION_ELEMENTS_MAX: u32 = 10_000;
 
 impl FromStr for Operation {
     type Err = String;
@@ -73,8 +73,8 @@ impl FromStr for Operation {
         let counted = |make: fn(u32) -> Operation, default: u32| match count {
             "" => Ok(make(default)),
             _ => match count.parse::<u32>() {
-                Ok(n) if (1..=COUNT_MAX).contains(&n) => Ok(make(n)),
-                _ => Err(format!("{count} is no count between 1 and {COUNT_MAX}")),
+                Ok(n) if (1..=OPERATION_ELEMENTS_MAX).contains(&n) => Ok(make(n)),
+                _ => Err(format!("{count} is no count between 1 and {OPERATION_ELEMENTS_MAX}")),
             },
         };
         match name {
@@ -132,7 +132,7 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Only `operation`.
+    /// A mix that consists of `operation` alone.
     pub fn only(operation: Operation) -> Self {
         Self { choices: vec![(operation, 1)], total: 1 }
     }

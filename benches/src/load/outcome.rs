@@ -75,7 +75,7 @@ impl Outcome {
         self.requests as f64 / self.elapsed.as_secs_f64().max(1e-9)
     }
 
-    /// All error replies.
+    /// The total number of error replies.
     pub fn error_count(&self) -> u64 {
         self.errors.values().sum()
     }

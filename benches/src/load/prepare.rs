@@ -6,7 +6,7 @@ use crate::load::generator::{Generator, GeneratorConfig, push_xadd};
 use crate::load::operation::Mix;
 use crate::load::operation::Operation;
 use crate::load::outcome::Outcome;
-use crate::load::schedule::Stop;
+use crate::load::schedule::StopCondition;
 use crate::net::Client;
 use crate::net::encode::push_request;
 
@@ -16,22 +16,22 @@ pub const LIST_ELEMENTS: usize = 10_000;
 pub const QUEUE_ENTRIES: u64 = 200_000;
 /// Entries that are pending at the start. More than are ever in flight, so that every XACK finds its entry.
 const PENDING_ENTRIES: u64 = 10_000;
-const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], ARGV[1], 'NX') \
+const RATE_LIMITER_SCRIPT: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], ARGV[1], 'NX') \
     return {n, redis.call('PTTL', KEYS[1])}";
-pub(super) const LIMITER_SHA: &[u8] = b"98e5a2fe5f91cb789bc8ed12358439f0308b8aa7";
-const COLLECTIONS: [&str; 6] = ["mylist", "myhash", "myset", "myzset", "mystream", "myqueue"];
+pub(super) const RATE_LIMITER_SHA: &[u8] = b"98e5a2fe5f91cb789bc8ed12358439f0308b8aa7";
+const COLLECTION_KEYS: [&str; 6] = ["mylist", "myhash", "myset", "myzset", "mystream", "myqueue"];
 
 /// Bytes of values that a fill has in flight on a connection.
-const FILL_BYTES_MAX: u64 = 256 << 10;
+const FILL_IN_FLIGHT_BYTES_MAX: u64 = 256 << 10;
 
 /// SETs every key of the keyspace once.
 ///
 /// # Errors
 /// The load fails, or the server returns an error reply: a partly filled server would skew every figure.
 pub fn fill(plan: &LoadPlan, config: &GeneratorConfig, on_progress: impl FnMut(u64)) -> Result<Outcome> {
-    let pipeline = (FILL_BYTES_MAX / config.value_size.max.max(1) as u64).clamp(1, plan.pipeline.max(64));
-    let plan = LoadPlan { pipeline, stop: Stop::Requests(config.keys), rate: None, ..plan.clone() };
-    let outcome = Engine::run(&plan, &mut Generator::fill(config)?, on_progress)?;
+    let pipeline = (FILL_IN_FLIGHT_BYTES_MAX / config.value_size.max.max(1) as u64).clamp(1, plan.pipeline.max(64));
+    let plan = LoadPlan { pipeline, stop: StopCondition::Requests(config.keys), rate: None, ..plan.clone() };
+    let outcome = Engine::run(&plan, &mut Generator::for_filling(config)?, on_progress)?;
     if outcome.error_count() > 0 {
         return Err(BenchError::Refused { command: "SET while filling".to_owned(), reply: outcome.errors_text() });
     }
@@ -42,8 +42,8 @@ pub fn fill(plan: &LoadPlan, config: &GeneratorConfig, on_progress: impl FnMut(u
 ///
 /// # Errors
 /// [`BenchError::Refused`] when the server refuses a command, or the connection's error.
-pub fn collections(client: &mut Client, mix: &Mix, config: &GeneratorConfig) -> Result<()> {
-    for name in COLLECTIONS {
+pub fn reset_collections(client: &mut Client, mix: &Mix, config: &GeneratorConfig) -> Result<()> {
+    for name in COLLECTION_KEYS {
         client.call_ok(&["DEL", name])?;
     }
     if mix.operations().any(|operation| matches!(operation, Operation::Lrange(_))) {
@@ -62,7 +62,7 @@ pub fn collections(client: &mut Client, mix: &Mix, config: &GeneratorConfig) -> 
         fill_queue(client)?;
     }
     if mix.operations().any(|operation| operation == Operation::Limiter) {
-        client.call_ok(&["SCRIPT", "LOAD", LIMITER])?;
+        client.call_ok(&["SCRIPT", "LOAD", RATE_LIMITER_SCRIPT])?;
     }
     Ok(())
 }

@@ -84,7 +84,7 @@ impl ValuePool {
     }
 
     /// `size` bytes from a random place, at most the largest size of the range.
-    pub fn cut(&self, size: usize, rng: &mut fastrand::Rng) -> &[u8] {
+    pub fn random_slice(&self, size: usize, rng: &mut fastrand::Rng) -> &[u8] {
         let size = size.min(self.sizes.max);
         let start = rng.usize(..POOL_SLACK_BYTES);
         &self.bytes[start..start + size]
@@ -94,7 +94,7 @@ impl ValuePool {
     pub fn push(&self, rng: &mut fastrand::Rng, out: &mut Vec<u8>) {
         let size = self.draw_size(rng);
         push_bulk_header(out, size);
-        out.extend_from_slice(self.cut(size, rng));
+        out.extend_from_slice(self.random_slice(size, rng));
         out.extend_from_slice(b"\r\n");
     }
 }
@@ -119,7 +119,7 @@ mod tests {
             for _ in 0..10_000 {
                 let size = pool.draw_size(&mut rng);
                 assert!((10..=1000).contains(&size), "{size}");
-                assert_eq!(pool.cut(size, &mut rng).len(), size);
+                assert_eq!(pool.random_slice(size, &mut rng).len(), size);
             }
         }
     }

@@ -18,7 +18,7 @@ pub fn push_decimal(out: &mut Vec<u8>, mut n: u64) {
 }
 
 /// Appends a request's array header for `args` arguments.
-pub fn push_header(out: &mut Vec<u8>, args: usize) {
+pub fn push_array_header(out: &mut Vec<u8>, args: usize) {
     out.push(b'*');
     push_decimal(out, args as u64);
     out.extend_from_slice(b"\r\n");

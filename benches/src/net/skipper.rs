@@ -39,7 +39,7 @@ enum State {
     ErrorBody { left: u64 },
 }
 
-/// Follows one connection's replies across any split of the stream.
+/// Finds the ends of one connection's replies, however the stream is split into reads.
 #[derive(Debug)]
 pub struct ReplySkipper {
     state: State,
@@ -82,7 +82,7 @@ impl ReplySkipper {
                 }
                 State::ErrorBody { left } => {
                     let step = left.min((bytes.len() - at) as u64);
-                    self.keep_error(&bytes[at..at + step as usize]);
+                    self.append_error_text(&bytes[at..at + step as usize]);
                     at += step as usize;
                     self.state = State::ErrorBody { left: left - step };
                     if left == step {
@@ -99,7 +99,7 @@ impl ReplySkipper {
                 State::ErrorLine => {
                     let end = bytes[at..].iter().position(|&b| b == b'\n');
                     let stop = end.map_or(bytes.len(), |end| at + end);
-                    self.keep_error(&bytes[at..stop]);
+                    self.append_error_text(&bytes[at..stop]);
                     at = stop;
                     if end.is_some() {
                         at += 1;
@@ -107,13 +107,13 @@ impl ReplySkipper {
                     }
                 }
                 State::Type => {
-                    self.begin(bytes[at])?;
+                    self.begin_element(bytes[at])?;
                     at += 1;
                 }
                 State::Length { kind, value, negative } => {
                     let byte = bytes[at];
                     at += 1;
-                    self.length_byte(kind, value, negative, byte, &mut on_reply)?;
+                    self.parse_length_byte(kind, value, negative, byte, &mut on_reply)?;
                 }
             }
         }
@@ -122,21 +122,21 @@ impl ReplySkipper {
 
     /// How many of the next bytes belong to a bulk string that does not end with them. They need not be read: see
     /// [`ReplySkipper::skip`].
-    pub fn skippable(&self) -> usize {
+    pub fn skippable_bytes(&self) -> usize {
         match self.state {
             State::Body { left } => left.saturating_sub(1) as usize,
             _ => 0,
         }
     }
 
-    /// Skips `len` bytes that the caller discarded, at most as many as [`ReplySkipper::skippable`] returned.
+    /// Skips `len` bytes that the caller discarded, at most as many as [`ReplySkipper::skippable_bytes`] returned.
     pub fn skip(&mut self, len: usize) {
         if let State::Body { left } = &mut self.state {
             *left = left.saturating_sub(len as u64).max(1);
         }
     }
 
-    fn begin(&mut self, kind: u8) -> Result<()> {
+    fn begin_element(&mut self, kind: u8) -> Result<()> {
         if self.owed == 0 {
             self.owed = 1;
             self.null = false;
@@ -161,7 +161,7 @@ impl ReplySkipper {
         Ok(())
     }
 
-    fn length_byte(
+    fn parse_length_byte(
         &mut self,
         kind: u8,
         value: u64,
@@ -185,7 +185,7 @@ impl ReplySkipper {
                 self.null |= self.owed == 1;
                 self.element_done(on_reply);
             }
-            b'\n' => self.length_known(kind, value, on_reply),
+            b'\n' => self.on_length_parsed(kind, value, on_reply),
             other => {
                 return Err(BenchError::Protocol(format!("{:?} in a length", char::from(other))));
             }
@@ -193,7 +193,7 @@ impl ReplySkipper {
         Ok(())
     }
 
-    fn length_known(&mut self, kind: u8, value: u64, on_reply: &mut impl FnMut(Reply<'_>)) {
+    fn on_length_parsed(&mut self, kind: u8, value: u64, on_reply: &mut impl FnMut(Reply<'_>)) {
         match kind {
             b'$' | b'=' => self.state = State::Body { left: value + 2 },
             b'!' => {
@@ -222,7 +222,7 @@ impl ReplySkipper {
         }
     }
 
-    fn keep_error(&mut self, bytes: &[u8]) {
+    fn append_error_text(&mut self, bytes: &[u8]) {
         if self.failed {
             return;
         }
@@ -255,12 +255,12 @@ impl ReplySkipper {
 mod tests {
     use super::*;
 
-    const STREAM: &[u8] = b"+OK\r\n$5\r\nhel\r\n\r\n$-1\r\n*-1\r\n_\r\n:12\r\n-ERR no such thing\r\n\
+    const REPLIES_OF_ALL_KINDS: &[u8] = b"+OK\r\n$5\r\nhel\r\n\r\n$-1\r\n*-1\r\n_\r\n:12\r\n-ERR no such thing\r\n\
 *2\r\n*3\r\n:1\r\n$0\r\n\r\n$-1\r\n+x\r\n*0\r\n%1\r\n+a\r\n*1\r\n,1.5\r\n~0\r\n>2\r\n+message\r\n$1\r\nx\r\n\
 |1\r\n+ttl\r\n:9\r\n$2\r\nab\r\n!9\r\nBOOM text\r\n=7\r\ntxt:abc\r\n#t\r\n(123\r\n\
 *2\r\n-WRONGTYPE a\r\n-ERR b\r\n";
 
-    fn kinds(chunks: &[&[u8]]) -> Vec<String> {
+    fn reply_kinds(chunks: &[&[u8]]) -> Vec<String> {
         let mut skipper = ReplySkipper::new();
         let mut seen = Vec::new();
         for chunk in chunks {
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_reply_counts_once_and_pushes_count_never() {
-        let seen = kinds(&[STREAM]);
+        let seen = reply_kinds(&[REPLIES_OF_ALL_KINDS]);
         let expected = [
             "value",
             "value",
@@ -304,17 +304,17 @@ mod tests {
 
     #[test]
     fn any_split_in_two_gives_the_same_replies() {
-        let whole = kinds(&[STREAM]);
-        for cut in 0..=STREAM.len() {
-            let (a, b) = STREAM.split_at(cut);
-            assert_eq!(kinds(&[a, b]), whole, "cut at {cut}");
+        let whole = reply_kinds(&[REPLIES_OF_ALL_KINDS]);
+        for cut in 0..=REPLIES_OF_ALL_KINDS.len() {
+            let (a, b) = REPLIES_OF_ALL_KINDS.split_at(cut);
+            assert_eq!(reply_kinds(&[a, b]), whole, "cut at {cut}");
         }
     }
 
     #[test]
     fn single_bytes_give_the_same_replies() {
-        let bytes: Vec<&[u8]> = STREAM.chunks(1).collect();
-        assert_eq!(kinds(&bytes), kinds(&[STREAM]));
+        let bytes: Vec<&[u8]> = REPLIES_OF_ALL_KINDS.chunks(1).collect();
+        assert_eq!(reply_kinds(&bytes), reply_kinds(&[REPLIES_OF_ALL_KINDS]));
     }
 
     #[test]
@@ -322,10 +322,10 @@ mod tests {
         let mut skipper = ReplySkipper::new();
         let mut replies = 0;
         skipper.feed(b"$1000\r\nabc", |_| replies += 1).expect("well formed");
-        assert_eq!(skipper.skippable(), 998);
+        assert_eq!(skipper.skippable_bytes(), 998);
         skipper.skip(900);
         skipper.skip(98);
-        assert_eq!(skipper.skippable(), 0);
+        assert_eq!(skipper.skippable_bytes(), 0);
         skipper.feed(b"\n+OK\r\n", |_| replies += 1).expect("well formed");
         assert_eq!(replies, 2);
     }

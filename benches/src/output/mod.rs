@@ -57,7 +57,7 @@ pub fn render(tables: &[Table], format: Format) -> String {
 }
 
 /// Prints a line for the user on standard error, so that it never mixes with a report.
-pub fn note(text: &str) {
+pub fn print_note(text: &str) {
     // If standard error is closed, the note is lost.
     let _ = writeln!(std::io::stderr(), "{text}");
 }
@@ -66,6 +66,6 @@ pub fn note(text: &str) {
 ///
 /// # Errors
 /// When standard output is closed.
-pub fn line(text: &str) -> Result<()> {
+pub fn print_line(text: &str) -> Result<()> {
     writeln!(std::io::stdout().lock(), "{text}").context(|| "writing a line".into())
 }

@@ -35,7 +35,7 @@ impl Cell {
         Cell::Number(bytes as f64 / (1 << 20) as f64, 1)
     }
 
-    fn shown(&self) -> String {
+    fn to_text(&self) -> String {
         match self {
             Cell::Text(text) => text.clone(),
             Cell::Number(n, decimals) => format!("{n:.decimals$}"),
@@ -73,13 +73,13 @@ impl Table {
     }
 
     /// Adds a row; missing cells are empty.
-    pub fn row(&mut self, mut cells: Vec<Cell>) {
+    pub fn push_row(&mut self, mut cells: Vec<Cell>) {
         cells.resize(self.columns.len(), Cell::Empty);
         self.rows.push(cells);
     }
 
-    fn shown_rows(&self) -> Vec<Vec<String>> {
-        self.rows.iter().map(|row| row.iter().map(Cell::shown).collect()).collect()
+    fn rows_as_text(&self) -> Vec<Vec<String>> {
+        self.rows.iter().map(|row| row.iter().map(Cell::to_text).collect()).collect()
     }
 
     /// Whether every filled cell of a column is a number, which is then aligned right.
@@ -89,7 +89,7 @@ impl Table {
 
     /// Aligned columns under a title.
     pub fn to_text(&self) -> String {
-        let rows = self.shown_rows();
+        let rows = self.rows_as_text();
         let widths: Vec<usize> = (0..self.columns.len())
             .map(|column| {
                 let cells = rows.iter().map(|row| row[column].chars().count());
@@ -119,7 +119,7 @@ impl Table {
         let rule: Vec<&str> =
             (0..self.columns.len()).map(|column| if self.is_numeric(column) { "---:" } else { "---" }).collect();
         let mut text = format!("**{}**\n\n| {} |\n| {} |\n", self.title, self.columns.join(" | "), rule.join(" | "));
-        for row in self.shown_rows() {
+        for row in self.rows_as_text() {
             let cells: Vec<String> = row.iter().map(|cell| cell.replace('|', "\\|")).collect();
             text.push_str(&format!("| {} |\n", cells.join(" | ")));
         }
@@ -136,7 +136,7 @@ impl Table {
         for row in &self.rows {
             let cells: Vec<String> = row
                 .iter()
-                .map(|cell| if *cell == Cell::Empty { String::new() } else { quote(&cell.shown()) })
+                .map(|cell| if *cell == Cell::Empty { String::new() } else { quote(&cell.to_text()) })
                 .collect();
             text.push_str(&format!("{},{}\n", quote(&self.title), cells.join(",")));
         }
@@ -158,32 +158,32 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn sample() -> Table {
+    fn sample_table() -> Table {
         let mut table = Table::new("load", &["server", "ops/s"]);
-        table.row(vec!["a,b".into(), Cell::Number(1234.56, 1)]);
-        table.row(vec!["longer name".into()]);
+        table.push_row(vec!["a,b".into(), Cell::Number(1234.56, 1)]);
+        table.push_row(vec!["longer name".into()]);
         table
     }
 
     #[test]
     fn text_aligns_numbers_right_and_words_left() {
-        assert_eq!(sample().to_text(), "load\nserver        ops/s\na,b          1234.6\nlonger name       –\n");
+        assert_eq!(sample_table().to_text(), "load\nserver        ops/s\na,b          1234.6\nlonger name       –\n");
     }
 
     #[test]
     fn csv_quotes_separators_and_quotes() {
-        assert_eq!(sample().to_csv(), "table,server,ops/s\nload,\"a,b\",1234.6\nload,longer name,\n");
+        assert_eq!(sample_table().to_csv(), "table,server,ops/s\nload,\"a,b\",1234.6\nload,longer name,\n");
     }
 
     #[test]
     fn json_keeps_numbers_as_numbers_and_gaps_as_null() {
-        let json = sample().to_json();
+        let json = sample_table().to_json();
         assert_eq!(json[0]["ops/s"], 1234.56);
         assert!(json[1]["ops/s"].is_null());
     }
 
     #[test]
     fn markdown_marks_numeric_columns() {
-        assert!(sample().to_markdown().contains("| --- | ---: |"));
+        assert!(sample_table().to_markdown().contains("| --- | ---: |"));
     }
 }

@@ -31,14 +31,14 @@ pub fn pin_current_thread(cores: &[usize]) -> Result<()> {
 
 /// Where servers and the generator run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placement {
+pub struct CorePlacement {
     /// Cores of every server.
     pub server: Vec<usize>,
     /// Cores of the load generator.
     pub generator: Vec<usize>,
 }
 
-impl Placement {
+impl CorePlacement {
     /// The first allowed core for servers and the second for the generator; nothing is pinned on a single core.
     ///
     /// # Errors

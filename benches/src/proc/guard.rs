@@ -27,29 +27,29 @@ pub fn is_running(pid: u32) -> bool {
 }
 
 /// Ends a registered child at once and waits for it. An id that was not registered is ignored.
-pub fn end(pid: u32) {
+pub fn kill(pid: u32) {
     let mut children = children();
     if let Some(at) = children.iter().position(|child| child.id() == pid) {
         let mut child = children.swap_remove(at);
-        end_child(&mut child);
+        kill_and_reap(&mut child);
     }
 }
 
-fn end_child(child: &mut Child) {
+fn kill_and_reap(child: &mut Child) {
     // An error means that the process has already ended. The wait below collects it either way.
     let _ = child.kill();
     let _ = child.wait();
 }
 
 /// Ends every registered child.
-pub fn end_all() {
+pub fn kill_all() {
     for mut child in children().drain(..) {
-        end_child(&mut child);
+        kill_and_reap(&mut child);
     }
 }
 
 /// Asks a registered child to end by itself (SIGTERM).
-pub fn ask_to_end(pid: u32) {
+pub fn send_sigterm(pid: u32) {
     let registered = children().iter().any(|child| child.id() == pid);
     if let (true, Some(pid)) = (registered, i32::try_from(pid).ok().and_then(Pid::from_raw)) {
         // The process may have ended meanwhile.
@@ -74,7 +74,7 @@ pub fn install_signal_handler() {
     };
     std::thread::spawn(move || {
         if watch().is_ok() {
-            end_all();
+            kill_all();
             std::process::exit(130);
         }
     });
@@ -89,7 +89,7 @@ mod tests {
         let child = std::process::Command::new("sleep").arg("600").spawn().expect("sleep starts");
         let pid = register(child);
         assert!(is_running(pid));
-        end(pid);
+        kill(pid);
         assert!(!is_running(pid));
         assert!(!std::path::Path::new(&format!("/proc/{pid}")).exists());
     }
@@ -97,9 +97,9 @@ mod tests {
     #[test]
     fn unregistered_process_is_not_killed() {
         let mut child = std::process::Command::new("sleep").arg("600").spawn().expect("sleep starts");
-        end(child.id());
-        ask_to_end(child.id());
+        kill(child.id());
+        send_sigterm(child.id());
         assert!(matches!(child.try_wait(), Ok(None)));
-        end_child(&mut child);
+        kill_and_reap(&mut child);
     }
 }

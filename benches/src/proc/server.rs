@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::error::{BenchError, Context, Result};
 use crate::net::{Client, Value};
-use crate::proc::affinity::{Placement, pin_current_thread};
+use crate::proc::affinity::{CorePlacement, pin_current_thread};
 use crate::proc::{guard, usage};
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ impl ServerSpec {
     }
 
     /// The RESP servers found on PATH, under their own names.
-    pub fn on_path() -> Vec<Self> {
+    pub fn find_on_path() -> Vec<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         KNOWN_SERVERS
             .iter()
@@ -136,7 +136,7 @@ impl ServerSpec {
 /// A running server; dropping it ends it.
 #[derive(Debug)]
 pub struct Server {
-    /// The program.
+    /// The program and arguments that the server was started with.
     pub spec: ServerSpec,
     /// Where the server listens.
     pub addr: SocketAddr,
@@ -146,7 +146,7 @@ pub struct Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        guard::end(self.pid);
+        guard::kill(self.pid);
     }
 }
 
@@ -156,7 +156,7 @@ impl Server {
     ///
     /// # Errors
     /// [`BenchError::Server`] when the server does not start, ends early or stays silent.
-    pub fn start(spec: &ServerSpec, placement: &Placement) -> Result<Self> {
+    pub fn start(spec: &ServerSpec, placement: &CorePlacement) -> Result<Self> {
         Self::start_at(spec, placement, free_address()?)
     }
 
@@ -164,7 +164,7 @@ impl Server {
     ///
     /// # Errors
     /// As [`Server::start`].
-    pub fn start_at(spec: &ServerSpec, placement: &Placement, addr: SocketAddr) -> Result<Self> {
+    pub fn start_at(spec: &ServerSpec, placement: &CorePlacement, addr: SocketAddr) -> Result<Self> {
         pin_current_thread(&placement.server)?;
         let spawned = spawn(spec, addr.port());
         pin_current_thread(&placement.generator)?;
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn missing_program_is_reported() {
         let spec: ServerSpec = "x=/nonexistent/valkey-server".parse().expect("well formed");
-        let error = Server::start(&spec, &Placement::unpinned()).expect_err("cannot start");
+        let error = Server::start(&spec, &CorePlacement::unpinned()).expect_err("cannot start");
         assert!(error.to_string().contains("does not start"), "{error}");
     }
 }

@@ -15,7 +15,7 @@ const TICK_NS: u64 = 10_000_000;
 /// # Errors
 /// [`BenchError::Io`] when the process does not exist.
 pub fn cpu_ns(pid: u32) -> Result<u64> {
-    if let Some(total) = scheduler_ns(pid) {
+    if let Some(total) = scheduler_cpu_ns(pid) {
         return Ok(total);
     }
     let path = format!("/proc/{pid}/stat");
@@ -25,17 +25,17 @@ pub fn cpu_ns(pid: u32) -> Result<u64> {
         .ok_or_else(|| BenchError::Protocol(format!("{path} has an unknown form")))
 }
 
-/// The sum over the threads, if the kernel keeps it.
-fn scheduler_ns(pid: u32) -> Option<u64> {
+/// Sums the CPU time of the process's threads, if the kernel's scheduler records it.
+fn scheduler_cpu_ns(pid: u32) -> Option<u64> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
     let mut total = 0;
     for task in tasks.flatten() {
-        total += thread_ns(&task.path())?;
+        total += thread_cpu_ns(&task.path())?;
     }
     (total > 0).then_some(total)
 }
 
-fn thread_ns(task: &Path) -> Option<u64> {
+fn thread_cpu_ns(task: &Path) -> Option<u64> {
     let schedstat = fs::read_to_string(task.join("schedstat")).ok();
     let on_cpu = schedstat.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
     match on_cpu {
@@ -65,8 +65,8 @@ fn parse_stat_ticks(stat: &str) -> Option<u64> {
 
 /// Memory figures of a process, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Memory {
-    /// Resident now.
+pub struct ResidentMemory {
+    /// The current resident set size.
     pub rss_bytes: u64,
     /// Largest resident size so far.
     pub peak_rss_bytes: u64,
@@ -76,7 +76,7 @@ pub struct Memory {
 ///
 /// # Errors
 /// [`BenchError::Io`] when the process does not exist.
-pub fn memory(pid: u32) -> Result<Memory> {
+pub fn memory(pid: u32) -> Result<ResidentMemory> {
     let path = format!("/proc/{pid}/status");
     let status = fs::read_to_string(&path).context(|| format!("reading {path}"))?;
     let kib = |name: &str| {
@@ -84,7 +84,7 @@ pub fn memory(pid: u32) -> Result<Memory> {
         line.split_whitespace().nth(1)?.parse::<u64>().ok()
     };
     match (kib("VmRSS:"), kib("VmHWM:")) {
-        (Some(rss), Some(peak)) => Ok(Memory { rss_bytes: rss << 10, peak_rss_bytes: peak << 10 }),
+        (Some(rss), Some(peak)) => Ok(ResidentMemory { rss_bytes: rss << 10, peak_rss_bytes: peak << 10 }),
         _ => Err(BenchError::Protocol(format!("{path} tells no resident size"))),
     }
 }
@@ -95,13 +95,13 @@ pub fn memory(pid: u32) -> Result<Memory> {
 /// # Errors
 /// As [`cpu_ns`].
 pub fn wait_until_idle(pid: u32, rounds_max: u32) -> Result<()> {
-    const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
-    const IDLE_NS_MAX: u64 = 2_000_000;
+    const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
+    const IDLE_CPU_NS_PER_POLL_MAX: u64 = 2_000_000;
     let mut before = cpu_ns(pid)?;
     for _ in 0..rounds_max {
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
         let now = cpu_ns(pid)?;
-        if now.saturating_sub(before) < IDLE_NS_MAX {
+        if now.saturating_sub(before) < IDLE_CPU_NS_PER_POLL_MAX {
             return Ok(());
         }
         before = now;

@@ -11,8 +11,8 @@ use super::Policy;
 
 /// The largest value of the two-bit access counter.
 const FREQUENCY_MAX: u8 = 3;
-/// Accesses in the small queue beyond which a key moves to main: "more than once", counted after its insertion.
-const PROMOTE_ABOVE: u8 = 1;
+/// A key moves from the small queue to the main queue if it has more hits than this since its insertion.
+const PROMOTE_ABOVE_FREQUENCY: u8 = 1;
 
 /// The cache.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl S3Fifo {
     fn evict_small(&mut self) {
         while let Some(key) = self.small.pop_front() {
             match self.entries.get_mut(&key) {
-                Some(frequency) if *frequency > PROMOTE_ABOVE => {
+                Some(frequency) if *frequency > PROMOTE_ABOVE_FREQUENCY => {
                     *frequency = 0;
                     self.main.push_back(key);
                     if self.main.len() > self.entries_max - self.small_max {
@@ -81,7 +81,7 @@ impl S3Fifo {
                 }
                 _ => {
                     self.entries.remove(&key);
-                    return self.remember(key);
+                    return self.add_ghost(key);
                 }
             }
         }
@@ -102,7 +102,7 @@ impl S3Fifo {
         }
     }
 
-    fn remember(&mut self, key: u64) {
+    fn add_ghost(&mut self, key: u64) {
         self.ghost_turns.insert(key, self.next_turn);
         self.ghosts.push_back((key, self.next_turn));
         self.next_turn += 1;
@@ -132,7 +132,7 @@ impl Policy for S3Fifo {
 mod tests {
     use super::*;
 
-    fn hits(cache: &mut S3Fifo, keys: impl IntoIterator<Item = u64>) -> usize {
+    fn count_hits(cache: &mut S3Fifo, keys: impl IntoIterator<Item = u64>) -> usize {
         keys.into_iter().filter(|&key| cache.access(key)).count()
     }
 
@@ -140,16 +140,16 @@ mod tests {
     fn a_scan_passes_without_displacing_the_hot_keys() {
         let mut cache = S3Fifo::new(100);
         for _ in 0..4 {
-            hits(&mut cache, 0..50);
+            count_hits(&mut cache, 0..50);
         }
-        hits(&mut cache, 1000..3000);
-        assert_eq!(hits(&mut cache, 0..50), 50);
+        count_hits(&mut cache, 1000..3000);
+        assert_eq!(count_hits(&mut cache, 0..50), 50);
     }
 
     #[test]
     fn key_with_a_ghost_enters_the_main_queue() {
         let mut cache = S3Fifo::new(10);
-        hits(&mut cache, 0..11);
+        count_hits(&mut cache, 0..11);
         assert!(!cache.access(0), "the first key was evicted");
         assert!(cache.main.contains(&0));
     }
@@ -172,6 +172,6 @@ mod tests {
     #[test]
     fn cache_that_fits_everything_has_only_cold_misses() {
         let mut cache = S3Fifo::new(100);
-        assert_eq!(hits(&mut cache, (0..100).chain(0..100)), 100);
+        assert_eq!(count_hits(&mut cache, (0..100).chain(0..100)), 100);
     }
 }

@@ -53,9 +53,9 @@ impl Trace {
         let failed = |reason: String| BenchError::Trace { path: path.to_owned(), reason };
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let format = format
-            .or_else(|| detect(&name))
+            .or_else(|| detect_format(&name))
             .ok_or_else(|| failed("its name does not tell its format; say --format".to_owned()))?;
-        let bytes = unpack(path, &name).map_err(|error| failed(error.to_string()))?;
+        let bytes = read_decompressed(path, &name).map_err(|error| failed(error.to_string()))?;
         let accesses = decode::decode(&bytes, format).map_err(failed)?;
         if accesses.is_empty() {
             return Err(failed("it has no accesses".to_owned()));
@@ -75,14 +75,14 @@ pub fn files_in(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files: Vec<PathBuf> = entries
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| path.file_name().is_some_and(|name| detect(&name.to_string_lossy()).is_some()))
+        .filter(|path| path.file_name().is_some_and(|name| detect_format(&name.to_string_lossy()).is_some()))
         .collect();
     files.sort();
     Ok(files)
 }
 
 /// The format by the file name: extensions named as the formats, and the names of well-known public traces.
-pub fn detect(name: &str) -> Option<TraceFormat> {
+pub fn detect_format(name: &str) -> Option<TraceFormat> {
     let plain = name.trim_end_matches(".xz").trim_end_matches(".gz");
     let (stem, extension) = plain.rsplit_once('.').unwrap_or((plain, ""));
     match extension {
@@ -102,7 +102,7 @@ pub fn detect(name: &str) -> Option<TraceFormat> {
     }
 }
 
-fn unpack(path: &Path, name: &str) -> io::Result<Vec<u8>> {
+fn read_decompressed(path: &Path, name: &str) -> io::Result<Vec<u8>> {
     let program = match name.rsplit('.').next() {
         Some("xz") => "xz",
         Some("gz") => "gzip",
@@ -124,13 +124,13 @@ mod tests {
 
     #[test]
     fn file_name_determines_the_format() {
-        assert_eq!(detect("orm-busy.trace.xz"), Some(TraceFormat::Be32));
-        assert_eq!(detect("web07.trace.xz"), Some(TraceFormat::Be32));
-        assert_eq!(detect("trace_vaultservice.gz"), Some(TraceFormat::Be64));
-        assert_eq!(detect("request.trace.xz"), Some(TraceFormat::Text));
-        assert_eq!(detect("P8.lis"), Some(TraceFormat::Arc));
-        assert_eq!(detect("README.md"), None);
-        assert_eq!(detect("web.html"), None);
+        assert_eq!(detect_format("orm-busy.trace.xz"), Some(TraceFormat::Be32));
+        assert_eq!(detect_format("web07.trace.xz"), Some(TraceFormat::Be32));
+        assert_eq!(detect_format("trace_vaultservice.gz"), Some(TraceFormat::Be64));
+        assert_eq!(detect_format("request.trace.xz"), Some(TraceFormat::Text));
+        assert_eq!(detect_format("P8.lis"), Some(TraceFormat::Arc));
+        assert_eq!(detect_format("README.md"), None);
+        assert_eq!(detect_format("web.html"), None);
     }
 
     #[test]

@@ -21,8 +21,8 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// # Errors
     /// Fails if `--nodes` has no addresses, or if a node in this process cannot listen.
-    pub(crate) fn find() -> Result<Self, Error> {
-        if let Some(addrs) = option("--nodes")? {
+    pub(crate) fn from_args_or_start() -> Result<Self, Error> {
+        if let Some(addrs) = option_value("--nodes")? {
             return Ok(Self { addrs: addrs.split(',').map(str::to_owned).collect(), own: None });
         }
         // The operating system chooses all ports.
@@ -32,7 +32,7 @@ impl Nodes {
         Ok(Self { addrs: vec![own.addr().to_string()], own: Some(own) })
     }
 
-    pub(crate) fn client(&self) -> ClientBuilder {
+    pub(crate) fn client_builder(&self) -> ClientBuilder {
         Client::builder().seeds(&self.addrs)
     }
 
@@ -75,7 +75,7 @@ pub(crate) async fn run(options: &[&str], example: impl Future<Output = Result<(
 ///
 /// # Errors
 /// Fails if the option has no value.
-pub(crate) fn option(name: &str) -> Result<Option<String>, Error> {
+pub(crate) fn option_value(name: &str) -> Result<Option<String>, Error> {
     let mut args = std::env::args().skip(1).skip_while(|arg| arg != name);
     match (args.next(), args.next()) {
         (Some(_), Some(value)) => Ok(Some(value)),

@@ -3,10 +3,10 @@
 use std::{collections::HashMap, fmt::Display, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
-    codec::{Codec, MessagePack, Optional},
-    envelope::finite,
-    load::{Core, Settings},
-    shared::Shared,
+    codec::{Codec, MessagePack, OptionCodec},
+    envelope::clamp_duration,
+    load::{Settings, TableState},
+    shared::CacheState,
     table::Table,
 };
 
@@ -20,13 +20,13 @@ use super::{
 /// ```
 #[must_use = "a builder does nothing until it gets a loader"]
 pub struct TableBuilder<V, C = MessagePack> {
-    cache: Arc<Shared>,
+    cache: Arc<CacheState>,
     settings: Settings<V>,
     codec: PhantomData<C>,
 }
 
 impl<V, C> TableBuilder<V, C> {
-    pub(super) fn new(cache: Arc<Shared>, name: &str, ttl: Duration) -> Self {
+    pub(super) fn new(cache: Arc<CacheState>, name: &str, ttl: Duration) -> Self {
         let settings = Settings {
             name: name.to_owned(),
             ttl,
@@ -75,7 +75,7 @@ impl<V, C> TableBuilder<V, C> {
 
     /// Sets the time after which a loader is cancelled. Default 10 s. [`Table::with_deadline`] limits a call instead.
     pub fn load_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.load_timeout = finite(timeout);
+        self.settings.load_timeout = clamp_duration(timeout);
         self
     }
 
@@ -95,7 +95,7 @@ impl<V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<V, C> {
         E: Send + Sync + 'static,
         F: Future<Output = Result<V, E>> + Send + 'static,
     {
-        Table::new(Core::new::<C>(
+        Table::new(TableState::new::<C>(
             self.cache,
             self.settings,
             Box::new(move |mut keys: Vec<K>| {
@@ -120,7 +120,7 @@ impl<T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<Option<T>, C> {
         Rows: IntoIterator<Item = (K, T)>,
     {
         self.settings.loads_batches = true;
-        Table::new(Core::new::<Optional<C>>(
+        Table::new(TableState::new::<OptionCodec<C>>(
             self.cache,
             self.settings,
             Box::new(move |keys: Vec<K>| {

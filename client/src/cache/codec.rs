@@ -72,7 +72,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
         // `untagged`.
         let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable();
         value.serialize(&mut serializer).map_err(|reason| CodecError::new("MessagePack", reason))?;
-        checked("MessagePack", bytes)
+        check_value_len("MessagePack", bytes)
     }
 
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
@@ -87,7 +87,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Json {
 
     fn encode(value: &T) -> Result<Vec<u8>, CodecError> {
         let bytes = serde_json::to_vec(value).map_err(|reason| CodecError::new("JSON", reason))?;
-        checked("JSON", bytes)
+        check_value_len("JSON", bytes)
     }
 
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
@@ -99,7 +99,7 @@ impl Codec<Bytes> for Raw {
     const ID: u8 = 3;
 
     fn encode(value: &Bytes) -> Result<Vec<u8>, CodecError> {
-        checked("raw", value.to_vec())
+        check_value_len("raw", value.to_vec())
     }
 
     fn decode(bytes: &[u8]) -> Result<Bytes, CodecError> {
@@ -111,7 +111,7 @@ impl Codec<Vec<u8>> for Raw {
     const ID: u8 = 3;
 
     fn encode(value: &Vec<u8>) -> Result<Vec<u8>, CodecError> {
-        checked("raw", value.clone())
+        check_value_len("raw", value.clone())
     }
 
     fn decode(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
@@ -123,7 +123,7 @@ impl Codec<String> for Raw {
     const ID: u8 = 3;
 
     fn encode(value: &String) -> Result<Vec<u8>, CodecError> {
-        checked("raw", value.as_bytes().to_vec())
+        check_value_len("raw", value.as_bytes().to_vec())
     }
 
     fn decode(bytes: &[u8]) -> Result<String, CodecError> {
@@ -133,9 +133,9 @@ impl Codec<String> for Raw {
 
 /// Wraps a codec, and encodes a batch loader's `Option` in a separate byte, because most codecs would decode `Some(())`
 /// as `None`.
-pub(super) struct Optional<C>(std::marker::PhantomData<C>);
+pub(super) struct OptionCodec<C>(std::marker::PhantomData<C>);
 
-impl<T, C: Codec<T>> Codec<Option<T>> for Optional<C> {
+impl<T, C: Codec<T>> Codec<Option<T>> for OptionCodec<C> {
     const ID: u8 = C::ID ^ 64;
 
     fn encode(value: &Option<T>) -> Result<Vec<u8>, CodecError> {
@@ -149,7 +149,7 @@ impl<T, C: Codec<T>> Codec<Option<T>> for Optional<C> {
     }
 }
 
-fn checked(codec: &'static str, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
+fn check_value_len(codec: &'static str, bytes: Vec<u8>) -> Result<Vec<u8>, CodecError> {
     if bytes.len() <= VALUE_LEN_MAX {
         return Ok(bytes);
     }
@@ -192,7 +192,7 @@ mod tests {
         Published { by_day: BTreeMap<u16, f64> },
     }
 
-    fn page() -> Page {
+    fn sample_page() -> Page {
         let author = Author { name: "Ada".into(), address: IpAddr::from([10, 0, 0, 7]), picture: vec![0, 200, 255] };
         let more = serde_json::json!({ "tags": ["a", null], "size": -300, "share": 0.5, "big": u64::MAX });
         let kind = Kind::Published { by_day: BTreeMap::from([(7, 0.25)]) };
@@ -201,30 +201,30 @@ mod tests {
 
     #[test]
     fn message_pack_reads_every_type_that_json_reads() {
-        let page = page();
+        let page = sample_page();
         let bytes = MessagePack::encode(&page).expect("it has a form");
         assert_eq!(MessagePack::decode(&bytes), Ok(page));
-        let draft = Page { kind: Kind::Draft, title: Some(1), ..self::page() };
+        let draft = Page { kind: Kind::Draft, title: Some(1), ..self::sample_page() };
         assert_eq!(MessagePack::decode(&MessagePack::encode(&draft).expect("it has a form")), Ok(draft));
     }
 
     #[test]
     fn message_pack_finds_fields_by_name() {
         #[derive(Serialize, Deserialize)]
-        struct Old {
+        struct OldSchema {
             gone: u8,
             second: u16,
             first: String,
         }
         #[derive(Debug, PartialEq, Serialize, Deserialize)]
-        struct New {
+        struct NewSchema {
             first: String,
             second: u32,
             #[serde(default)]
             third: Option<u8>,
         }
-        let old = MessagePack::encode(&Old { gone: 1, second: 300, first: "one".into() }).expect("it has a form");
-        assert_eq!(MessagePack::decode(&old), Ok(New { first: "one".into(), second: 300, third: None }));
+        let old = MessagePack::encode(&OldSchema { gone: 1, second: 300, first: "one".into() }).expect("it has a form");
+        assert_eq!(MessagePack::decode(&old), Ok(NewSchema { first: "one".into(), second: 300, third: None }));
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(super) struct ExpiryTimes {
 }
 
 impl ExpiryTimes {
-    pub(super) fn until(end_ms: u64) -> Self {
+    pub(super) fn all_at(end_ms: u64) -> Self {
         Self { fresh_until_ms: end_ms, stale_until_ms: end_ms, kept_until_ms: end_ms }
     }
 
@@ -38,7 +38,7 @@ impl ExpiryTimes {
     /// PVLDB 8(8), 2015. Each reader chooses at random how early it treats the value as expired. The times have an
     /// exponential distribution whose scale is the duration of a load. So about one reader refreshes a hot value shortly
     /// before it expires, without any communication between the readers.
-    pub(super) fn is_due(self, load_ms: u32, now_ms: u64) -> bool {
+    pub(super) fn should_refresh(self, load_ms: u32, now_ms: u64) -> bool {
         f64::from(load_ms) * -(1.0 - fastrand::f64()).ln() >= self.fresh_until_ms.saturating_sub(now_ms) as f64
     }
 
@@ -52,12 +52,12 @@ impl ExpiryTimes {
 }
 
 /// Limits a duration to some decades, so that sums of times cannot overflow.
-pub(super) fn finite(duration: Duration) -> Duration {
+pub(super) fn clamp_duration(duration: Duration) -> Duration {
     duration.min(Duration::from_secs(1 << 30))
 }
 
-pub(super) fn millis(duration: Duration) -> u64 {
-    finite(duration).as_millis() as u64
+pub(super) fn clamped_millis(duration: Duration) -> u64 {
+    clamp_duration(duration).as_millis() as u64
 }
 
 /// An encoded value with its version and expiry times.

@@ -22,9 +22,9 @@ use super::{envelope::ExpiryTimes, error::TableError};
 /// A logical timestamp that orders the events of this process. It is a counter, because two clock readings could be
 /// equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Moment(u64);
+pub(super) struct LogicalTime(u64);
 
-impl Moment {
+impl LogicalTime {
     pub(super) fn now() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Self(NEXT.fetch_add(1, SeqCst))
@@ -39,25 +39,25 @@ pub(super) struct ValueWithExpiry<V> {
 }
 
 /// The state of a flight, which its callers watch.
-pub(super) struct Progress<V, E> {
+pub(super) struct FlightProgress<V, E> {
     /// The result of the load. It is published before the FILL ends, so that a caller whose deadline passes during the
     /// FILL still gets it.
     pub(super) result: Option<Result<ValueWithExpiry<V>, TableError<E>>>,
-    pub(super) valid_at: Moment,
+    pub(super) valid_at: LogicalTime,
     pub(super) is_over: bool,
 }
 
-type ByName<V, E> = Mutex<HashMap<Bytes, Weak<Flight<V, E>>>>;
+type FlightsByKey<V, E> = Mutex<HashMap<Bytes, Weak<Flight<V, E>>>>;
 
 /// A table's running loads by key, which further callers can join.
-pub(super) struct Flights<V, E>(Arc<ByName<V, E>>);
+pub(super) struct Flights<V, E>(Arc<FlightsByKey<V, E>>);
 
 /// The shared load of one key. Only its tasks hold strong references, so the flight ends when they do, even if their
 /// runtime shuts down.
 pub(super) struct Flight<V, E> {
-    flights: Arc<ByName<V, E>>,
+    flights: Arc<FlightsByKey<V, E>>,
     pub(super) name: Bytes,
-    pub(super) progress: watch::Sender<Progress<V, E>>,
+    pub(super) progress: watch::Sender<FlightProgress<V, E>>,
     /// Whether a task with a permit is working on the flight.
     pub(super) is_claimed: AtomicBool,
 }
@@ -68,19 +68,19 @@ impl<V, E> Flights<V, E> {
     }
 
     /// Returns the flight of a key, and whether it is new.
-    pub(super) fn join(&self, name: &Bytes) -> (Arc<Flight<V, E>>, bool) {
+    pub(super) fn join_or_create(&self, name: &Bytes) -> (Arc<Flight<V, E>>, bool) {
         let mut flights = self.0.lock();
         if let Some(flight) = flights.get(name).and_then(Weak::upgrade) {
             return (flight, false);
         }
-        let flight = self.private(name);
+        let flight = self.create_unshared(name);
         flights.insert(name.clone(), Arc::downgrade(&flight));
         (flight, true)
     }
 
     /// Returns a flight that no caller can join.
-    pub(super) fn private(&self, name: &Bytes) -> Arc<Flight<V, E>> {
-        let progress = watch::Sender::new(Progress { result: None, valid_at: Moment(0), is_over: false });
+    pub(super) fn create_unshared(&self, name: &Bytes) -> Arc<Flight<V, E>> {
+        let progress = watch::Sender::new(FlightProgress { result: None, valid_at: LogicalTime(0), is_over: false });
         Arc::new(Flight { flights: Arc::clone(&self.0), name: name.clone(), progress, is_claimed: false.into() })
     }
 
@@ -92,11 +92,11 @@ impl<V, E> Flights<V, E> {
 
 impl<V, E> Flight<V, E> {
     /// Whether callers can still join. Otherwise the flight is over, or this process has invalidated the key.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn is_joinable(&self) -> bool {
         self.flights.lock().get(&self.name).is_some_and(|open| std::ptr::eq(open.as_ptr(), self))
     }
 
-    pub(super) fn publish(&self, result: Result<ValueWithExpiry<V>, TableError<E>>, valid_at: Moment) {
+    pub(super) fn publish(&self, result: Result<ValueWithExpiry<V>, TableError<E>>, valid_at: LogicalTime) {
         self.progress.send_modify(|progress| (progress.result, progress.valid_at) = (Some(result), valid_at));
     }
 

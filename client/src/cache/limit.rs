@@ -12,7 +12,7 @@ use super::envelope::ExpiryTimes;
 
 tokio::task_local! {
     /// The permit of the loader that runs in this task.
-    static OUTER: Arc<Permit>;
+    static CURRENT_PERMIT: Arc<Permit>;
 }
 
 /// The permission to run one loader.
@@ -32,22 +32,22 @@ pub(super) struct Permit {
 impl Permit {
     /// Returns the permit of the current task, if the task runs a loader. A task that a loader has spawned has none.
     #[inline]
-    pub(super) fn of_caller() -> Option<Arc<Self>> {
-        OUTER.try_with(Arc::clone).ok()
+    pub(super) fn of_current_task() -> Option<Arc<Self>> {
+        CURRENT_PERMIT.try_with(Arc::clone).ok()
     }
 
-    pub(super) fn around<F: Future>(self: Arc<Self>, loader: F) -> impl Future<Output = F::Output> {
-        OUTER.scope(self, loader)
+    pub(super) fn scope<F: Future>(self: Arc<Self>, loader: F) -> impl Future<Output = F::Output> {
+        CURRENT_PERMIT.scope(self, loader)
     }
 
     /// Counts how many of the nested loaders, including this one, belong to `table`.
-    pub(super) fn depth_in(&self, table: usize) -> usize {
+    pub(super) fn nesting_depth_in(&self, table: usize) -> usize {
         std::iter::successors(Some(self), |permit| permit.outer.as_deref())
             .filter(|permit| permit.table == table)
             .count()
     }
 
-    pub(super) fn cap_life(&self, cap: ExpiryTimes) {
+    pub(super) fn cap_expiry(&self, cap: ExpiryTimes) {
         let mut life_max = self.life_max.lock();
         *life_max = life_max.capped(cap);
     }
@@ -68,14 +68,14 @@ impl LoadLimit {
     }
 
     /// Returns a place in the queue, or `None` if it is full.
-    pub(super) fn place(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn try_reserve_queue_place(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
     /// Waits for a permit. Loads get permits in the order of their arrival.
-    pub(super) async fn permit(&self, table: usize, outer: Option<&Arc<Permit>>) -> Arc<Permit> {
+    pub(super) async fn acquire_permit(&self, table: usize, outer: Option<&Arc<Permit>>) -> Arc<Permit> {
         let own = Arc::clone(&self.permits).acquire_owned();
-        let held = match self.lender(outer) {
+        let held = match self.borrowable_permit(outer) {
             Some(lender) => tokio::select! {
                 biased;
                 borrowed = Arc::clone(&lender.loan).acquire_owned() => borrowed,
@@ -90,12 +90,12 @@ impl LoadLimit {
             limit,
             loan,
             outer: outer.cloned(),
-            life_max: ExpiryTimes::until(u64::MAX).into(),
+            life_max: ExpiryTimes::all_at(u64::MAX).into(),
         })
     }
 
     /// Returns the permit that a nested load may borrow: that of the innermost enclosing loader of the same cache.
-    pub(super) fn lender<'a>(&self, outer: Option<&'a Arc<Permit>>) -> Option<&'a Arc<Permit>> {
+    pub(super) fn borrowable_permit<'a>(&self, outer: Option<&'a Arc<Permit>>) -> Option<&'a Arc<Permit>> {
         std::iter::successors(outer, |permit| permit.outer.as_ref())
             .find(|permit| Arc::ptr_eq(&permit.limit, &self.permits))
     }

@@ -27,44 +27,44 @@ use tracing::Instrument;
 
 use super::{
     codec::{Codec, CodecError},
-    envelope::{Envelope, ExpiryTimes, VERSIONS_MAX, finite, millis},
+    envelope::{Envelope, ExpiryTimes, VERSIONS_MAX, clamp_duration, clamped_millis},
     error::TableError,
-    flight::{Flight, Flights, Moment, ValueWithExpiry},
+    flight::{Flight, Flights, LogicalTime, ValueWithExpiry},
     limit::Permit,
     local::LocalMemory,
-    shared::Shared,
-    store::{Failure, Fetched, Listener, Token, Tracked},
+    shared::CacheState,
+    store::{Failure, Fetched, InvalidationListener, Token, TrackingGuarantee},
 };
 use crate::{join::join_in_chunks, metrics::cache::TableMetrics};
 
 /// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
-const JITTER: f64 = 0.1;
+const TTL_JITTER_MAX: f64 = 0.1;
 /// The shortest time that a process waits for another process's load before it takes the lease over. The nodes' `LEASE`
 /// may be shorter.
 const LEASE_MIN: Duration = Duration::from_secs(5);
 /// The longest interval between two polls for a value that another process is loading.
-const POLL_MAX: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 /// How long this process keeps a value that it could not store in the nodes. The time is short, because no other
 /// process can invalidate that value.
-const UNSTORED_FOR: Duration = Duration::from_secs(1);
+const UNSTORED_VALUE_TTL: Duration = Duration::from_secs(1);
 /// The memory limit for a table's values that could not be stored. Each value counts as its encoded length plus
-/// [`ENTRY_BYTES`].
+/// [`ENTRY_OVERHEAD_BYTES`].
 const UNSTORED_BYTES_MAX: u64 = 16 << 20;
-const ENTRY_BYTES: usize = 512;
+const ENTRY_OVERHEAD_BYTES: usize = 512;
 const FAILED_KEYS_MAX: u64 = 10_000;
 /// The assumed length of a value that cannot be encoded.
-const UNENCODABLE_BYTES: usize = 256 << 10;
+const ASSUMED_UNENCODABLE_BYTES: usize = 256 << 10;
 
 /// Returns one value for each key. It gets exactly one key unless [`Settings::loads_batches`] is set.
 pub(super) type Loader<K, V, E> =
     Box<dyn Fn(Vec<K>) -> Pin<Box<dyn Future<Output = Result<Vec<V>, E>> + Send>> + Send + Sync>;
-type TtlOf<V> = Box<dyn Fn(&V) -> Duration + Send + Sync>;
+type ValueTtlFn<V> = Box<dyn Fn(&V) -> Duration + Send + Sync>;
 
 /// The settings of a table. The methods of `TableBuilder` describe the fields.
 pub(super) struct Settings<V> {
     pub(super) name: String,
     pub(super) ttl: Duration,
-    pub(super) ttl_of: Option<TtlOf<V>>,
+    pub(super) ttl_of: Option<ValueTtlFn<V>>,
     pub(super) stale_while_revalidate: Option<Duration>,
     pub(super) stale_if_error: Option<Duration>,
     pub(super) load_timeout: Duration,
@@ -75,12 +75,12 @@ pub(super) struct Settings<V> {
 
 impl<V> Settings<V> {
     /// Returns the expiry times of a value whose TTL is shortened by the share `jitter`.
-    pub(super) fn life(&self, ttl: Duration, jitter: f64, now_ms: u64) -> ExpiryTimes {
-        let fresh_until_ms = now_ms + millis(finite(ttl).mul_f64(1.0 - jitter));
-        let stale_until_ms = fresh_until_ms + millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
-        let kept_until_ms = stale_until_ms.max(fresh_until_ms + millis(self.stale_if_error.unwrap_or(ttl)));
+    pub(super) fn expiry_times(&self, ttl: Duration, jitter: f64, now_ms: u64) -> ExpiryTimes {
+        let fresh_until_ms = now_ms + clamped_millis(clamp_duration(ttl).mul_f64(1.0 - jitter));
+        let stale_until_ms = fresh_until_ms + clamped_millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
+        let kept_until_ms = stale_until_ms.max(fresh_until_ms + clamped_millis(self.stale_if_error.unwrap_or(ttl)));
         if ttl.is_zero() {
-            ExpiryTimes::until(now_ms)
+            ExpiryTimes::all_at(now_ms)
         } else {
             ExpiryTimes { fresh_until_ms, stale_until_ms, kept_until_ms }
         }
@@ -91,26 +91,26 @@ impl<V> Settings<V> {
 pub(super) struct LocalValue<V> {
     pub(super) value: V,
     pub(super) until: Instant,
-    pub(super) tracked: Tracked,
+    pub(super) tracked: TrackingGuarantee,
 }
 
 /// A loaded value that could not be stored in the nodes, and is kept briefly in this process.
-pub(super) struct Unstored<V> {
+pub(super) struct UnstoredValue<V> {
     pub(super) dated: ValueWithExpiry<V>,
     pub(super) until: Instant,
     pub(super) failure: Failure,
 }
 
 /// The state that the clones of a table share.
-pub(super) struct Core<K, V, E> {
-    pub(super) cache: Arc<Shared>,
+pub(super) struct TableState<K, V, E> {
+    pub(super) cache: Arc<CacheState>,
     pub(super) settings: Settings<V>,
     /// The prefix of the table's keys in the store.
     pub(super) prefix: String,
     pub(super) metrics: Arc<TableMetrics>,
     pub(super) flights: Flights<V, E>,
     pub(super) local: Option<LocalMemory<LocalValue<V>>>,
-    pub(super) unstored: LocalMemory<Unstored<V>>,
+    pub(super) unstored: LocalMemory<UnstoredValue<V>>,
     /// When the last load of a key failed.
     pub(super) failed_at: LocalMemory<Instant>,
     loader: Loader<K, V, E>,
@@ -121,7 +121,7 @@ pub(super) struct Core<K, V, E> {
 }
 
 /// A key whose value a task has to fetch or load.
-pub(super) struct Job<K, V, E> {
+pub(super) struct LoadJob<K, V, E> {
     pub(super) key: K,
     pub(super) flight: Arc<Flight<V, E>>,
     /// The bytes that the last read found. They are due for a refresh, or this table cannot use them.
@@ -133,7 +133,7 @@ pub(super) struct Job<K, V, E> {
 /// The token for storing a key, and the envelopes of other table versions that the write must preserve.
 type Lease = Result<(Token, Vec<Envelope>), Failure>;
 
-enum Next {
+enum NextJobStep {
     Done,
     Wait,
     Load(Lease),
@@ -142,8 +142,12 @@ enum Next {
 /// A loader's value. It has no envelope if it cannot be encoded.
 type Loaded<V> = (ValueWithExpiry<V>, Option<Envelope>);
 
-impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Core<K, V, E> {
-    pub(super) fn new<C: Codec<V>>(cache: Arc<Shared>, settings: Settings<V>, loader: Loader<K, V, E>) -> Arc<Self> {
+impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> TableState<K, V, E> {
+    pub(super) fn new<C: Codec<V>>(
+        cache: Arc<CacheState>,
+        settings: Settings<V>,
+        loader: Loader<K, V, E>,
+    ) -> Arc<Self> {
         let metrics = Arc::clone(cache.metrics.lock().entry(settings.name.clone()).or_default());
         let core = Arc::new(Self {
             prefix: format!("{}{}:", cache.prefix, settings.name),
@@ -166,44 +170,44 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     }
 
     /// Decodes the newest envelope of a stored key that this table can use.
-    pub(super) fn open(&self, stored: &Bytes) -> Option<(ValueWithExpiry<V>, Envelope)> {
+    pub(super) fn decode_stored(&self, stored: &Bytes) -> Option<(ValueWithExpiry<V>, Envelope)> {
         Envelope::decode_all(stored).find_map(|envelope| {
             let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
             let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
             // Apply this table's TTL: the process that wrote the value may use a longer one.
-            let life = envelope.life.capped(self.settings.life(self.settings.ttl, 0.0, envelope.loaded_at_ms));
+            let life = envelope.life.capped(self.settings.expiry_times(self.settings.ttl, 0.0, envelope.loaded_at_ms));
             Some((ValueWithExpiry { value, life }, envelope))
         })
     }
 
     /// Starts the tasks for these jobs. `outer` is the permit of the caller, if the caller is itself a loader.
-    pub(super) fn start(self: &Arc<Self>, mut jobs: Vec<Job<K, V, E>>, outer: Option<&Arc<Permit>>) {
+    pub(super) fn spawn_jobs(self: &Arc<Self>, mut jobs: Vec<LoadJob<K, V, E>>, outer: Option<&Arc<Permit>>) {
         while !jobs.is_empty() {
             let jobs = jobs.split_off(if self.settings.loads_batches { 0 } else { jobs.len() - 1 });
-            let place = self.cache.limit.place();
+            let place = self.cache.limit.try_reserve_queue_place();
             // Nested loads are never shed, because the number of running loaders already bounds them.
-            if place.is_none() && self.cache.limit.lender(outer).is_none() {
+            if place.is_none() && self.cache.limit.borrowable_permit(outer).is_none() {
                 self.metrics.counters.shed.add(jobs.len() as u64);
-                jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), Moment::now()));
+                jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), LogicalTime::now()));
                 continue;
             }
-            let run = Arc::clone(self).run(jobs, outer.cloned());
+            let run = Arc::clone(self).run_jobs(jobs, outer.cloned());
             let span = tracing::debug_span!("cache_load", table = self.settings.name);
             tokio::spawn(async { (run.await, drop(place)) }.instrument(span));
         }
     }
 
-    async fn run(self: Arc<Self>, mut jobs: Vec<Job<K, V, E>>, outer: Option<Arc<Permit>>) {
-        let (mut loads, mut pause) = (JoinSet::new(), POLL_MAX / 16);
+    async fn run_jobs(self: Arc<Self>, mut jobs: Vec<LoadJob<K, V, E>>, outer: Option<Arc<Permit>>) {
+        let (mut loads, mut pause) = (JoinSet::new(), POLL_INTERVAL_MAX / 16);
         for round in 0u64.. {
-            let permit = self.cache.limit.permit(Arc::as_ptr(&self).addr(), outer.as_ref()).await;
-            let steps = join_in_chunks(jobs.iter_mut(), |job| self.claim(job)).await;
+            let permit = self.cache.limit.acquire_permit(Arc::as_ptr(&self).addr(), outer.as_ref()).await;
+            let steps = join_in_chunks(jobs.iter_mut(), |job| self.fetch_value_or_lease(job)).await;
             let mut leased = Vec::new();
             for (job, next) in std::mem::take(&mut jobs).into_iter().zip(steps) {
                 match next {
-                    Next::Load(lease) => leased.push((job, lease)),
-                    Next::Wait if job.flight.progress.receiver_count() > 0 => jobs.push(job),
-                    Next::Wait | Next::Done => {}
+                    NextJobStep::Load(lease) => leased.push((job, lease)),
+                    NextJobStep::Wait if job.flight.progress.receiver_count() > 0 => jobs.push(job),
+                    NextJobStep::Wait | NextJobStep::Done => {}
                 }
             }
             if leased.is_empty() {
@@ -218,24 +222,25 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             }
             // Half of the pause is random, so that the same process does not always poll first.
             sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
-            pause = POLL_MAX.min(2 * pause);
+            pause = POLL_INTERVAL_MAX.min(2 * pause);
         }
         while loads.join_next().await.is_some() {}
     }
 
     /// Asks the store for the key's value or lease token. If a flight has several tasks, only the first one to get a
     /// permit asks.
-    async fn claim(&self, job: &mut Job<K, V, E>) -> Next {
+    async fn fetch_value_or_lease(&self, job: &mut LoadJob<K, V, E>) -> NextJobStep {
         if job.flight.is_claimed.swap(true, SeqCst) {
-            return if job.flight.progress.borrow().is_over { Next::Done } else { Next::Wait };
+            return if job.flight.progress.borrow().is_over { NextJobStep::Done } else { NextJobStep::Wait };
         }
-        let (store, name, asked_at) = (&self.cache.store, job.flight.name.clone(), Moment::now());
+        let (store, name, asked_at) = (&self.cache.store, job.flight.name.clone(), LogicalTime::now());
         let (renews, lease) = (job.stored.is_some(), LEASE_MIN.max(self.settings.load_timeout / 2));
         let Fetched { value, ttl_ms, token } = match store.fetch(&name, renews, lease).await {
             Ok(fetched) => fetched,
-            Err(failure) => return Next::Load(Err(failure)),
+            Err(failure) => return NextJobStep::Load(Err(failure)),
         };
-        let (now_ms, (dated, own)) = (store.now_ms(), value.as_ref().and_then(|stored| self.open(stored)).unzip());
+        let (now_ms, (dated, own)) =
+            (store.now_ms(), value.as_ref().and_then(|stored| self.decode_stored(stored)).unzip());
         let is_new = job.stored != value;
         if let Some(dated) = dated.filter(|dated| is_new && now_ms < dated.life.fresh_until_ms) {
             job.flight.publish(Ok(dated), asked_at);
@@ -244,36 +249,36 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                 // An unrequested token means that a shield rule considers the key due or in doubt. Reload it, and drop
                 // the other versions, which are just as old.
                 Some(token) if !renews => {
-                    job.flight = self.flights.private(&name);
-                    return Next::Load(Ok((token.clone(), Vec::new())));
+                    job.flight = self.flights.create_unshared(&name);
+                    return NextJobStep::Load(Ok((token.clone(), Vec::new())));
                 }
                 Some(token) => store.release(&name, token, false).await,
                 None => {}
             }
-            return Next::Done;
+            return NextJobStep::Done;
         }
         let Some(token) = token else {
             if !job.may_wait || value.is_none() && ttl_ms > Some(0) {
-                return Next::Load(Err(Failure::Refused));
+                return NextJobStep::Load(Err(Failure::Refused));
             }
             job.stored = value;
             job.flight.is_claimed.store(false, SeqCst);
-            return Next::Wait;
+            return NextJobStep::Wait;
         };
         // Keep the other versions: an invalidation would void the token. Cap their expiry at the key's TTL, so that
         // this write does not extend it.
-        let cap = ExpiryTimes::until(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
+        let cap = ExpiryTimes::all_at(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
         let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
-        Next::Load(Ok((
+        NextJobStep::Load(Ok((
             token,
             others.filter(|other| now_ms < other.life.kept_until_ms).take(VERSIONS_MAX - 1).collect(),
         )))
     }
 
-    async fn load(self: Arc<Self>, leased: Vec<(Job<K, V, E>, Lease)>, permit: Arc<Permit>) {
+    async fn load(self: Arc<Self>, leased: Vec<(LoadJob<K, V, E>, Lease)>, permit: Arc<Permit>) {
         let keys: Vec<K> = leased.iter().map(|(job, _)| job.key.clone()).collect();
-        let (count, began, began_at) = (keys.len(), Instant::now(), Moment::now());
+        let (count, began, began_at) = (keys.len(), Instant::now(), LogicalTime::now());
         self.metrics.counters.loads.add(count as u64);
         // Spawn a task, so that a panic in the loader or the codec becomes an error.
         let task = tokio::spawn(Arc::clone(&self).call_loader(keys, permit).in_current_span());
@@ -292,19 +297,21 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             }
         };
         join_in_chunks(leased.into_iter().zip(results), |((job, lease), result)| {
-            self.finish(job.flight, lease, result, began_at)
+            self.finish_load(job.flight, lease, result, began_at)
         })
         .await;
     }
 
     async fn call_loader(self: Arc<Self>, keys: Vec<K>, permit: Arc<Permit>) -> Result<Vec<Loaded<V>>, E> {
         let began = Instant::now();
-        let values = Arc::clone(&permit).around((self.loader)(keys)).await?;
-        let (settings, load_ms) = (&self.settings, millis(began.elapsed()).try_into().unwrap_or(u32::MAX));
+        let values = Arc::clone(&permit).scope((self.loader)(keys)).await?;
+        let (settings, load_ms) = (&self.settings, clamped_millis(began.elapsed()).try_into().unwrap_or(u32::MAX));
         let loaded_at_ms = self.cache.store.now_ms();
         let seal = |value: V| {
             let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
-            let life = settings.life(ttl, JITTER * fastrand::f64(), loaded_at_ms).capped(*permit.life_max.lock());
+            let life = settings
+                .expiry_times(ttl, TTL_JITTER_MAX * fastrand::f64(), loaded_at_ms)
+                .capped(*permit.life_max.lock());
             // Check that the value decodes. Otherwise it would be stored, and still be reloaded on every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload
@@ -326,28 +333,31 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     }
 
     /// Stores the result of a load or gives the token back, and ends the flight.
-    async fn finish(
+    async fn finish_load(
         &self,
         flight: Arc<Flight<V, E>>,
         lease: Lease,
         result: Result<Loaded<V>, TableError<E>>,
-        began_at: Moment,
+        began_at: LogicalTime,
     ) {
         let (store, name) = (&self.cache.store, &flight.name);
         flight.publish(result.as_ref().map(|(dated, _)| dated.clone()).map_err(Clone::clone), began_at);
         let (mut is_spent, mut is_unstorable) = (false, result.is_ok());
         if result.is_err() {
-            self.failed_at.keep_if(name, Instant::now(), 1, |_| true);
+            self.failed_at.insert_if(name, Instant::now(), 1, |_| true);
         }
         if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now_ms() < dated.life.kept_until_ms) {
-            let bytes = ENTRY_BYTES + name.len() + envelope.as_ref().map_or(UNENCODABLE_BYTES, |own| own.payload.len());
-            match self.fill(&flight, &lease, envelope).await {
+            let bytes = ENTRY_OVERHEAD_BYTES
+                + name.len()
+                + envelope.as_ref().map_or(ASSUMED_UNENCODABLE_BYTES, |own| own.payload.len());
+            match self.store_with_lease(&flight, &lease, envelope).await {
                 Ok(()) => is_spent = true,
                 Err(failure) => {
                     is_unstorable = failure == Failure::Refused;
                     self.metrics.counters.unstored.increment();
-                    let unstored = Unstored { dated, until: Instant::now() + UNSTORED_FOR, failure };
-                    self.unstored.keep_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| flight.is_open());
+                    let unstored = UnstoredValue { dated, until: Instant::now() + UNSTORED_VALUE_TTL, failure };
+                    self.unstored
+                        .insert_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| flight.is_joinable());
                 }
             }
         }
@@ -358,16 +368,21 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     }
 
     /// Stores a loaded value. Returns `Ok` even if the store rejects the token because the key has changed.
-    async fn fill(&self, flight: &Flight<V, E>, lease: &Lease, own: Option<Envelope>) -> Result<(), Failure> {
+    async fn store_with_lease(
+        &self,
+        flight: &Flight<V, E>,
+        lease: &Lease,
+        own: Option<Envelope>,
+    ) -> Result<(), Failure> {
         let (store, (token, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
         let envelopes = [&[own.ok_or(Failure::Refused)?], &others[..]].concat();
         let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
         // Valkey and Redis have no leases. At least do not store a value that this process has invalidated during the
         // load.
-        let is_outdated = || *token == Token::Unchecked && !flight.is_open();
-        let (sent_at, ttl_ms) = (Moment::now(), end_ms.saturating_sub(store.now_ms()).max(1));
+        let is_outdated = || *token == Token::Unchecked && !flight.is_joinable();
+        let (sent_at, ttl_ms) = (LogicalTime::now(), end_ms.saturating_sub(store.now_ms()).max(1));
         if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {
-            self.unstored.forget(&flight.name);
+            self.unstored.invalidate(&flight.name);
             flight.progress.send_modify(|progress| progress.valid_at = sent_at);
             if is_outdated() {
                 let _ = store.delete(&flight.name).await;
@@ -377,19 +392,19 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
     }
 }
 
-impl<K, V: Send + Sync + 'static, E: Send + Sync> Listener for Core<K, V, E> {
-    fn changed(&self, name: &[u8]) {
+impl<K, V: Send + Sync + 'static, E: Send + Sync> InvalidationListener for TableState<K, V, E> {
+    fn on_stored_value_changed(&self, name: &[u8]) {
         if let Some(local) = self.local.as_ref().filter(|_| name.starts_with(self.prefix.as_bytes())) {
-            local.forget(name);
+            local.invalidate(name);
         }
     }
 
-    fn invalidated(&self, name: &[u8]) {
+    fn on_local_invalidation(&self, name: &[u8]) {
         if name.starts_with(self.prefix.as_bytes()) {
-            // Detach first: an open flight could put its value into `unstored` after the `forget`.
+            // Detach first: a joinable flight could put its value back into `unstored` after the removal below.
             self.flights.detach(name);
-            self.unstored.forget(name);
-            self.changed(name);
+            self.unstored.invalidate(name);
+            self.on_stored_value_changed(name);
         }
     }
 }

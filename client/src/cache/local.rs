@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The number of generation counters, which keys share by hash. A collision costs only an extra read.
-const GENERATIONS: usize = 256;
+const GENERATION_COUNTERS: usize = 256;
 
 pub(super) struct LocalMemory<T> {
     /// Each entry with its weight.
-    entries: Cache<Bytes, (Arc<T>, u32), KeyHash>,
+    entries: Cache<Bytes, (Arc<T>, u32), KeyHasherBuilder>,
     /// Locked while an entry is added or removed.
     generations: Box<[Mutex<u64>]>,
 }
@@ -30,8 +30,8 @@ impl<T: Send + Sync + 'static> LocalMemory<T> {
             .eviction_policy(policy)
             .weigher(|_, (_, weight): &(_, u32)| *weight);
         Self {
-            entries: entries.build_with_hasher(KeyHash::new()),
-            generations: (0..GENERATIONS).map(|_| Mutex::new(0)).collect(),
+            entries: entries.build_with_hasher(KeyHasherBuilder::new()),
+            generations: (0..GENERATION_COUNTERS).map(|_| Mutex::new(0)).collect(),
         }
     }
 
@@ -41,41 +41,41 @@ impl<T: Send + Sync + 'static> LocalMemory<T> {
     }
 
     pub(super) fn generation(&self, name: &[u8]) -> u64 {
-        *self.generation_of(name).lock()
+        *self.generation_counter(name).lock()
     }
 
     /// Adds an entry if `is_valid` holds for the key's present generation.
-    pub(super) fn keep_if(&self, name: &Bytes, entry: T, weight: u32, is_valid: impl FnOnce(u64) -> bool) {
-        let generation = self.generation_of(name).lock();
+    pub(super) fn insert_if(&self, name: &Bytes, entry: T, weight: u32, is_valid: impl FnOnce(u64) -> bool) {
+        let generation = self.generation_counter(name).lock();
         if is_valid(*generation) {
             self.entries.insert(name.clone(), (Arc::new(entry), weight));
         }
     }
 
-    pub(super) fn forget(&self, name: &[u8]) {
-        let mut generation = self.generation_of(name).lock();
+    pub(super) fn invalidate(&self, name: &[u8]) {
+        let mut generation = self.generation_counter(name).lock();
         *generation += 1;
         self.entries.invalidate(name);
     }
 
-    fn generation_of(&self, name: &[u8]) -> &Mutex<u64> {
-        &self.generations[xxh3_64(name) as usize % GENERATIONS]
+    fn generation_counter(&self, name: &[u8]) -> &Mutex<u64> {
+        &self.generations[xxh3_64(name) as usize % GENERATION_COUNTERS]
     }
 }
 
 /// Creates hashers with the same seed.
 #[derive(Clone, Copy, Debug)]
-struct KeyHash {
+struct KeyHasherBuilder {
     seed: u64,
 }
 
-impl KeyHash {
+impl KeyHasherBuilder {
     fn new() -> Self {
         Self { seed: fastrand::u64(..) }
     }
 }
 
-impl BuildHasher for KeyHash {
+impl BuildHasher for KeyHasherBuilder {
     type Hasher = KeyHasher;
 
     fn build_hasher(&self) -> KeyHasher {

@@ -51,12 +51,12 @@ pub use table::Table;
 
 use crate::{Client, metrics::TableSnapshot};
 use limit::LoadLimit;
-use shared::Shared;
-use store::{InMemory, Remote, Store};
+use shared::CacheState;
+use store::{InMemory, RemoteStore, Store};
 
 /// The tables in front of one origin. They share a limit on loads. Cloning is cheap.
 #[derive(Clone)]
-pub struct Cache(Arc<Shared>);
+pub struct Cache(Arc<CacheState>);
 
 impl Cache {
     /// Creates a cache with the default limits. [`Cache::builder`] changes them.
@@ -137,17 +137,17 @@ impl CacheBuilder {
     /// Creates the cache.
     #[must_use]
     pub fn build(self, client: Client) -> Cache {
-        let remote = Remote::new(client, self.read_timeout);
-        self.build_on(Store::Remote(remote))
+        let remote = RemoteStore::new(client, self.read_timeout);
+        self.build_with_store(Store::Remote(remote))
     }
 
     /// Creates the cache without nodes. See [`Cache::in_memory`].
     #[must_use]
     pub fn build_in_memory(self) -> Cache {
-        self.build_on(Store::InMemory(InMemory::new()))
+        self.build_with_store(Store::InMemory(InMemory::new()))
     }
 
-    fn build_on(self, store: Store) -> Cache {
-        Cache(Arc::new(Shared::new(store, self.prefix, LoadLimit::new(self.loads_max, self.load_queue_max))))
+    fn build_with_store(self, store: Store) -> Cache {
+        Cache(Arc::new(CacheState::new(store, self.prefix, LoadLimit::new(self.loads_max, self.load_queue_max))))
     }
 }

@@ -19,20 +19,21 @@ use crate::{ClientError, join::join_in_chunks, metrics::cache::TableMetrics};
 const RETRIED_KEYS_MAX: usize = 100_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Shared {
+pub(super) struct CacheState {
     pub(super) store: Store,
     pub(super) prefix: String,
     pub(super) limit: LoadLimit,
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
-    /// Counts the late invalidations (see `deliver`): each holds a clone of this `Arc`.
+    /// Counts the invalidations that are still pending although their callers have continued. Each holds a clone of
+    /// this `Arc`.
     late: Arc<()>,
     /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
     last_in_line: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
-impl Shared {
+impl CacheState {
     pub(super) fn new(store: Store, prefix: String, limit: LoadLimit) -> Self {
         let retried_keys = Semaphore::new(RETRIED_KEYS_MAX);
         Self {
@@ -49,16 +50,21 @@ impl Shared {
 
     /// Deletes keys in a task that outlives the caller. After a failure the task retries for up to `patience`.
     pub(super) async fn invalidate(self: Arc<Self>, names: Vec<Bytes>, patience: Duration) -> Result<(), ClientError> {
-        names.iter().for_each(|name| self.tables.each(|table| table.invalidated(name)));
+        names.iter().for_each(|name| self.tables.for_each(|table| table.on_local_invalidation(name)));
         let (caller, first_result) = oneshot::channel();
-        tokio::spawn(async move { self.deliver(names, caller, Instant::now() + patience).await });
+        tokio::spawn(async move { self.deliver_invalidation(names, caller, Instant::now() + patience).await });
         first_result.await.unwrap_or(Err(ClientError::Closed))
     }
 
     /// Deletes the keys, with retries. An invalidation is *late* if its caller continues before it has succeeded. The
     /// caller may next invalidate a derived value, which a reader could rebuild from the old value that is still
     /// cached. So while any invalidation is late, new ones are queued, and each is repeated after its predecessors.
-    async fn deliver(&self, names: Vec<Bytes>, mut caller: oneshot::Sender<Result<(), ClientError>>, until: Instant) {
+    async fn deliver_invalidation(
+        &self,
+        names: Vec<Bytes>,
+        mut caller: oneshot::Sender<Result<(), ClientError>>,
+        until: Instant,
+    ) {
         let is_any_late = || Arc::strong_count(&self.late) > 1;
         let (was_any_late, mut left) = (is_any_late(), names.clone());
         let result = tokio::select! {
@@ -72,15 +78,15 @@ impl Shared {
         let (_until_done, done) = oneshot::channel();
         let before = room.as_ref().and_then(|_| self.last_in_line.lock().replace(done));
         let _ = result.map(|result| caller.send(result));
-        self.retry(left, if room.is_some() { until } else { Instant::now() }).await;
+        self.delete_with_retries(left, if room.is_some() { until } else { Instant::now() }).await;
         drop(late);
         if let Some(before) = before {
             let _ = before.await;
-            self.retry(names, until).await;
+            self.delete_with_retries(names, until).await;
         }
     }
 
-    async fn retry(&self, mut names: Vec<Bytes>, until: Instant) {
+    async fn delete_with_retries(&self, mut names: Vec<Bytes>, until: Instant) {
         let may_pass = |error: ClientError| !matches!(error, ClientError::Closed) && error.code() != Some("NOPERM");
         while self.delete(&mut names).await.is_err_and(may_pass) && Instant::now() < until {
             sleep(RETRY_INTERVAL).await;
@@ -91,7 +97,7 @@ impl Shared {
     async fn delete(&self, names: &mut Vec<Bytes>) -> Result<(), ClientError> {
         let results = join_in_chunks(names.iter(), |name| self.store.delete(name)).await;
         // A read during the deletion may have put the old value into local memory again.
-        names.iter().for_each(|name| self.tables.each(|table| table.changed(name)));
+        names.iter().for_each(|name| self.tables.for_each(|table| table.on_stored_value_changed(name)));
         let mut failures = results.iter().map(Result::is_err);
         names.retain(|_| failures.next() == Some(true));
         results.into_iter().collect()

@@ -19,11 +19,11 @@ use tokio::{
 };
 
 use super::{
-    envelope::finite,
+    envelope::clamp_duration,
     error::{BoxError, TableError},
-    flight::{Moment, Progress, ValueWithExpiry},
+    flight::{FlightProgress, LogicalTime, ValueWithExpiry},
     limit::Permit,
-    load::{Core, Job, LocalValue},
+    load::{LoadJob, LocalValue, TableState},
     store::Failure,
 };
 use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot};
@@ -31,25 +31,25 @@ use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot};
 /// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
 /// Local memory reads a value again after this time, so that the nodes see that the key is in use.
-const LOCAL_FOR_MAX: Duration = Duration::from_secs(60);
+const LOCAL_TTL_MAX: Duration = Duration::from_secs(60);
 
 /// The deepest nesting of a batch loader that reads its own table. Deeper nesting is treated as a cycle: the load waits
 /// for itself, and times out.
 const RECURSION_MAX: usize = 16;
 /// After a failed load, an expired value is returned for this time without another attempt.
-const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+const FAILED_LOAD_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Values of type `V` by keys of type `K`, with a loader that fails with `E`. Cloning is cheap.
 ///
 /// [`Cache::table`](super::Cache::table) creates one.
 pub struct Table<K, V, E = BoxError> {
-    core: Arc<Core<K, V, E>>,
+    core: Arc<TableState<K, V, E>>,
     deadline: Duration,
 }
 
 /// One call of a table.
-struct Call {
-    began_at: Moment,
+struct CallContext {
+    began_at: LogicalTime,
     until: Instant,
     /// The caller's permit, if the caller is itself a loader. Loaders bypass local memory, because a result built from
     /// a stale value would be cached for a whole TTL.
@@ -65,7 +65,7 @@ struct KeyLookup<K, V, E> {
     expired: Option<ValueWithExpiry<V>>,
     /// The stored bytes, if they have to be replaced.
     due: Option<Bytes>,
-    flight: Option<watch::Receiver<Progress<V, E>>>,
+    flight: Option<watch::Receiver<FlightProgress<V, E>>>,
 }
 
 impl<K, V, E> Table<K, V, E>
@@ -74,7 +74,7 @@ where
     V: Clone + Send + Sync + 'static,
     E: Send + Sync + 'static,
 {
-    pub(super) fn new(core: Arc<Core<K, V, E>>) -> Self {
+    pub(super) fn new(core: Arc<TableState<K, V, E>>) -> Self {
         // Allow for two loads: a call loads again if the key changes during the first load.
         Self { deadline: Duration::from_secs(20).max(2 * core.settings.load_timeout), core }
     }
@@ -84,7 +84,7 @@ where
     /// longer.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self { core: Arc::clone(&self.core), deadline: finite(deadline) }
+        Self { core: Arc::clone(&self.core), deadline: clamp_duration(deadline) }
     }
 
     /// Returns the value of a key, and loads it if it is missing.
@@ -96,7 +96,7 @@ where
         match self.get_local(key) {
             Some(value) => Ok(value),
             // Boxed to keep the future of a local hit small.
-            None => Ok(Box::pin(self.read(vec![key.to_owned()])).await?.remove(0)),
+            None => Ok(Box::pin(self.read_or_load(vec![key.to_owned()])).await?.remove(0)),
         }
     }
 
@@ -108,7 +108,7 @@ where
     pub async fn get_many(&self, keys: &[K]) -> Result<Vec<V>, TableError<E>> {
         let local: Vec<Option<V>> = keys.iter().map(|key| self.get_local(key)).collect();
         let others = keys.iter().zip(&local).filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone()).collect();
-        let mut others = self.read(others).await?.into_iter();
+        let mut others = self.read_or_load(others).await?.into_iter();
         Ok(local.into_iter().filter_map(|value| value.or_else(|| others.next())).collect())
     }
 
@@ -122,7 +122,7 @@ where
     where
         K: Borrow<Q>,
     {
-        self.remove(vec![self.name_of(key)]).await
+        self.invalidate_store_keys(vec![self.store_key(key)]).await
     }
 
     /// Removes many keys.
@@ -130,8 +130,8 @@ where
     /// # Errors
     /// As [`invalidate`](Self::invalidate).
     pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), ClientError> {
-        let names = keys.iter().map(|key| self.name_of(key)).collect();
-        self.remove(names).await
+        let names = keys.iter().map(|key| self.store_key(key)).collect();
+        self.invalidate_store_keys(names).await
     }
 
     /// Returns the table's counters.
@@ -140,83 +140,90 @@ where
         self.core.metrics.snapshot(&self.core.settings.name)
     }
 
-    async fn remove(&self, names: Vec<Bytes>) -> Result<(), ClientError> {
-        let Core { cache, settings, metrics, .. } = &*self.core;
+    async fn invalidate_store_keys(&self, names: Vec<Bytes>) -> Result<(), ClientError> {
+        let TableState { cache, settings, metrics, .. } = &*self.core;
         metrics.counters.invalidations.add(names.len() as u64);
-        let life = Duration::from_millis(settings.life(settings.ttl, 0.0, 0).kept_until_ms) + settings.load_timeout;
+        let life =
+            Duration::from_millis(settings.expiry_times(settings.ttl, 0.0, 0).kept_until_ms) + settings.load_timeout;
         let removed = tokio::time::timeout(self.deadline, Arc::clone(cache).invalidate(names, life)).await;
         removed.unwrap_or_else(|_| {
             Err(ClientError::Timeout { node: "the owner".into(), sent: true, after: self.deadline })
         })
     }
 
-    fn name_of(&self, key: &(impl Display + ?Sized)) -> Bytes {
+    fn store_key(&self, key: &(impl Display + ?Sized)) -> Bytes {
         format!("{}{key}", self.core.prefix).into()
     }
 
     #[inline]
     fn get_local(&self, key: &(impl Display + ?Sized)) -> Option<V> {
         thread_local!(static NAME: Cell<String> = const { Cell::new(String::new()) });
-        let local = self.core.local.as_ref().filter(|_| Permit::of_caller().is_none())?;
+        let local = self.core.local.as_ref().filter(|_| Permit::of_current_task().is_none())?;
         let mut name = NAME.take();
         name.clone_from(&self.core.prefix);
         write!(name, "{key}").ok()?;
         let (entry, now) = (local.get(name.as_bytes()), Instant::now());
         NAME.set(name);
-        let entry = entry.filter(|entry| now < entry.until && entry.tracked.holds(now))?;
+        let entry = entry.filter(|entry| now < entry.until && entry.tracked.is_valid_at(now))?;
         self.core.metrics.counters.local_hits.increment();
         Some(entry.value.clone())
     }
 
-    async fn read(&self, keys: Vec<K>) -> Result<Vec<V>, TableError<E>> {
-        let call = Call { began_at: Moment::now(), until: Instant::now() + self.deadline, outer: Permit::of_caller() };
+    async fn read_or_load(&self, keys: Vec<K>) -> Result<Vec<V>, TableError<E>> {
+        let call = CallContext {
+            began_at: LogicalTime::now(),
+            until: Instant::now() + self.deadline,
+            outer: Permit::of_current_task(),
+        };
         let wanted =
-            |key| KeyLookup { name: self.name_of(&key), key, found: None, expired: None, due: None, flight: None };
+            |key| KeyLookup { name: self.store_key(&key), key, found: None, expired: None, due: None, flight: None };
         let mut all: Vec<_> = keys.into_iter().map(wanted).collect();
         let _ = timeout_at(call.until, join_in_chunks(all.iter_mut(), |wanted| self.look_up(wanted, &call))).await;
         let (hits, mut misses): (Vec<_>, Vec<_>) = all.iter_mut().partition(|wanted| wanted.found.is_some());
-        let Core { cache, settings, metrics, .. } = &*self.core;
+        let TableState { cache, settings, metrics, .. } = &*self.core;
         metrics.counters.hits.add(hits.len() as u64);
         metrics.counters.misses.add(misses.len() as u64);
         // Load in chunks, so that one large call cannot fill the queue of loads.
         let turn_len = if settings.loads_batches { usize::MAX } else { cache.limit.loads_max };
-        self.refresh(&hits, turn_len);
+        self.refresh_due_values(&hits, turn_len);
         for (nth, turn) in misses.chunks_mut(turn_len).enumerate() {
             // Start the first chunk even after the deadline. Otherwise callers with short deadlines might never trigger
             // a load.
             if nth == 0 || Instant::now() < call.until {
-                self.wait_for(turn, &call).await?;
+                self.wait_for_loads(turn, &call).await?;
             } else {
-                turn.iter_mut().try_for_each(|wanted| self.settle(wanted, Err(TableError::TimedOut(self.deadline))))?;
+                turn.iter_mut().try_for_each(|wanted| {
+                    self.use_result_or_stale_value(wanted, Err(TableError::TimedOut(self.deadline)))
+                })?;
             }
         }
         let values = all.into_iter().filter_map(|wanted| wanted.found);
         Ok(values
-            .inspect(|dated| call.outer.iter().for_each(|outer| outer.cap_life(dated.life)))
+            .inspect(|dated| call.outer.iter().for_each(|outer| outer.cap_expiry(dated.life)))
             .map(|dated| dated.value)
             .collect())
     }
 
     /// Reads a key from the store, or else from the values that could not be stored.
-    async fn look_up(&self, wanted: &mut KeyLookup<K, V, E>, call: &Call) {
+    async fn look_up(&self, wanted: &mut KeyLookup<K, V, E>, call: &CallContext) {
         if wanted.found.is_some() {
             return;
         }
-        let Core { cache, local, metrics, unstored, .. } = &*self.core;
+        let TableState { cache, local, metrics, unstored, .. } = &*self.core;
         let generation = local.as_ref().map(|local| local.generation(&wanted.name));
         let read = cache.store.get(&wanted.name, local.as_ref().map(|_| &cache.tables)).await;
         let (now_ms, has_failed) = (cache.store.now_ms(), read.is_err());
         let (stored, tracked) = read.inspect_err(|_| metrics.counters.read_failures.increment()).unwrap_or_default();
         wanted.due = stored;
-        match wanted.due.as_ref().map(|stored| self.core.open(stored)) {
-            Some(Some((dated, envelope))) if !dated.life.is_due(envelope.load_ms, now_ms) => {
+        match wanted.due.as_ref().map(|stored| self.core.decode_stored(stored)) {
+            Some(Some((dated, envelope))) if !dated.life.should_refresh(envelope.load_ms, now_ms) => {
                 if let Some((local, tracked)) = local.as_ref().zip(tracked) {
                     // Keep the local copy for half of the remaining TTL. So the store is read more often near expiry,
                     // and one of these reads triggers the refresh.
                     let until = Instant::now()
-                        + LOCAL_FOR_MAX.min(Duration::from_millis((dated.life.fresh_until_ms - now_ms) / 2));
+                        + LOCAL_TTL_MAX.min(Duration::from_millis((dated.life.fresh_until_ms - now_ms) / 2));
                     let entry = LocalValue { value: dated.value.clone(), until, tracked };
-                    local.keep_if(&wanted.name, entry, 1, |present| Some(present) == generation);
+                    local.insert_if(&wanted.name, entry, 1, |present| Some(present) == generation);
                 }
                 (wanted.found, wanted.due) = (Some(dated), None);
                 return;
@@ -235,7 +242,13 @@ where
     }
 
     /// Decides whether a value that is due is returned at once, or only if its reload fails.
-    fn use_due_value(&self, wanted: &mut KeyLookup<K, V, E>, dated: ValueWithExpiry<V>, call: &Call, now_ms: u64) {
+    fn use_due_value(
+        &self,
+        wanted: &mut KeyLookup<K, V, E>,
+        dated: ValueWithExpiry<V>,
+        call: &CallContext,
+        now_ms: u64,
+    ) {
         let (life, since_failure) =
             (dated.life, self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed()));
         if now_ms >= life.kept_until_ms {
@@ -243,35 +256,39 @@ where
         }
         if now_ms >= if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
             // Wait for a reload only if no load has failed recently. Otherwise return the expired value at once.
-            if since_failure > 2 * FAILURE_PAUSE + self.core.settings.load_timeout {
+            if since_failure > 2 * FAILED_LOAD_BACKOFF + self.core.settings.load_timeout {
                 wanted.expired = Some(dated);
                 return;
             }
             self.core.metrics.counters.stale_on_error.increment();
         }
         wanted.found = Some(dated);
-        wanted.due.take_if(|_| since_failure < FAILURE_PAUSE);
+        wanted.due.take_if(|_| since_failure < FAILED_LOAD_BACKOFF);
     }
 
     /// Starts loads in the background for up to `count_max` values that are due.
-    fn refresh(&self, hits: &[&mut KeyLookup<K, V, E>], count_max: usize) {
+    fn refresh_due_values(&self, hits: &[&mut KeyLookup<K, V, E>], count_max: usize) {
         let jobs = hits.iter().filter(|hit| hit.due.is_some()).filter_map(|hit| {
-            let (flight, is_new) = self.core.flights.join(&hit.name);
-            is_new.then(|| Job { key: hit.key.clone(), flight, stored: hit.due.clone(), may_wait: true })
+            let (flight, is_new) = self.core.flights.join_or_create(&hit.name);
+            is_new.then(|| LoadJob { key: hit.key.clone(), flight, stored: hit.due.clone(), may_wait: true })
         });
         let jobs = jobs.take(count_max).inspect(|_| self.core.metrics.counters.refreshes.increment());
-        self.core.start(jobs.collect(), None);
+        self.core.spawn_jobs(jobs.collect(), None);
     }
 
     /// Starts or joins the loads of the missed keys, and waits until each key has a value.
-    async fn wait_for(&self, misses: &mut [&mut KeyLookup<K, V, E>], call: &Call) -> Result<(), TableError<E>> {
+    async fn wait_for_loads(
+        &self,
+        misses: &mut [&mut KeyLookup<K, V, E>],
+        call: &CallContext,
+    ) -> Result<(), TableError<E>> {
         loop {
             self.join_flights(misses, call);
             let until = call.until.min(Instant::now() + REREAD_INTERVAL);
             for wanted in misses.iter_mut() {
                 if let (None, Some(flight)) = (&wanted.found, &mut wanted.flight) {
                     let _ = timeout_at(until, flight.wait_for(|progress| progress.is_over)).await;
-                    self.take_result(wanted, call)?;
+                    self.take_flight_result(wanted, call)?;
                 }
             }
             if misses.iter().all(|wanted| wanted.found.is_some()) {
@@ -282,28 +299,32 @@ where
         }
     }
 
-    fn join_flights(&self, misses: &mut [&mut KeyLookup<K, V, E>], call: &Call) {
+    fn join_flights(&self, misses: &mut [&mut KeyLookup<K, V, E>], call: &CallContext) {
         // A batch loader that reads its own table must not wait for other loads: it could deadlock on a key of its own
         // batch, or of a batch that waits for it.
-        let depth = call.outer.as_ref().map_or(0, |outer| outer.depth_in(Arc::as_ptr(&self.core).addr()));
+        let depth = call.outer.as_ref().map_or(0, |outer| outer.nesting_depth_in(Arc::as_ptr(&self.core).addr()));
         let may_wait = !(self.core.settings.loads_batches && (1..RECURSION_MAX).contains(&depth));
         let (flights, mut jobs) = (&self.core.flights, Vec::new());
         for wanted in misses.iter_mut().filter(|wanted| wanted.found.is_none() && wanted.flight.is_none()) {
-            let (flight, is_new) =
-                if may_wait { flights.join(&wanted.name) } else { (flights.private(&wanted.name), true) };
+            let (flight, is_new) = if may_wait {
+                flights.join_or_create(&wanted.name)
+            } else {
+                (flights.create_unshared(&wanted.name), true)
+            };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
             // A nested call adds a task even to an existing flight, and lends it its permit. The flight's first task
             // may be queued for the permit that this caller holds.
-            if is_new || self.core.cache.limit.lender(call.outer.as_ref()).is_some() {
-                jobs.push(Job { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
+            if is_new || self.core.cache.limit.borrowable_permit(call.outer.as_ref()).is_some() {
+                jobs.push(LoadJob { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }
         }
-        self.core.start(jobs, call.outer.as_ref());
+        self.core.spawn_jobs(jobs, call.outer.as_ref());
     }
 
-    /// Takes the result of a key's flight if it is valid for this call. Leaves a flight that is over.
-    fn take_result(&self, wanted: &mut KeyLookup<K, V, E>, call: &Call) -> Result<(), TableError<E>> {
+    /// Takes the result of a key's flight if it is valid for this call. Otherwise keeps watching the flight, unless it
+    /// is over.
+    fn take_flight_result(&self, wanted: &mut KeyLookup<K, V, E>, call: &CallContext) -> Result<(), TableError<E>> {
         let Some(flight) = wanted.flight.take() else { return Ok(()) };
         let progress = flight.borrow();
         let result = match &progress.result {
@@ -316,10 +337,10 @@ where
                 return Ok(());
             }
         };
-        self.settle(wanted, result)
+        self.use_result_or_stale_value(wanted, result)
     }
 
-    fn settle(
+    fn use_result_or_stale_value(
         &self,
         wanted: &mut KeyLookup<K, V, E>,
         result: Result<ValueWithExpiry<V>, TableError<E>>,

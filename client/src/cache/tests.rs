@@ -10,10 +10,10 @@ use tokio::{
 use super::*;
 
 const TTL: Duration = Duration::from_secs(100);
-const LOAD: Duration = Duration::from_millis(300);
+const LOAD_TIME: Duration = Duration::from_millis(300);
 
 #[derive(Debug, PartialEq)]
-struct Down;
+struct OriginDown;
 
 /// Every key has the origin's version as its value.
 #[derive(Default)]
@@ -23,19 +23,19 @@ struct Origin {
     is_down: AtomicBool,
 }
 
-type Versions = Table<u64, u64, Down>;
+type VersionTable = Table<u64, u64, OriginDown>;
 
 impl Origin {
-    async fn query(self: Arc<Self>, time: Duration) -> Result<u64, Down> {
+    async fn query(self: Arc<Self>, time: Duration) -> Result<u64, OriginDown> {
         let version = self.version.load(SeqCst);
         self.queries.fetch_add(1, SeqCst);
         sleep(time).await;
-        if self.is_down.load(SeqCst) { Err(Down) } else { Ok(version) }
+        if self.is_down.load(SeqCst) { Err(OriginDown) } else { Ok(version) }
     }
 
     /// Builds a table whose loader reads this origin. Tables with the same name share only the store, like tables in
     /// different processes.
-    fn behind(self: &Arc<Self>, table: TableBuilder<u64>, time: Duration) -> Versions {
+    fn build_table(self: &Arc<Self>, table: TableBuilder<u64>, time: Duration) -> VersionTable {
         let origin = self.clone();
         table.loader(move |_| origin.clone().query(time))
     }
@@ -45,13 +45,13 @@ impl Origin {
     }
 }
 
-fn users(cache: CacheBuilder) -> (Cache, Arc<Origin>, Versions) {
+fn cache_with_user_table(cache: CacheBuilder) -> (Cache, Arc<Origin>, VersionTable) {
     let (cache, origin) = (cache.build_in_memory(), Arc::<Origin>::default());
-    let users = origin.behind(cache.table("user", TTL), LOAD);
+    let users = origin.build_table(cache.table("user", TTL), LOAD_TIME);
     (cache, origin, users)
 }
 
-fn pages(cache: &Cache, users: &Versions) -> Table<u64, u64, TableError<Down>> {
+fn page_table_reading_users(cache: &Cache, users: &VersionTable) -> Table<u64, u64, TableError<OriginDown>> {
     let users = users.clone();
     cache.table("page", 100 * TTL).loader(move |id| {
         let users = users.clone();
@@ -60,7 +60,7 @@ fn pages(cache: &Cache, users: &Versions) -> Table<u64, u64, TableError<Down>> {
 }
 
 /// Requests each key in a task of its own.
-fn ask<E: Send + Sync + 'static>(
+fn spawn_gets<E: Send + Sync + 'static>(
     table: &Table<u64, u64, E>,
     keys: impl IntoIterator<Item = u64>,
 ) -> JoinSet<Option<u64>> {
@@ -72,10 +72,14 @@ fn ask<E: Send + Sync + 'static>(
 
 #[tokio::test(start_paused = true)]
 async fn callers_that_come_during_a_load_share_it() {
-    let (cache, origin, users) = users(Cache::builder());
-    let first = ask(&users, [7; 500]);
-    sleep(LOAD / 2).await;
-    for callers in [first, ask(&users, [7; 500]), ask(&origin.behind(cache.table("user", TTL), LOAD), [7; 500])] {
+    let (cache, origin, users) = cache_with_user_table(Cache::builder());
+    let first = spawn_gets(&users, [7; 500]);
+    sleep(LOAD_TIME / 2).await;
+    for callers in [
+        first,
+        spawn_gets(&users, [7; 500]),
+        spawn_gets(&origin.build_table(cache.table("user", TTL), LOAD_TIME), [7; 500]),
+    ] {
         assert_eq!(callers.join_all().await, [Some(0); 500]);
     }
     assert_eq!(origin.queries(), 1);
@@ -83,18 +87,18 @@ async fn callers_that_come_during_a_load_share_it() {
 
 #[tokio::test(start_paused = true)]
 async fn loader_does_not_get_a_value_that_another_process_has_invalidated() {
-    let (cache, origin, users) = users(Cache::builder());
-    let _early = ask(&users, [7]);
-    sleep(LOAD / 2).await;
+    let (cache, origin, users) = cache_with_user_table(Cache::builder());
+    let _early = spawn_gets(&users, [7]);
+    sleep(LOAD_TIME / 2).await;
     origin.version.store(1, SeqCst);
     cache.0.store.delete(&"user:7".into()).await.unwrap();
-    assert_eq!(pages(&cache, &users).get(&7).await.ok(), Some(1));
+    assert_eq!(page_table_reading_users(&cache, &users).get(&7).await.ok(), Some(1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn value_does_not_outlive_the_values_that_it_was_made_from() {
-    let (cache, origin, users) = users(Cache::builder());
-    let pages = pages(&cache, &users);
+    let (cache, origin, users) = cache_with_user_table(Cache::builder());
+    let pages = page_table_reading_users(&cache, &users);
     pages.get(&7).await.unwrap();
     origin.version.store(1, SeqCst);
     sleep(TTL + TTL / 10).await;
@@ -103,27 +107,28 @@ async fn value_does_not_outlive_the_values_that_it_was_made_from() {
 
 #[tokio::test(start_paused = true)]
 async fn inner_load_does_not_wait_for_the_permit_of_the_outer_one() {
-    let (cache, origin, users) = users(Cache::builder().loads_max(1));
-    let (began, calls) = (Instant::now(), [ask(&pages(&cache, &users), 0..3), ask(&users, 0..3)]);
+    let (cache, origin, users) = cache_with_user_table(Cache::builder().loads_max(1));
+    let (began, calls) =
+        (Instant::now(), [spawn_gets(&page_table_reading_users(&cache, &users), 0..3), spawn_gets(&users, 0..3)]);
     for callers in calls {
         assert_eq!(callers.join_all().await, [Some(0); 3]);
     }
-    assert_eq!((origin.queries(), began.elapsed()), (3, 3 * LOAD));
+    assert_eq!((origin.queries(), began.elapsed()), (3, 3 * LOAD_TIME));
 }
 
 #[tokio::test(start_paused = true)]
 async fn deadline_ends_only_its_own_call() {
-    let (_cache, origin, users) = users(Cache::builder());
+    let (_cache, origin, users) = cache_with_user_table(Cache::builder());
     let began = Instant::now();
-    assert!(matches!(users.with_deadline(LOAD / 3).get(&7).await, Err(TableError::TimedOut(_))));
-    assert_eq!(began.elapsed(), LOAD / 3);
-    assert_eq!(ask(&users.with_deadline(Duration::MAX), [7; 20]).join_all().await, [Some(0); 20]);
-    assert_eq!((origin.queries(), began.elapsed()), (1, LOAD));
+    assert!(matches!(users.with_deadline(LOAD_TIME / 3).get(&7).await, Err(TableError::TimedOut(_))));
+    assert_eq!(began.elapsed(), LOAD_TIME / 3);
+    assert_eq!(spawn_gets(&users.with_deadline(Duration::MAX), [7; 20]).join_all().await, [Some(0); 20]);
+    assert_eq!((origin.queries(), began.elapsed()), (1, LOAD_TIME));
 }
 
 #[tokio::test(start_paused = true)]
 async fn hot_key_is_refreshed_without_a_wait() {
-    let (_cache, origin, users) = users(Cache::builder());
+    let (_cache, origin, users) = cache_with_user_table(Cache::builder());
     for _ in 0..2500 {
         users.get(&7).await.unwrap();
         sleep(TTL / 1000).await;
@@ -133,24 +138,24 @@ async fn hot_key_is_refreshed_without_a_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_value_stands_in_for_an_error_for_a_while() {
-    let (_cache, origin, users) = users(Cache::builder());
+    let (_cache, origin, users) = cache_with_user_table(Cache::builder());
     users.get_many(&[7, 8]).await.unwrap();
     origin.is_down.store(true, SeqCst);
     sleep(TTL + TTL / 2).await;
     users.invalidate(&8).await.unwrap();
     assert_eq!((users.get(&7).await.ok(), users.get(&8).await.ok()), (Some(0), None));
     let (began, queries) = (Instant::now(), origin.queries());
-    assert_eq!(ask(&users, [7; 20]).join_all().await, [Some(0); 20]);
+    assert_eq!(spawn_gets(&users, [7; 20]).join_all().await, [Some(0); 20]);
     assert_eq!((began.elapsed(), origin.queries()), (Duration::ZERO, queries));
     sleep(TTL / 2).await;
-    assert!(matches!(users.get(&7).await, Err(TableError::Load(error)) if *error == Down));
+    assert!(matches!(users.get(&7).await, Err(TableError::Load(error)) if *error == OriginDown));
 }
 
 #[tokio::test(start_paused = true)]
 async fn values_that_were_loaded_together_expire_over_a_tenth_of_their_ttl() {
     let origin = Arc::<Origin>::default();
     let table = Cache::in_memory().table("user", Duration::MAX).ttl_of(|_| TTL).stale_while_revalidate(Duration::ZERO);
-    let (users, keys) = (origin.behind(table, Duration::ZERO), Vec::from_iter(0..2000));
+    let (users, keys) = (origin.build_table(table, Duration::ZERO), Vec::from_iter(0..2000));
     for (wait, queries) in [(0, 2000..2001), (89, 2000..2001), (6, 2700..3300), (5, 4000..4001)] {
         sleep(wait * TTL / 100).await;
         users.get_many(&keys).await.unwrap();
@@ -160,28 +165,28 @@ async fn values_that_were_loaded_together_expire_over_a_tenth_of_their_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn loads_beyond_the_limit_and_the_queue_are_shed() {
-    let (_cache, origin, users) = users(Cache::builder().loads_max(2).load_queue_max(4));
+    let (_cache, origin, users) = cache_with_user_table(Cache::builder().loads_max(2).load_queue_max(4));
     let began = Instant::now();
-    assert_eq!(ask(&users, 0..10).join_all().await.into_iter().flatten().count(), 6);
-    assert_eq!((origin.queries(), users.metrics().counts.shed, began.elapsed()), (6, 4, 3 * LOAD));
+    assert_eq!(spawn_gets(&users, 0..10).join_all().await.into_iter().flatten().count(), 6);
+    assert_eq!((origin.queries(), users.metrics().counts.shed, began.elapsed()), (6, 4, 3 * LOAD_TIME));
 }
 
 #[tokio::test(start_paused = true)]
 async fn loader_that_panics_or_hangs_gives_its_lease_back() {
-    let (cache, origin, users) = users(Cache::builder());
-    let (began, broken): (_, Versions) =
+    let (cache, origin, users) = cache_with_user_table(Cache::builder());
+    let (began, broken): (_, VersionTable) =
         (Instant::now(), cache.table("user", TTL).loader(|_| async { panic!("a bug") }));
     assert!(matches!(broken.get(&7).await, Err(TableError::Panicked)));
-    let hanging = origin.behind(cache.table("user", TTL).load_timeout(LOAD), TTL);
-    assert!(matches!(hanging.get(&7).await, Err(TableError::TimedOut(LOAD))));
-    assert_eq!((users.get(&7).await.ok(), began.elapsed()), (Some(0), 2 * LOAD));
+    let hanging = origin.build_table(cache.table("user", TTL).load_timeout(LOAD_TIME), TTL);
+    assert!(matches!(hanging.get(&7).await, Err(TableError::TimedOut(LOAD_TIME))));
+    assert_eq!((users.get(&7).await.ok(), began.elapsed()), (Some(0), 2 * LOAD_TIME));
 }
 
 #[tokio::test(start_paused = true)]
 async fn caller_whose_process_has_taken_a_load_over_gets_the_first_value() {
-    let (cache, origin, _) = users(Cache::builder());
+    let (cache, origin, _) = cache_with_user_table(Cache::builder());
     let (began, slow) = (Instant::now(), Duration::from_secs(8));
-    for callers in [(); 2].map(|()| ask(&origin.behind(cache.table("user", TTL), slow), [7])) {
+    for callers in [(); 2].map(|()| spawn_gets(&origin.build_table(cache.table("user", TTL), slow), [7])) {
         assert_eq!(callers.join_all().await, [Some(0)]);
     }
     assert_eq!((origin.queries(), began.elapsed().as_secs()), (2, 8));
@@ -194,8 +199,8 @@ async fn batches_load_each_key_once() {
         cache.table("square", TTL).batch_loader(move |ids: Vec<u64>| {
             batches.lock().push(ids.clone());
             async {
-                sleep(LOAD).await;
-                Ok::<_, Down>(ids.into_iter().rev().filter(|id| *id != 3).map(|id| (id, id * id)))
+                sleep(LOAD_TIME).await;
+                Ok::<_, OriginDown>(ids.into_iter().rev().filter(|id| *id != 3).map(|id| (id, id * id)))
             }
         })
     });
@@ -233,21 +238,22 @@ async fn batch_loader_may_read_its_own_table() {
 
 #[tokio::test(start_paused = true)]
 async fn large_call_starts_no_loads_after_its_deadline() {
-    let ((_cache, origin, users), keys) = (users(Cache::builder().loads_max(10)), Vec::from_iter(0..100));
+    let ((_cache, origin, users), keys) =
+        (cache_with_user_table(Cache::builder().loads_max(10)), Vec::from_iter(0..100));
     users.get_many(&keys).await.unwrap();
     sleep(TTL + TTL / 2).await;
-    users.with_deadline(LOAD / 2).get_many(&keys).await.unwrap();
+    users.with_deadline(LOAD_TIME / 2).get_many(&keys).await.unwrap();
     sleep(TTL).await;
     assert_eq!(origin.queries(), 110);
 }
 
 #[tokio::test(start_paused = true)]
 async fn error_of_an_earlier_load_is_not_returned() {
-    let (_cache, origin, users) = users(Cache::builder());
+    let (_cache, origin, users) = cache_with_user_table(Cache::builder());
     origin.is_down.store(true, SeqCst);
-    let early = ask(&users, [7]);
-    sleep(LOAD / 2).await;
-    let late = ask(&users, [7]);
+    let early = spawn_gets(&users, [7]);
+    sleep(LOAD_TIME / 2).await;
+    let late = spawn_gets(&users, [7]);
     assert_eq!(early.join_all().await, [None]);
     origin.is_down.store(false, SeqCst);
     assert_eq!(late.join_all().await, [Some(0)]);
@@ -255,9 +261,9 @@ async fn error_of_an_earlier_load_is_not_returned() {
 
 #[tokio::test(start_paused = true)]
 async fn shorter_ttl_of_the_reader_counts() {
-    let (cache, origin, users) = users(Cache::builder());
+    let (cache, origin, users) = cache_with_user_table(Cache::builder());
     users.get(&7).await.unwrap();
     origin.version.store(1, SeqCst);
     sleep(TTL / 2).await;
-    assert_eq!(origin.behind(cache.table("user", TTL / 10), LOAD).get(&7).await.ok(), Some(1));
+    assert_eq!(origin.build_table(cache.table("user", TTL / 10), LOAD_TIME).get(&7).await.ok(), Some(1));
 }

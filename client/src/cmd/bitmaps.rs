@@ -21,15 +21,15 @@ commands! {
     /// Combines strings bit by bit with `AND`, `OR`, `XOR` or `NOT`, stores the result under `to`, and returns its
     /// length in bytes. All keys must be in one slot.
     bitop(operation: &str, to: impl ToArg, keys: impl ToArgs) -> u64 =
-        Cmd::new("BITOP").arg(operation).arg(to).many(keys);
+        Cmd::new("BITOP").arg(operation).arg(to).add_args(keys);
     /// Reads and changes integers inside a string. Returns one number for each operation, or `None` if it failed
     /// because of an overflow.
     bitfield(key: impl ToArg, operations: impl IntoIterator<Item = BitFieldOp>) -> Vec<Option<i64>> =
-        bit_fields(key, operations.into_iter().collect());
+        bitfield_command(key, operations.into_iter().collect());
 }
 
 /// Uses BITFIELD_RO if all operations are reads, because replicas may serve it.
-fn bit_fields(key: impl ToArg, operations: Vec<BitFieldOp>) -> Cmd {
+fn bitfield_command(key: impl ToArg, operations: Vec<BitFieldOp>) -> Cmd {
     let only_reads = operations.iter().all(|operation| matches!(operation, BitFieldOp::Get(..)));
     let cmd = if only_reads { Cmd::new("BITFIELD_RO") } else { Cmd::new("BITFIELD") };
     operations.into_iter().fold(cmd.arg(key), |cmd, operation| operation.add_to(cmd))

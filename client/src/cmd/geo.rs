@@ -14,13 +14,13 @@ commands! {
         });
     /// Returns the positions of members as longitude and latitude, or `None` for missing members.
     geopos(key: impl ToArg, members: impl ToArgs) -> Vec<Option<(f64, f64)>> =
-        Cmd::new("GEOPOS").arg(key).many(members);
+        Cmd::new("GEOPOS").arg(key).add_args(members);
     /// Returns the distance between two members, or `None` if one is missing.
     geodist(key: impl ToArg, a: impl ToArg, b: impl ToArg, unit: GeoUnit) -> Option<f64> =
         Cmd::new("GEODIST").arg(key).arg(a).arg(b).arg(unit);
     /// Returns the geohashes of members, or `None` for missing members.
     geohash(key: impl ToArg, members: impl ToArgs) -> Vec<Option<String>> =
-        Cmd::new("GEOHASH").arg(key).many(members);
+        Cmd::new("GEOHASH").arg(key).add_args(members);
     /// Returns the members in an area.
     geosearch<T>(key: impl ToArg, search: GeoSearch) -> Vec<T> = search.add_to(Cmd::new("GEOSEARCH").arg(key));
     /// Like [`geosearch`], but also returns the distances from the centre, in the unit of the area.

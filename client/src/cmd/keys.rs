@@ -5,24 +5,24 @@ use std::time::{Duration, SystemTime};
 use super::commands;
 use crate::{
     Bytes, Cmd, ToArg, ToArgs,
-    options::{ExpireIf, SortOptions, millis, unix_ms},
+    options::{ExpireIf, SortOptions, nonzero_millis, unix_ms},
 };
 
 commands! {
     /// Removes keys, and returns how many existed. Keys in several slots are allowed, but then the command is not
     /// atomic.
-    del(keys: impl ToArgs) -> u64 = Cmd::new("DEL").many(keys);
+    del(keys: impl ToArgs) -> u64 = Cmd::new("DEL").add_args(keys);
     /// Like [`del`], but the node frees the memory in the background.
-    unlink(keys: impl ToArgs) -> u64 = Cmd::new("UNLINK").many(keys);
+    unlink(keys: impl ToArgs) -> u64 = Cmd::new("UNLINK").add_args(keys);
     /// Returns how many of the keys exist. A key that occurs twice counts twice. Keys in several slots are allowed.
-    exists(keys: impl ToArgs) -> u64 = Cmd::new("EXISTS").many(keys);
+    exists(keys: impl ToArgs) -> u64 = Cmd::new("EXISTS").add_args(keys);
     /// Updates the last access time of keys, and returns how many exist. Keys in several slots are allowed.
-    touch(keys: impl ToArgs) -> u64 = Cmd::new("TOUCH").many(keys);
+    touch(keys: impl ToArgs) -> u64 = Cmd::new("TOUCH").add_args(keys);
     /// Sets the TTL of a key. Returns `false` if the key does not exist.
-    expire(key: impl ToArg, ttl: Duration) -> bool = Cmd::new("PEXPIRE").arg(key).arg(millis(ttl));
+    expire(key: impl ToArg, ttl: Duration) -> bool = Cmd::new("PEXPIRE").arg(key).arg(nonzero_millis(ttl));
     /// Sets the TTL of a key on a condition. Returns whether it was set.
     expire_if(key: impl ToArg, ttl: Duration, condition: ExpireIf) -> bool =
-        Cmd::new("PEXPIRE").arg(key).arg(millis(ttl)).arg(condition);
+        Cmd::new("PEXPIRE").arg(key).arg(nonzero_millis(ttl)).arg(condition);
     /// Sets the time at which a key expires. Returns `false` if the key does not exist.
     expire_at(key: impl ToArg, time: SystemTime) -> bool = Cmd::new("PEXPIREAT").arg(key).arg(unix_ms(time));
     /// Sets the time at which a key expires, on a condition. Returns whether it was set.

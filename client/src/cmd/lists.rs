@@ -8,13 +8,13 @@ use crate::{Cmd, Side, ToArg, ToArgs};
 
 commands! {
     /// Inserts elements at the head, one after the other, and returns the length of the list.
-    lpush(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("LPUSH").arg(key).many(values);
+    lpush(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("LPUSH").arg(key).add_args(values);
     /// Appends elements at the tail, and returns the length of the list.
-    rpush(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("RPUSH").arg(key).many(values);
+    rpush(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("RPUSH").arg(key).add_args(values);
     /// Like [`lpush`], but only if the list exists. Otherwise returns 0.
-    lpushx(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("LPUSHX").arg(key).many(values);
+    lpushx(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("LPUSHX").arg(key).add_args(values);
     /// Like [`rpush`], but only if the list exists. Otherwise returns 0.
-    rpushx(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("RPUSHX").arg(key).many(values);
+    rpushx(key: impl ToArg, values: impl ToArgs) -> u64 = Cmd::new("RPUSHX").arg(key).add_args(values);
     /// Removes and returns the first element.
     lpop<T>(key: impl ToArg) -> Option<T> = Cmd::new("LPOP").arg(key);
     /// Removes and returns the last element.
@@ -51,20 +51,20 @@ commands! {
     /// Removes up to `count` elements from the first list that is not empty. Returns the list's key and the elements.
     /// All lists must be in one slot.
     lmpop<T>(keys: impl ToArgs, side: Side, count: u64) -> Option<(String, Vec<T>)> =
-        Cmd::new("LMPOP").counted(keys).arg(side).arg("COUNT").arg(count);
+        Cmd::new("LMPOP").count_and_args(keys).arg(side).arg("COUNT").arg(count);
     /// Removes the first element of the first list that is not empty. Returns the list's key and the element. All lists
     /// must be in one slot.
     ///
     /// If all lists are empty, waits up to `timeout` for an element. Zero means no limit.
     blpop<T>(keys: impl ToArgs, timeout: Duration) -> Option<(String, T)> =
-        Cmd::new("BLPOP").many(keys).arg(timeout.as_secs_f64());
+        Cmd::new("BLPOP").add_args(keys).arg(timeout.as_secs_f64());
     /// Like [`blpop`], but removes the last element.
     brpop<T>(keys: impl ToArgs, timeout: Duration) -> Option<(String, T)> =
-        Cmd::new("BRPOP").many(keys).arg(timeout.as_secs_f64());
+        Cmd::new("BRPOP").add_args(keys).arg(timeout.as_secs_f64());
     /// Like [`lmove`], but waits up to `timeout` for an element. Zero means no limit.
     blmove<T>(from: impl ToArg, to: impl ToArg, from_side: Side, to_side: Side, timeout: Duration) -> Option<T> =
         Cmd::new("BLMOVE").arg(from).arg(to).arg(from_side).arg(to_side).arg(timeout.as_secs_f64());
     /// Like [`lmpop`], but waits up to `timeout` for an element. Zero means no limit.
     blmpop<T>(keys: impl ToArgs, side: Side, count: u64, timeout: Duration) -> Option<(String, Vec<T>)> =
-        Cmd::new("BLMPOP").arg(timeout.as_secs_f64()).counted(keys).arg(side).arg("COUNT").arg(count);
+        Cmd::new("BLMPOP").arg(timeout.as_secs_f64()).count_and_args(keys).arg(side).arg("COUNT").arg(count);
 }

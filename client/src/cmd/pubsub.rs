@@ -12,7 +12,7 @@ commands! {
     /// Returns the channels that match a pattern and have subscribers.
     pubsub_channels(pattern: impl ToArg) -> Vec<String> = Cmd::new("PUBSUB").arg("CHANNELS").arg(pattern);
     /// Returns the number of subscribers of each channel.
-    pubsub_numsub(channels: impl ToArgs) -> Vec<(String, u64)> = Cmd::new("PUBSUB").arg("NUMSUB").many(channels);
+    pubsub_numsub(channels: impl ToArgs) -> Vec<(String, u64)> = Cmd::new("PUBSUB").arg("NUMSUB").add_args(channels);
     /// Returns the number of patterns that have subscribers.
     pubsub_numpat() -> u64 = Cmd::new("PUBSUB").arg("NUMPAT");
     /// Returns the shard channels that match a pattern and have subscribers.
@@ -20,5 +20,5 @@ commands! {
         Cmd::new("PUBSUB").arg("SHARDCHANNELS").arg(pattern);
     /// Returns the number of subscribers of each shard channel.
     pubsub_shard_numsub(channels: impl ToArgs) -> Vec<(String, u64)> =
-        Cmd::new("PUBSUB").arg("SHARDNUMSUB").many(channels);
+        Cmd::new("PUBSUB").arg("SHARDNUMSUB").add_args(channels);
 }

@@ -16,11 +16,11 @@ commands! {
     zadd_many(key: impl ToArg, options: ZAdd, members: impl IntoIterator<Item = (f64, impl ToArg)>) -> u64 =
         options.add_to(Cmd::new("ZADD").arg(key)).pairs(members);
     /// Removes members, and returns how many existed.
-    zrem(key: impl ToArg, members: impl ToArgs) -> u64 = Cmd::new("ZREM").arg(key).many(members);
+    zrem(key: impl ToArg, members: impl ToArgs) -> u64 = Cmd::new("ZREM").arg(key).add_args(members);
     /// Returns the score of a member.
     zscore(key: impl ToArg, member: impl ToArg) -> Option<f64> = Cmd::new("ZSCORE").arg(key).arg(member);
     /// Returns the scores of several members, in their order.
-    zmscore(key: impl ToArg, members: impl ToArgs) -> Vec<Option<f64>> = Cmd::new("ZMSCORE").arg(key).many(members);
+    zmscore(key: impl ToArg, members: impl ToArgs) -> Vec<Option<f64>> = Cmd::new("ZMSCORE").arg(key).add_args(members);
     /// Adds a number to the score of a member, and returns the sum.
     zincr_by(key: impl ToArg, number: f64, member: impl ToArg) -> f64 =
         Cmd::new("ZINCRBY").arg(key).arg(number).arg(member);
@@ -62,7 +62,7 @@ commands! {
     /// Removes up to `count` members from the first set that is not empty: those with the greatest scores if `greatest`
     /// is true, otherwise those with the smallest. Returns the set's key and the members.
     zmpop<T>(keys: impl ToArgs, greatest: bool, count: u64) -> Option<(String, Vec<(T, f64)>)> =
-        Cmd::new("ZMPOP").counted(keys).arg(end(greatest)).arg("COUNT").arg(count);
+        Cmd::new("ZMPOP").count_and_args(keys).arg(min_or_max_keyword(greatest)).arg("COUNT").arg(count);
     /// Returns random members. A positive `count` returns up to that many different members. A negative one returns
     /// exactly that many, possibly with repetitions.
     zrandmember<T>(key: impl ToArg, count: i64) -> Vec<T> = Cmd::new("ZRANDMEMBER").arg(key).arg(count);
@@ -71,50 +71,50 @@ commands! {
     ///
     /// If all sets are empty, waits up to `timeout` for a member. Zero means no limit.
     bzpopmin<T>(keys: impl ToArgs, timeout: Duration) -> Option<(String, T, f64)> =
-        Cmd::new("BZPOPMIN").many(keys).arg(timeout.as_secs_f64());
+        Cmd::new("BZPOPMIN").add_args(keys).arg(timeout.as_secs_f64());
     /// Like [`bzpopmin`], but removes the member with the greatest score.
     bzpopmax<T>(keys: impl ToArgs, timeout: Duration) -> Option<(String, T, f64)> =
-        Cmd::new("BZPOPMAX").many(keys).arg(timeout.as_secs_f64());
+        Cmd::new("BZPOPMAX").add_args(keys).arg(timeout.as_secs_f64());
     /// Like [`zmpop`], but waits up to `timeout` for a member. Zero means no limit.
     bzmpop<T>(keys: impl ToArgs, greatest: bool, count: u64, timeout: Duration) -> Option<(String, Vec<(T, f64)>)> =
-        Cmd::new("BZMPOP").arg(timeout.as_secs_f64()).counted(keys).arg(end(greatest)).arg("COUNT").arg(count);
+        Cmd::new("BZMPOP").arg(timeout.as_secs_f64()).count_and_args(keys).arg(min_or_max_keyword(greatest)).arg("COUNT").arg(count);
     /// Returns the members that are in at least one of the sets.
-    zunion<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZUNION").counted(keys);
+    zunion<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZUNION").count_and_args(keys);
     /// Like [`zunion`], but also returns the sums of the scores.
-    zunion_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZUNION").counted(keys).arg("WITHSCORES");
+    zunion_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZUNION").count_and_args(keys).arg("WITHSCORES");
     /// Returns the members that are in all sets.
-    zinter<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZINTER").counted(keys);
+    zinter<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZINTER").count_and_args(keys);
     /// Like [`zinter`], but also returns the sums of the scores.
-    zinter_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZINTER").counted(keys).arg("WITHSCORES");
+    zinter_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZINTER").count_and_args(keys).arg("WITHSCORES");
     /// Returns the number of members that are in all sets. Counts up to `limit`; 0 means no limit.
-    zintercard(keys: impl ToArgs, limit: u64) -> u64 = Cmd::new("ZINTERCARD").counted(keys).arg("LIMIT").arg(limit);
+    zintercard(keys: impl ToArgs, limit: u64) -> u64 = Cmd::new("ZINTERCARD").count_and_args(keys).arg("LIMIT").arg(limit);
     /// Returns the members of the first set that are in none of the others.
-    zdiff<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZDIFF").counted(keys);
+    zdiff<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZDIFF").count_and_args(keys);
     /// Like [`zdiff`], but also returns the scores.
-    zdiff_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZDIFF").counted(keys).arg("WITHSCORES");
+    zdiff_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZDIFF").count_and_args(keys).arg("WITHSCORES");
     /// Stores the result of [`zunion`], and returns the number of its members.
-    zunionstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZUNIONSTORE").arg(to).counted(keys);
+    zunionstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZUNIONSTORE").arg(to).count_and_args(keys);
     /// Like [`zunionstore`], but multiplies the scores of each set by a weight, and combines them with `aggregate`.
     zunionstore_weighted(to: impl ToArg, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> u64 =
-        weighted(Cmd::new("ZUNIONSTORE").arg(to), sets, aggregate);
+        with_weighted_sets(Cmd::new("ZUNIONSTORE").arg(to), sets, aggregate);
     /// Stores the result of [`zinter`], and returns the number of its members.
-    zinterstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZINTERSTORE").arg(to).counted(keys);
+    zinterstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZINTERSTORE").arg(to).count_and_args(keys);
     /// Like [`zinterstore`], but multiplies the scores of each set by a weight, and combines them with `aggregate`.
     zinterstore_weighted(to: impl ToArg, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> u64 =
-        weighted(Cmd::new("ZINTERSTORE").arg(to), sets, aggregate);
+        with_weighted_sets(Cmd::new("ZINTERSTORE").arg(to), sets, aggregate);
     /// Stores the result of [`zdiff`], and returns the number of its members.
-    zdiffstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZDIFFSTORE").arg(to).counted(keys);
+    zdiffstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZDIFFSTORE").arg(to).count_and_args(keys);
 }
 
 fn with_bounds(cmd: Cmd, (min, max): (ScoreBound, ScoreBound)) -> Cmd {
     cmd.arg(min).arg(max)
 }
 
-fn end(greatest: bool) -> &'static str {
+fn min_or_max_keyword(greatest: bool) -> &'static str {
     if greatest { "MAX" } else { "MIN" }
 }
 
-fn weighted(cmd: Cmd, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> Cmd {
+fn with_weighted_sets(cmd: Cmd, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> Cmd {
     let (keys, weights): (Vec<_>, Vec<f64>) = sets.into_iter().unzip();
-    cmd.counted(keys).arg("WEIGHTS").many(weights).arg("AGGREGATE").arg(aggregate)
+    cmd.count_and_args(keys).arg("WEIGHTS").add_args(weights).arg("AGGREGATE").arg(aggregate)
 }

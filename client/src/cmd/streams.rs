@@ -6,21 +6,21 @@
 use std::time::Duration;
 
 use super::commands;
-use crate::{Cmd, ToArg, ToArgs, options::millis};
+use crate::{Cmd, ToArg, ToArgs, options::nonzero_millis};
 
 /// Adds the keys, and then the ids.
-fn streams<K: ToArg, I: ToArg>(cmd: Cmd, streams: impl IntoIterator<Item = (K, I)>) -> Cmd {
+fn with_streams_clause<K: ToArg, I: ToArg>(cmd: Cmd, streams: impl IntoIterator<Item = (K, I)>) -> Cmd {
     let (keys, ids): (Vec<K>, Vec<I>) = streams.into_iter().unzip();
     cmd.arg("STREAMS").args(keys).args(ids)
 }
 
 /// The argument of BLOCK. 0 means no limit.
 fn block_ms(timeout: Duration) -> u64 {
-    if timeout.is_zero() { 0 } else { millis(timeout) }
+    if timeout.is_zero() { 0 } else { nonzero_millis(timeout) }
 }
 
 /// Adds the ids of entries that may only be removed if all groups have acknowledged them.
-fn acked(cmd: Cmd, ids: impl IntoIterator<Item = impl ToArg>) -> Cmd {
+fn with_acked_ids(cmd: Cmd, ids: impl IntoIterator<Item = impl ToArg>) -> Cmd {
     let ids: Vec<_> = ids.into_iter().collect();
     cmd.arg("ACKED").arg("IDS").arg(ids.len()).args(ids)
 }
@@ -32,7 +32,7 @@ commands! {
     /// Like [`xadd`], but with an id. The id must be higher than all earlier ids of the stream.
     xadd_at(key: impl ToArg, id: impl ToArg, fields: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> String =
         Cmd::new("XADD").arg(key).arg(id).pairs(fields);
-    /// Like [`xadd`], and removes the first entries if there are clearly more than `len`.
+    /// Like [`xadd`], and trims the oldest entries so that approximately `len` remain (`MAXLEN ~`).
     xadd_capped(key: impl ToArg, len: u64, fields: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> String =
         Cmd::new("XADD").arg(key).arg("MAXLEN").arg("~").arg(len).arg("*").pairs(fields);
     /// Returns the number of entries.
@@ -45,7 +45,7 @@ commands! {
     xrevrange<T>(key: impl ToArg, end: impl ToArg, start: impl ToArg, count: Option<u64>) -> Vec<(String, T)> =
         Cmd::new("XREVRANGE").arg(key).arg(end).arg(start).pairs(count.map(|count| ("COUNT", count)));
     /// Removes entries, and returns how many existed.
-    xdel(key: impl ToArg, ids: impl ToArgs) -> u64 = Cmd::new("XDEL").arg(key).many(ids);
+    xdel(key: impl ToArg, ids: impl ToArgs) -> u64 = Cmd::new("XDEL").arg(key).add_args(ids);
     /// Removes the first entries until `len` are left, and returns how many were removed.
     xtrim(key: impl ToArg, len: u64) -> u64 = Cmd::new("XTRIM").arg(key).arg("MAXLEN").arg(len);
     /// Removes the entries before an id, and returns how many there were.
@@ -53,11 +53,11 @@ commands! {
     /// Returns the entries after the given ids, up to `count` of each stream. `streams_after` are keys with ids. Streams
     /// without such entries are left out.
     xread<T>(streams_after: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, count: u64) -> Vec<(String, Vec<(String, T)>)> =
-        streams(Cmd::new("XREAD").arg("COUNT").arg(count), streams_after);
+        with_streams_clause(Cmd::new("XREAD").arg("COUNT").arg(count), streams_after);
     /// Like [`xread`], but waits up to `timeout` for an entry. Zero means no limit. The id `$` stands for the last entry
     /// at the time of the call.
     xread_blocking<T>(streams_after: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, count: u64, timeout: Duration) -> Vec<(String, Vec<(String, T)>)> =
-        streams(Cmd::new("XREAD").arg("COUNT").arg(count).arg("BLOCK").arg(block_ms(timeout)), streams_after);
+        with_streams_clause(Cmd::new("XREAD").arg("COUNT").arg(count).arg("BLOCK").arg(block_ms(timeout)), streams_after);
     /// Creates a consumer group that reads the entries after an id. `$` stands for the last entry. If the stream is
     /// missing, it is created.
     xgroup_create(key: impl ToArg, group: impl ToArg, id: impl ToArg) -> () =
@@ -78,25 +78,25 @@ commands! {
     /// Returns entries to a consumer of a group, up to `count` of each stream. `streams_after` are keys with ids: `>` for
     /// entries that no consumer has got yet, or an id for those after it that this consumer has not acknowledged.
     xreadgroup<T>(group: impl ToArg, consumer: impl ToArg, streams_after: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, count: u64) -> Vec<(String, Vec<(String, T)>)> =
-        streams(Cmd::new("XREADGROUP").arg("GROUP").arg(group).arg(consumer).arg("COUNT").arg(count), streams_after);
+        with_streams_clause(Cmd::new("XREADGROUP").arg("GROUP").arg(group).arg(consumer).arg("COUNT").arg(count), streams_after);
     /// Like [`xreadgroup`], but waits up to `timeout` for a new entry. Zero means no limit.
     xreadgroup_blocking<T>(group: impl ToArg, consumer: impl ToArg, streams_after: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, count: u64, timeout: Duration) -> Vec<(String, Vec<(String, T)>)> =
-        streams(
+        with_streams_clause(
             Cmd::new("XREADGROUP").arg("GROUP").arg(group).arg(consumer).arg("COUNT").arg(count).arg("BLOCK").arg(block_ms(timeout)),
             streams_after,
         );
-    /// Acknowledges entries, which then are not pending any more. Returns how many were.
-    xack(key: impl ToArg, group: impl ToArg, ids: impl ToArgs) -> u64 = Cmd::new("XACK").arg(key).arg(group).many(ids);
+    /// Acknowledges entries, and returns how many of them were pending.
+    xack(key: impl ToArg, group: impl ToArg, ids: impl ToArgs) -> u64 = Cmd::new("XACK").arg(key).arg(group).add_args(ids);
     /// Removes entries that all groups have read and acknowledged. Returns for each id: 1 if its entry was removed, 2
     /// if a group still needs it, -1 if there is none.
     xdel_acked(key: impl ToArg, ids: impl IntoIterator<Item = impl ToArg>) -> Vec<i64> =
-        acked(Cmd::new("XDELEX").arg(key), ids);
+        with_acked_ids(Cmd::new("XDELEX").arg(key), ids);
     /// Acknowledges entries, and then acts like [`xdel_acked`]. Returns -1 for an entry that was not pending.
     xack_del(key: impl ToArg, group: impl ToArg, ids: impl IntoIterator<Item = impl ToArg>) -> Vec<i64> =
-        acked(Cmd::new("XACKDEL").arg(key).arg(group), ids);
+        with_acked_ids(Cmd::new("XACKDEL").arg(key).arg(group), ids);
     /// Gives pending entries to another consumer, if they were delivered at least `min_idle` ago.
     xclaim<T>(key: impl ToArg, group: impl ToArg, consumer: impl ToArg, min_idle: Duration, ids: impl ToArgs) -> Vec<(String, T)> =
-        Cmd::new("XCLAIM").arg(key).arg(group).arg(consumer).arg(min_idle.as_millis()).many(ids);
+        Cmd::new("XCLAIM").arg(key).arg(group).arg(consumer).arg(min_idle.as_millis()).add_args(ids);
     /// Gives up to `count` pending entries from the id `start` on to another consumer, if they were delivered at least
     /// `min_idle` ago. Returns the `start` for the next call, which is `0-0` at the end, the entries, and the ids of
     /// pending entries that do not exist any more.

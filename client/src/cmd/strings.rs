@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::commands;
 use crate::{
     Cmd, ToArg, ToArgs,
-    options::{Expiry, SetOptions, millis},
+    options::{Expiry, SetOptions, nonzero_millis},
 };
 
 commands! {
@@ -26,7 +26,7 @@ commands! {
     /// Stores a value with a TTL if the key does not exist, for example to take a lock. Returns whether it was stored.
     /// Unlike with [`set_for`], the TTL is not shortened.
     set_nx(key: impl ToArg, value: impl ToArg, ttl: Duration) -> bool =
-        Cmd::new("SET").arg(key).arg(value).arg("NX").arg("PX").arg(millis(ttl));
+        Cmd::new("SET").arg(key).arg(value).arg("NX").arg("PX").arg(nonzero_millis(ttl));
     /// Stores a value if the present value is `expected` (`SET … IFEQ`). Returns whether it was stored. Requires
     /// Rondache, Valkey 8.1 or Redis 8.4. See also [`Client::update`](crate::Client::update).
     compare_and_set(key: impl ToArg, expected: impl ToArg, value: impl ToArg, expiry: Expiry) -> bool =
@@ -37,7 +37,7 @@ commands! {
     get_del<T>(key: impl ToArg) -> Option<T> = Cmd::new("GETDEL").arg(key);
     /// Returns the values of several keys, in their order. Keys in several slots are allowed, but then the command is
     /// not atomic.
-    mget<T>(keys: impl ToArgs) -> Vec<Option<T>> = Cmd::new("MGET").many(keys);
+    mget<T>(keys: impl ToArgs) -> Vec<Option<T>> = Cmd::new("MGET").add_args(keys);
     /// Stores several values. Keys in several slots are allowed, but then the command is not atomic.
     mset(pairs: impl IntoIterator<Item = (impl ToArg, impl ToArg)>) -> () = Cmd::new("MSET").pairs(pairs);
     /// Stores several values if none of the keys exists. Returns whether they were stored. All keys must be in one

@@ -2,7 +2,7 @@
 
 use rondache_protocol::command::{self, CommandSpec, Group};
 
-const FUNCTIONS: [&str; 13] = [
+const COMMAND_SOURCE_FILES: [&str; 13] = [
     include_str!("bitmaps.rs"),
     include_str!("geo.rs"),
     include_str!("hashes.rs"),
@@ -19,7 +19,7 @@ const FUNCTIONS: [&str; 13] = [
 ];
 
 /// Command families without functions, because applications do not call these commands directly.
-const FAMILIES_WITHOUT: &[(Group, &str)] = &[
+const FAMILIES_WITHOUT_FUNCTIONS: &[(Group, &str)] = &[
     (Group::Connection, "the client looks after its connections itself"),
     (Group::Cluster, "the client learns the topology itself, and the rest is for operators"),
     (Group::Transactions, "Client::transaction and Client::watch"),
@@ -67,13 +67,13 @@ fn has_function(name: &str, subcommand: Option<&str>) -> bool {
         None => format!("Cmd::new(\"{}\")", name.to_uppercase()),
         Some(sub) => format!("Cmd::new(\"{}\").arg(\"{}\")", name.to_uppercase(), sub.to_uppercase()),
     };
-    FUNCTIONS.iter().any(|source| source.contains(&built))
+    COMMAND_SOURCE_FILES.iter().any(|source| source.contains(&built))
 }
 
-fn has_reason(spec: &CommandSpec, full_name: &str) -> bool {
+fn is_exempt(spec: &CommandSpec, full_name: &str) -> bool {
     spec.deprecated.is_some()
         || full_name.ends_with(" help")
-        || FAMILIES_WITHOUT.iter().any(|(group, _)| *group == spec.group)
+        || FAMILIES_WITHOUT_FUNCTIONS.iter().any(|(group, _)| *group == spec.group)
         || WITHOUT.iter().any(|(name, _)| *name == full_name)
 }
 
@@ -82,14 +82,14 @@ fn every_command_has_a_function_or_a_reason_to_have_none() {
     let mut missing = Vec::new();
     for spec in command::all() {
         if spec.subcommands.is_empty() {
-            if !has_function(spec.name, None) && !has_reason(spec, spec.name) {
+            if !has_function(spec.name, None) && !is_exempt(spec, spec.name) {
                 missing.push(spec.name.to_owned());
             }
             continue;
         }
         for sub in spec.subcommands {
             let name = format!("{} {}", spec.name, sub.name);
-            if !has_function(spec.name, Some(sub.name)) && !has_reason(sub, &name) {
+            if !has_function(spec.name, Some(sub.name)) && !is_exempt(sub, &name) {
                 missing.push(name);
             }
         }

@@ -14,10 +14,11 @@ use crate::{
     policy::{HedgeConfig, ReadPolicy},
 };
 use observer::ConnectionObserver;
-use seed::Seed;
+use seed::HostPort;
 
 /// A callback that returns a user's name and password.
-type Credentials = dyn Fn() -> Pin<Box<dyn Future<Output = Result<(String, String), LinkError>> + Send>> + Send + Sync;
+type CredentialsProvider =
+    dyn Fn() -> Pin<Box<dyn Future<Output = Result<(String, String), LinkError>> + Send>> + Send + Sync;
 
 /// The behaviour of a call when a limit of its connection is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub enum WhenBusy {
 /// The settings of a client.
 #[derive(Clone)]
 pub(crate) struct Config {
-    pub(crate) seeds: Vec<Seed>,
+    pub(crate) seeds: Vec<HostPort>,
     /// Whether the seed URLs ask for TLS. `None`: no seed is a URL.
     pub(crate) seeds_tls: Option<bool>,
     pub(crate) link: LinkConfig,
@@ -56,7 +57,7 @@ pub(crate) struct LinkConfig {
     pub(crate) username: Option<String>,
     pub(crate) password: Option<String>,
     /// Takes the place of `username` and `password`.
-    pub(crate) credentials: Option<Arc<Credentials>>,
+    pub(crate) credentials: Option<Arc<CredentialsProvider>>,
     /// The cluster that a node must belong to. Empty until a node has sent an id.
     pub(crate) cluster_id: Arc<Mutex<String>>,
     pub(crate) db: u32,
@@ -150,8 +151,8 @@ impl Config {
             self.seeds_tls = Some(parsed.tls);
             // If the builder asked for TLS, a URL without TLS does not turn it off.
             link.tls |= parsed.tls;
-            merge(&mut link.username, parsed.username, "the user name")?;
-            merge(&mut link.password, parsed.password, "the password")?;
+            merge_seed_setting(&mut link.username, parsed.username, "the user name")?;
+            merge_seed_setting(&mut link.password, parsed.password, "the password")?;
             match parsed.db {
                 Some(db) if !first && db != link.db => return Err(ConfigError::SeedsDiffer("the database")),
                 Some(db) => link.db = db,
@@ -196,7 +197,11 @@ impl Config {
     }
 }
 
-fn merge(setting: &mut Option<String>, found: Option<String>, name: &'static str) -> Result<(), ConfigError> {
+fn merge_seed_setting(
+    setting: &mut Option<String>,
+    found: Option<String>,
+    name: &'static str,
+) -> Result<(), ConfigError> {
     match (&setting, found) {
         (Some(old), Some(new)) if *old != new => Err(ConfigError::SeedsDiffer(name)),
         (_, Some(new)) => {

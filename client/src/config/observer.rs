@@ -9,14 +9,14 @@ use crate::Cmd;
 pub(crate) trait ConnectionObserver: Send + Sync {
     /// Returns commands for each new connection, such as CLIENT TRACKING. They are sent after the handshake and before
     /// any request. If one returns an error, the connection fails.
-    fn greeting(&self) -> Vec<Cmd> {
+    fn setup_commands(&self) -> Vec<Cmd> {
         Vec::new()
     }
 
     /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Replies that arrived
     /// before it have been passed to their callers, but these may not have run yet.
-    fn pushed(&self, kind: &[u8], message: &[Value]);
+    fn on_push_message(&self, kind: &[u8], message: &[Value]);
 
-    /// Called when a connection that could be used has ended.
-    fn disconnected(&self);
+    /// Called when an established connection has ended. A failed attempt to connect does not call it.
+    fn on_disconnect(&self);
 }

@@ -8,12 +8,12 @@ const DEFAULT_PORT: u16 = 6379;
 
 /// The address of a node: a host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Seed {
+pub(crate) struct HostPort {
     pub(crate) host: Arc<str>,
     pub(crate) port: u16,
 }
 
-impl Seed {
+impl HostPort {
     pub(crate) fn new(host: &str, port: u16) -> Self {
         Self { host: host.into(), port }
     }
@@ -28,7 +28,7 @@ impl Seed {
     }
 }
 
-impl std::fmt::Display for Seed {
+impl std::fmt::Display for HostPort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)
@@ -41,7 +41,7 @@ impl std::fmt::Display for Seed {
 /// The parts of a seed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ParsedSeed {
-    pub(crate) seed: Seed,
+    pub(crate) seed: HostPort,
     pub(crate) is_url: bool,
     pub(crate) tls: bool,
     pub(crate) username: Option<String>,
@@ -78,11 +78,11 @@ pub(crate) fn parse(text: &str) -> Result<ParsedSeed, ConfigError> {
             (some(decode(user)?), some(decode(password)?))
         }
     };
-    let (host, port) = split_port(address).map_err(fail)?;
-    Ok(ParsedSeed { seed: Seed::new(host, port), is_url, tls, username, password, db })
+    let (host, port) = split_host_and_port(address).map_err(fail)?;
+    Ok(ParsedSeed { seed: HostPort::new(host, port), is_url, tls, username, password, db })
 }
 
-fn split_port(address: &str) -> Result<(&str, u16), &'static str> {
+fn split_host_and_port(address: &str) -> Result<(&str, u16), &'static str> {
     let number = |port: &str| match port.parse() {
         Ok(0) | Err(_) => Err("the port is not a number from 1 to 65535"),
         Ok(port) => Ok(port),
@@ -137,17 +137,17 @@ fn without_password(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Seed, parse, without_password};
+    use super::{HostPort, parse, without_password};
     use proptest::prelude::*;
 
     #[test]
     fn addresses_are_read_with_and_without_a_port() {
         let seed = |text| parse(text).map(|parsed| parsed.seed);
-        assert_eq!(seed("cache-1"), Ok(Seed::new("cache-1", 6379)));
-        assert_eq!(seed("127.0.0.1:7001"), Ok(Seed::new("127.0.0.1", 7001)));
-        assert_eq!(seed("[::1]:7001"), Ok(Seed::new("::1", 7001)));
-        assert_eq!(seed("[::1]"), Ok(Seed::new("::1", 6379)));
-        assert_eq!(Seed::new("::1", 1).to_string(), "[::1]:1");
+        assert_eq!(seed("cache-1"), Ok(HostPort::new("cache-1", 6379)));
+        assert_eq!(seed("127.0.0.1:7001"), Ok(HostPort::new("127.0.0.1", 7001)));
+        assert_eq!(seed("[::1]:7001"), Ok(HostPort::new("::1", 7001)));
+        assert_eq!(seed("[::1]"), Ok(HostPort::new("::1", 6379)));
+        assert_eq!(HostPort::new("::1", 1).to_string(), "[::1]:1");
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_seed_is_told_without_its_password() {
+    fn error_for_a_bad_seed_omits_the_password() {
         for text in [
             "",
             ":1",
@@ -186,18 +186,18 @@ mod tests {
 
     #[test]
     fn redirections_may_leave_the_host_out() {
-        assert_eq!(Seed::from_redirect(":7", "me"), Some(Seed::new("me", 7)));
-        assert_eq!(Seed::from_redirect("?:7", "me"), Some(Seed::new("me", 7)));
-        assert_eq!(Seed::from_redirect("::1:7", "me"), Some(Seed::new("::1", 7)));
-        assert_eq!(Seed::from_redirect("h:0", "me"), None);
-        assert_eq!(Seed::from_redirect("h", "me"), None);
+        assert_eq!(HostPort::from_redirect(":7", "me"), Some(HostPort::new("me", 7)));
+        assert_eq!(HostPort::from_redirect("?:7", "me"), Some(HostPort::new("me", 7)));
+        assert_eq!(HostPort::from_redirect("::1:7", "me"), Some(HostPort::new("::1", 7)));
+        assert_eq!(HostPort::from_redirect("h:0", "me"), None);
+        assert_eq!(HostPort::from_redirect("h", "me"), None);
     }
 
     proptest! {
         #[test]
         fn no_text_makes_it_panic(text in "\\PC*") {
             let _ = parse(&text);
-            let _ = Seed::from_redirect(&text, "h");
+            let _ = HostPort::from_redirect(&text, "h");
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::{
 
 use crate::{
     Cmd,
-    config::{LinkConfig, seed::Seed},
+    config::{LinkConfig, seed::HostPort},
     error::{LinkError, ServerError},
 };
 
@@ -18,7 +18,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// A connection after the handshake, with the bytes that were read after its replies.
-pub(crate) struct Handshaken<S> {
+pub(crate) struct EstablishedStream<S> {
     pub(crate) stream: S,
     pub(crate) decoder: ReplyDecoder,
     pub(crate) rest: Vec<u8>,
@@ -26,36 +26,36 @@ pub(crate) struct Handshaken<S> {
 
 /// A connection without or with TLS.
 pub(crate) enum Connected {
-    Plain(Handshaken<TcpStream>),
+    Plain(EstablishedStream<TcpStream>),
     #[cfg(feature = "tls")]
-    Tls(Box<Handshaken<tokio_rustls::client::TlsStream<TcpStream>>>),
+    Tls(Box<EstablishedStream<tokio_rustls::client::TlsStream<TcpStream>>>),
 }
 
 /// Connects. TLS and the handshake included, this takes at most `connect_timeout`.
-pub(crate) async fn connect(addr: &Seed, link: &LinkConfig) -> Result<Connected, LinkError> {
+pub(crate) async fn connect(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {
     let limit = link.connect_timeout;
     timeout(limit, connect_untimed(addr, link)).await.unwrap_or(Err(LinkError::ConnectTimeout(limit)))
 }
 
-async fn connect_untimed(addr: &Seed, link: &LinkConfig) -> Result<Connected, LinkError> {
-    let greeting = greeting(link).await?;
+async fn connect_untimed(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {
+    let greeting = handshake_commands(link).await?;
     let stream = TcpStream::connect((&*addr.host, addr.port)).await?;
     // Disable Nagle's algorithm: the client batches requests itself.
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]
     if link.tls {
-        let stream = super::tls::wrap(addr, link, stream).await?;
-        return greet(stream, link, &greeting).await.map(|greeted| Connected::Tls(Box::new(greeted)));
+        let stream = super::tls::handshake(addr, link, stream).await?;
+        return perform_handshake(stream, link, &greeting).await.map(|greeted| Connected::Tls(Box::new(greeted)));
     }
-    greet(stream, link, &greeting).await.map(Connected::Plain)
+    perform_handshake(stream, link, &greeting).await.map(Connected::Plain)
 }
 
 /// Sends all commands of the handshake in one write, and checks the replies.
-async fn greet<S: Stream>(
+async fn perform_handshake<S: Stream>(
     mut stream: S,
     link: &LinkConfig,
     greeting: &[(Cmd, bool)],
-) -> Result<Handshaken<S>, LinkError> {
+) -> Result<EstablishedStream<S>, LinkError> {
     let mut out = Vec::new();
     greeting.iter().for_each(|(cmd, _)| cmd.encode_to(&mut out));
     stream.write_all(&out).await?;
@@ -81,15 +81,15 @@ async fn greet<S: Stream>(
         return Err(LinkError::OtherCluster);
     }
     *pinned = id;
-    Ok(Handshaken { stream, decoder, rest })
+    Ok(EstablishedStream { stream, decoder, rest })
 }
 
 /// Returns the request for a node's cluster id. Every user may send it, and other servers refuse it.
-pub(crate) fn introduction() -> Cmd {
+pub(crate) fn cluster_id_request() -> Cmd {
     Cmd::new("HELLO").arg(3).arg("SHARED").arg("CLUSTERID")
 }
 
-/// Returns the id in the reply to [`introduction`]. It is empty if the node has not joined a cluster yet.
+/// Extracts the cluster id from the reply to `HELLO … CLUSTERID`. It is empty if the node has not joined a cluster yet.
 pub(crate) fn cluster_id_in(reply: &Value) -> Option<String> {
     let Value::Map(fields) = reply else { return None };
     let (_, id) = fields.iter().find(|(name, _)| name.as_bytes() == Some(b"cluster_id"))?;
@@ -97,7 +97,7 @@ pub(crate) fn cluster_id_in(reply: &Value) -> Option<String> {
 }
 
 /// Returns the commands of the handshake. Each has a flag that says whether it must succeed.
-async fn greeting(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkError> {
+async fn handshake_commands(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkError> {
     let mut hello = Cmd::new("HELLO").arg(3);
     if let Some(credentials) = &link.credentials {
         let (username, password) = credentials().await?;
@@ -111,7 +111,7 @@ async fn greeting(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkError> {
     let info = |what: &str, value: &str| Cmd::new("CLIENT").arg("SETINFO").arg(what).arg(value);
     let mut commands = vec![
         (hello, true),
-        (introduction(), false),
+        (cluster_id_request(), false),
         // Only for CLIENT LIST. Servers that do not know these commands return an error.
         (info("LIB-NAME", "rondache-client"), false),
         (info("LIB-VER", env!("CARGO_PKG_VERSION")), false),
@@ -128,7 +128,7 @@ async fn greeting(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkError> {
         commands.push((Cmd::new("READONLY"), false));
     }
     for observer in &link.observers {
-        commands.extend(observer.greeting().into_iter().map(|cmd| (cmd, true)));
+        commands.extend(observer.setup_commands().into_iter().map(|cmd| (cmd, true)));
     }
     Ok(commands)
 }

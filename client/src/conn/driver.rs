@@ -15,8 +15,8 @@ use tokio::{
 };
 
 use super::{
-    End, Shared,
-    connect::{self, Connected, Handshaken, Stream},
+    ConnectionEnd, Shared,
+    connect::{self, Connected, EstablishedStream, Stream},
     queue::Status,
 };
 use crate::error::LinkError;
@@ -25,16 +25,16 @@ use crate::error::LinkError;
 pub(super) fn run(shared: Arc<Shared>) -> impl Future<Output = ()> + Send + 'static {
     // Created before the future is polled, because a runtime that has ended drops it without polling. The task's `Drop`
     // must run in this case too.
-    let mut task = Task { shared, stage: Stage::Connecting };
+    let mut task = DriverTask { shared, stage: Stage::Connecting };
     async move {
         let end = task.serve().await;
-        task.end(&end);
+        task.report_end(&end);
     }
 }
 
 /// The state of the task. The runtime may end and drop it at any time. Its requests must fail then, and not wait
 /// forever.
-struct Task {
+struct DriverTask {
     shared: Arc<Shared>,
     stage: Stage,
 }
@@ -45,11 +45,11 @@ enum Stage {
     Ended,
 }
 
-impl Task {
-    async fn serve(&mut self) -> End {
+impl DriverTask {
+    async fn serve(&mut self) -> ConnectionEnd {
         let shared = &self.shared;
-        let refused = |why| End { why, written: 0, was_useful: false, is_refused: true };
-        let connected = match connect_watching(shared).await {
+        let refused = |why| ConnectionEnd { why, written: 0, was_useful: false, is_refused: true };
+        let connected = match connect_while_expiring_requests(shared).await {
             Ok(connected) => connected,
             Err(why) => {
                 tracing::debug!(node = %shared.name, %why, "cannot connect");
@@ -65,27 +65,27 @@ impl Task {
         }
         self.stage = Stage::Connected;
         let end = match connected {
-            Connected::Plain(greeted) => Pump::new(shared, greeted).await,
+            Connected::Plain(greeted) => SocketLoop::new(shared, greeted).await,
             #[cfg(feature = "tls")]
-            Connected::Tls(greeted) => Pump::new(shared, *greeted).await,
+            Connected::Tls(greeted) => SocketLoop::new(shared, *greeted).await,
         };
         tracing::debug!(node = %shared.name, why = %end.why, "connection ended");
         end
     }
 
-    fn end(&mut self, end: &End) {
+    fn report_end(&mut self, end: &ConnectionEnd) {
         let shared = &self.shared;
         // The observers come first. Local memory must drop its entries before a caller learns that its request has
         // failed.
         if matches!(self.stage, Stage::Connected) {
-            shared.link.observers.iter().for_each(|observer| observer.disconnected());
+            shared.link.observers.iter().for_each(|observer| observer.on_disconnect());
         }
         self.stage = Stage::Ended;
-        shared.ended(end);
+        shared.on_connection_end(end);
     }
 }
 
-impl Drop for Task {
+impl Drop for DriverTask {
     fn drop(&mut self) {
         let written = match self.stage {
             Stage::Connecting => 0,
@@ -93,16 +93,16 @@ impl Drop for Task {
             Stage::Connected => u64::MAX,
             Stage::Ended => return,
         };
-        self.end(&End { why: LinkError::RuntimeEnded, written, was_useful: true, is_refused: false });
+        self.report_end(&ConnectionEnd { why: LinkError::RuntimeEnded, written, was_useful: true, is_refused: false });
     }
 }
 
 /// Connects. Meanwhile, waiting requests can time out.
-async fn connect_watching(shared: &Shared) -> Result<Connected, LinkError> {
-    const TICK: Duration = Duration::from_millis(10);
+async fn connect_while_expiring_requests(shared: &Shared) -> Result<Connected, LinkError> {
+    const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
     let mut connecting = std::pin::pin!(connect::connect(&shared.addr, &shared.link));
     loop {
-        if let Ok(done) = tokio::time::timeout(TICK, &mut connecting).await {
+        if let Ok(done) = tokio::time::timeout(DEADLINE_CHECK_INTERVAL, &mut connecting).await {
             return done;
         }
         let mut wakers = Vec::new();
@@ -111,21 +111,21 @@ async fn connect_watching(shared: &Shared) -> Result<Connected, LinkError> {
             if matches!(queue.status, Status::Closed) {
                 return Err(LinkError::ShutDown);
             }
-            queue.expire(Instant::now(), &mut wakers);
+            queue.fail_timed_out_requests(Instant::now(), &mut wakers);
         }
         wakers.into_iter().for_each(Waker::wake);
     }
 }
 
 /// The usual length of the read buffer in bytes. It grows for longer strings and shrinks again afterwards.
-const INPUT_LEN: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// An empty output buffer with a greater capacity is freed.
-const OUTPUT_KEPT_MAX: usize = 1024 * 1024;
+const RETAINED_OUTPUT_CAPACITY_MAX: usize = 1024 * 1024;
 /// How often a silent connection is checked within `silence_max`.
-const CHECKS: u32 = 4;
+const CHECKS_PER_SILENCE_TIMEOUT: u32 = 4;
 
 /// Moves bytes between the socket and the queue until the connection ends.
-struct Pump<'a, S> {
+struct SocketLoop<'a, S> {
     shared: &'a Shared,
     stream: S,
     decoder: ReplyDecoder,
@@ -146,24 +146,24 @@ struct Pump<'a, S> {
     /// The earliest deadline in the queue, when it was last read.
     earliest: Option<Instant>,
     closed: bool,
-    watch: Watch,
+    watch: SilenceDetector,
 }
 
 /// Detects a connection that is silent.
-struct Watch {
+struct SilenceDetector {
     check_at: Instant,
     read_since_check: bool,
     written_since_check: bool,
     silent_since: Option<Instant>,
 }
 
-impl<'a, S: Stream> Pump<'a, S> {
-    fn new(shared: &'a Shared, greeted: Handshaken<S>) -> Self {
+impl<'a, S: Stream> SocketLoop<'a, S> {
+    fn new(shared: &'a Shared, greeted: EstablishedStream<S>) -> Self {
         let now = Instant::now();
-        let check_at = now + check_interval(shared.link.silence_max);
+        let check_at = now + silence_check_interval(shared.link.silence_max);
         let mut input = greeted.rest;
         let filled = input.len();
-        input.resize(INPUT_LEN.max(filled), 0);
+        input.resize(READ_BUFFER_BYTES.max(filled), 0);
         Self {
             shared,
             stream: greeted.stream,
@@ -181,7 +181,7 @@ impl<'a, S: Stream> Pump<'a, S> {
             timer_at: check_at,
             earliest: None,
             closed: false,
-            watch: Watch { check_at, read_since_check: true, written_since_check: true, silent_since: None },
+            watch: SilenceDetector { check_at, read_since_check: true, written_since_check: true, silent_since: None },
         }
     }
 
@@ -216,15 +216,15 @@ impl<'a, S: Stream> Pump<'a, S> {
                 Ok(decoded) => decoded,
                 Err(error) => {
                     // The replies before the malformed one are valid.
-                    self.hand_out()?;
+                    self.deliver_replies()?;
                     return Err(error.into());
                 }
             };
             start += decoded.consumed;
             match decoded.value {
                 Some(Value::Push(message)) => {
-                    self.hand_out()?;
-                    self.push(&message);
+                    self.deliver_replies()?;
+                    self.dispatch_push_message(&message);
                 }
                 Some(value) => self.replies.push(value),
                 None => break,
@@ -232,36 +232,36 @@ impl<'a, S: Stream> Pump<'a, S> {
         }
         self.input.copy_within(start..self.filled, 0);
         self.filled -= start;
-        self.fit_input();
-        self.hand_out()
+        self.resize_read_buffer();
+        self.deliver_replies()
     }
 
     /// Enlarges the buffer for a long string, and shrinks it afterwards.
-    fn fit_input(&mut self) {
+    fn resize_read_buffer(&mut self) {
         if self.filled == self.input.len() {
             // The buffer at most doubles each time, because the announced length of a string may be forged.
             let wanted = self.filled.saturating_add(self.decoder.bytes_wanted());
             let doubled = self.filled.saturating_mul(2);
-            self.input.resize(wanted.min(doubled).max(self.filled + INPUT_LEN), 0);
-        } else if self.filled == 0 && self.input.len() > INPUT_LEN && self.decoder.bytes_wanted() == 0 {
-            self.input = vec![0; INPUT_LEN];
+            self.input.resize(wanted.min(doubled).max(self.filled + READ_BUFFER_BYTES), 0);
+        } else if self.filled == 0 && self.input.len() > READ_BUFFER_BYTES && self.decoder.bytes_wanted() == 0 {
+            self.input = vec![0; READ_BUFFER_BYTES];
         }
     }
 
-    fn hand_out(&mut self) -> Result<(), LinkError> {
+    fn deliver_replies(&mut self) -> Result<(), LinkError> {
         if self.replies.is_empty() {
             return Ok(());
         }
         self.got_reply = true;
-        let done = self.shared.queue.lock().complete(self.replies.drain(..), &mut self.wakers);
+        let done = self.shared.queue.lock().deliver_replies(self.replies.drain(..), &mut self.wakers);
         self.wakers.drain(..).for_each(Waker::wake);
         done
     }
 
-    fn push(&self, message: &[Value]) {
+    fn dispatch_push_message(&self, message: &[Value]) {
         let (kind, rest) = message.split_first().unwrap_or((&Value::Null, &[]));
         let kind = kind.as_bytes().unwrap_or_default();
-        self.shared.link.observers.iter().for_each(|observer| observer.pushed(kind, rest));
+        self.shared.link.observers.iter().for_each(|observer| observer.on_push_message(kind, rest));
     }
 
     /// Writes all output. Before it returns, it registers the waker, so that new requests wake the driver.
@@ -273,7 +273,7 @@ impl<'a, S: Stream> Pump<'a, S> {
                         let mut queue = self.shared.queue.lock();
                         self.earliest = queue.earliest_deadline();
                         self.closed = matches!(queue.status, Status::Closed);
-                        queue.driver_sleeps(cx.waker());
+                        queue.register_driver_waker(cx.waker());
                         return Ok(());
                     }
                     Poll::Ready(Err(error)) => return Err(error.into()),
@@ -294,15 +294,15 @@ impl<'a, S: Stream> Pump<'a, S> {
             }
             self.output.clear();
             self.output_written = 0;
-            if self.output.capacity() > OUTPUT_KEPT_MAX {
+            if self.output.capacity() > RETAINED_OUTPUT_CAPACITY_MAX {
                 self.output = Vec::new();
             }
             let mut queue = self.shared.queue.lock();
-            queue.taken_is_written();
+            queue.mark_output_written();
             self.earliest = queue.earliest_deadline();
             self.closed = matches!(queue.status, Status::Closed);
             if !queue.has_output() {
-                queue.driver_sleeps(cx.waker());
+                queue.register_driver_waker(cx.waker());
                 return Ok(());
             }
             if !self.gathered {
@@ -312,23 +312,23 @@ impl<'a, S: Stream> Pump<'a, S> {
                 return Ok(());
             }
             self.gathered = false;
-            queue.take_out(&mut self.output);
+            queue.take_output(&mut self.output);
         }
     }
 
     /// Handles expired requests, checks for silence, and sets the timer for the next event.
-    fn tick(&mut self, cx: &mut Context<'_>) -> Result<(), LinkError> {
+    fn poll_timers(&mut self, cx: &mut Context<'_>) -> Result<(), LinkError> {
         let fired = self.timer.as_mut().poll(cx).is_ready();
         if fired {
             let now = Instant::now();
             {
                 let mut queue = self.shared.queue.lock();
-                queue.expire(now, &mut self.wakers);
+                queue.fail_timed_out_requests(now, &mut self.wakers);
                 self.earliest = queue.earliest_deadline();
             }
             self.wakers.drain(..).for_each(Waker::wake);
             if now >= self.watch.check_at {
-                self.check(now, cx)?;
+                self.check_liveness(now, cx)?;
             }
         }
         let next = self.earliest.map_or(self.watch.check_at, |earliest| earliest.min(self.watch.check_at));
@@ -343,7 +343,7 @@ impl<'a, S: Stream> Pump<'a, S> {
         Ok(())
     }
 
-    fn check(&mut self, now: Instant, cx: &Context<'_>) -> Result<(), LinkError> {
+    fn check_liveness(&mut self, now: Instant, cx: &Context<'_>) -> Result<(), LinkError> {
         let link = &self.shared.link;
         let mut queue = self.shared.queue.lock();
         let waits = queue.in_flight() > 0;
@@ -364,7 +364,7 @@ impl<'a, S: Stream> Pump<'a, S> {
             cx.waker().wake_by_ref();
         }
         (self.watch.read_since_check, self.watch.written_since_check) = (false, false);
-        let interval = if queue.in_flight() > 0 { check_interval(link.silence_max) } else { link.keepalive };
+        let interval = if queue.in_flight() > 0 { silence_check_interval(link.silence_max) } else { link.keepalive };
         self.watch.check_at = now + interval.min(link.keepalive);
         Ok(())
     }
@@ -376,22 +376,24 @@ impl<'a, S: Stream> Pump<'a, S> {
             return Err(LinkError::ShutDown);
         }
         // Run the timers after the write, because the write updates the earliest deadline.
-        self.tick(cx)
+        self.poll_timers(cx)
     }
 }
 
-impl<S: Stream> Future for Pump<'_, S> {
-    type Output = End;
+impl<S: Stream> Future for SocketLoop<'_, S> {
+    type Output = ConnectionEnd;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
         let this = self.get_mut();
         match this.step(cx) {
             Ok(()) => Poll::Pending,
-            Err(why) => Poll::Ready(End { why, written: this.written, was_useful: this.got_reply, is_refused: false }),
+            Err(why) => {
+                Poll::Ready(ConnectionEnd { why, written: this.written, was_useful: this.got_reply, is_refused: false })
+            }
         }
     }
 }
 
-fn check_interval(silence_max: Duration) -> Duration {
-    (silence_max / CHECKS).max(Duration::from_millis(10))
+fn silence_check_interval(silence_max: Duration) -> Duration {
+    (silence_max / CHECKS_PER_SILENCE_TIMEOUT).max(Duration::from_millis(10))
 }

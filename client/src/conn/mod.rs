@@ -32,9 +32,9 @@ pub(crate) use self::{
     request::{Payload, Request},
 };
 use crate::{
-    config::{LinkConfig, seed::Seed},
+    config::{LinkConfig, seed::HostPort},
     error::{ClientError, LinkError},
-    runtime::Runtime,
+    runtime::TaskSpawner,
 };
 
 /// A connection to one address. It is established when a request needs it, and again after it was lost.
@@ -43,16 +43,16 @@ pub(crate) struct Conn {
 }
 
 struct Shared {
-    addr: Seed,
+    addr: HostPort,
     name: Arc<str>,
     link: Arc<LinkConfig>,
-    runtime: Arc<Runtime>,
+    runtime: Arc<TaskSpawner>,
     /// Held only while requests or replies are copied, never across a system call or an await.
     queue: Mutex<Queue>,
 }
 
 /// How a connection, or an attempt to establish one, has ended.
-struct End {
+struct ConnectionEnd {
     why: LinkError,
     /// The number of request bytes that were written.
     written: u64,
@@ -64,7 +64,7 @@ struct End {
 
 impl Conn {
     /// Creates a connection that is not established yet.
-    pub(crate) fn new(addr: Seed, link: Arc<LinkConfig>, runtime: Arc<Runtime>) -> Self {
+    pub(crate) fn new(addr: HostPort, link: Arc<LinkConfig>, runtime: Arc<TaskSpawner>) -> Self {
         let limits = QueueLimits { in_flight: link.in_flight_max, bytes: link.queued_bytes_max };
         let name = addr.to_string().into();
         Self { shared: Arc::new(Shared { addr, name, link, runtime, queue: Mutex::new(Queue::new(limits)) }) }
@@ -75,7 +75,7 @@ impl Conn {
         &self.shared.name
     }
 
-    pub(crate) fn addr(&self) -> &Seed {
+    pub(crate) fn addr(&self) -> &HostPort {
         &self.shared.addr
     }
 
@@ -86,8 +86,8 @@ impl Conn {
     }
 
     /// Waits until the queue has room, or the connection is not usable for another reason.
-    pub(crate) async fn room(&self) {
-        poll_fn(|cx| if self.queue().wait_for_room(cx.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
+    pub(crate) async fn wait_for_room(&self) {
+        poll_fn(|cx| if self.queue().poll_has_room(cx.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     /// Returns the number of requests that wait for replies.
@@ -118,7 +118,7 @@ impl Conn {
     }
 
     /// Whether the last attempt to connect has failed.
-    pub(crate) fn is_refused(&self) -> bool {
+    pub(crate) fn last_connect_failed(&self) -> bool {
         matches!(self.queue().status, Status::Down { is_refused: true, .. })
     }
 
@@ -166,8 +166,8 @@ impl Drop for Conn {
 
 impl Shared {
     /// Handles the end of a connection, or of an attempt to establish one.
-    fn ended(&self, end: &End) {
-        let End { why, written, was_useful, is_refused } = end;
+    fn on_connection_end(&self, end: &ConnectionEnd) {
+        let ConnectionEnd { why, written, was_useful, is_refused } = end;
         let mut wakers = Vec::new();
         {
             let mut queue = self.queue.lock();

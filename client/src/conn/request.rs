@@ -26,7 +26,7 @@ pub(crate) enum Payload<'a> {
 }
 
 impl Payload<'_> {
-    fn commands(self) -> u32 {
+    fn command_count(self) -> u32 {
         match self {
             Self::One(_) => 1,
             Self::Many(commands) | Self::Transaction(commands) => u32::try_from(commands.len()).unwrap_or(u32::MAX),
@@ -81,18 +81,18 @@ impl<'a> Request<'a> {
         Self { conn, payload, deadline, state: State::New }
     }
 
-    fn begin(&mut self, cx: &Context<'_>) -> Result<Option<Outcome>, Refusal> {
+    fn enqueue(&mut self, cx: &Context<'_>) -> Result<Option<Outcome>, Refusal> {
         let payload = self.payload;
-        if payload.commands() == 0 {
+        if payload.command_count() == 0 {
             return Ok(Some(Outcome::Many(Vec::new())));
         }
         loop {
             let encode = |out: &mut Vec<u8>| payload.encode_to(out);
             let taken = match payload {
                 Payload::One(cmd) if cmd.parent_spec().is_some_and(is_get) => {
-                    self.conn.queue().enqueue_read(self.deadline, cx.waker(), encode)
+                    self.conn.queue().enqueue_mergeable_get(self.deadline, cx.waker(), encode)
                 }
-                _ => self.conn.queue().enqueue(payload.commands(), self.deadline, cx.waker(), encode),
+                _ => self.conn.queue().enqueue(payload.command_count(), self.deadline, cx.waker(), encode),
             };
             match taken {
                 Ok((slot, driver)) => {
@@ -109,9 +109,9 @@ impl<'a> Request<'a> {
     }
 }
 
-/// GET is the only mergeable command that returns a whole string, and so the only one that the shield acts on.
+/// Recognises GET by its flags: no other command is both mergeable and shielded.
 fn is_get(spec: &CommandSpec) -> bool {
-    spec.is_mergeable() && spec.flags.contains(Flags::SHIELDED)
+    spec.can_share_reply() && spec.flags.contains(Flags::SHIELDED)
 }
 
 impl Future for Request<'_> {
@@ -121,7 +121,7 @@ impl Future for Request<'_> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         let outcome = match this.state {
-            State::New => match this.begin(cx) {
+            State::New => match this.enqueue(cx) {
                 Ok(None) => return Poll::Pending,
                 Ok(Some(outcome)) => Ok(outcome),
                 Err(refusal) => Err(refusal),

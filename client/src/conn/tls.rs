@@ -14,12 +14,12 @@ use tokio_rustls::{
 };
 
 use crate::{
-    config::{LinkConfig, seed::Seed},
+    config::{LinkConfig, seed::HostPort},
     error::{ConfigError, LinkError},
 };
 
 /// Returns settings that trust only these authorities. `pem` contains their certificates.
-pub(crate) fn trusting(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
+pub(crate) fn config_from_ca_pem(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {
         let certificate = certificate.map_err(|_| ConfigError::Tls("the authorities are not valid PEM"))?;
@@ -36,16 +36,20 @@ pub(crate) fn trusting(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
 }
 
 /// Performs the TLS handshake.
-pub(super) async fn wrap(addr: &Seed, link: &LinkConfig, stream: TcpStream) -> Result<TlsStream<TcpStream>, LinkError> {
+pub(super) async fn handshake(
+    addr: &HostPort,
+    link: &LinkConfig,
+    stream: TcpStream,
+) -> Result<TlsStream<TcpStream>, LinkError> {
     let config = link.tls_config.clone().ok_or_else(|| LinkError::Tls("no settings were given".into()))?;
     let host = link.tls_name.as_ref().unwrap_or(&addr.host);
     let name = ServerName::try_from(host.to_string())
         .map_err(|_| LinkError::Tls(format!("no certificate can be for {host:?}").into()))?;
-    TlsConnector::from(config).connect(name, stream).await.map_err(problem)
+    TlsConnector::from(config).connect(name, stream).await.map_err(to_link_error)
 }
 
 /// Converts the error of a handshake, or of the lost connection.
-fn problem(error: io::Error) -> LinkError {
+fn to_link_error(error: io::Error) -> LinkError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error @ Error::InvalidCertificate(_)) => LinkError::Certificate(error.to_string().into()),
         Some(error) => LinkError::Tls(error.to_string().into()),

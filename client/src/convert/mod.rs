@@ -64,10 +64,10 @@ impl ConvertError {
 
 /// Describes a reply, with the first bytes of a string.
 fn describe(value: &Value) -> String {
-    const SHOWN: usize = 40;
+    const PREVIEW_BYTES: usize = 40;
     let text = |kind: &str, bytes: &[u8]| {
-        let shown = String::from_utf8_lossy(bytes.get(..SHOWN).unwrap_or(bytes)).into_owned();
-        let more = if bytes.len() > SHOWN { "…" } else { "" };
+        let shown = String::from_utf8_lossy(bytes.get(..PREVIEW_BYTES).unwrap_or(bytes)).into_owned();
+        let more = if bytes.len() > PREVIEW_BYTES { "…" } else { "" };
         format!("{kind} {shown:?}{more}")
     };
     match value {
@@ -164,7 +164,7 @@ impl FromValue for bool {
 }
 
 /// Parses a string as a number.
-fn parsed<T: FromStr>(value: &Value) -> Option<T> {
+fn parse_string_reply<T: FromStr>(value: &Value) -> Option<T> {
     value.as_bytes().and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse().ok())
 }
 
@@ -176,7 +176,7 @@ macro_rules! integers {
                     Value::Integer(number) => Self::try_from(*number).ok(),
                     Value::Boolean(yes) => Some(Self::from(*yes)),
                     Value::Attributed { .. } => return Self::from_value(value.without_attributes()),
-                    text => parsed(text),
+                    text => parse_string_reply(text),
                 };
                 number.ok_or_else(|| ConvertError::new(stringify!($type), &value))
             }
@@ -192,7 +192,7 @@ impl FromValue for f64 {
             Value::Double(number) => Some(*number),
             Value::Integer(number) => Some(*number as Self),
             Value::Attributed { .. } => return Self::from_value(value.without_attributes()),
-            text => parsed(text),
+            text => parse_string_reply(text),
         };
         number.ok_or_else(|| ConvertError::new("number", &value))
     }
@@ -212,7 +212,7 @@ impl FromValue for Cow<'static, str> {
 
 /// Converts the elements of a list, set or map. If `T` is a pair, a flat list is read as pairs, because RESP2 sends
 /// maps that way.
-fn elements<T: FromValue>(value: Value, wanted: &'static str) -> Result<Vec<T>, ConvertError> {
+fn convert_elements<T: FromValue>(value: Value, wanted: &'static str) -> Result<Vec<T>, ConvertError> {
     match value.without_attributes() {
         Value::Array(values) | Value::Set(values) | Value::Push(values) => {
             let is_flat = T::IS_PAIR && values.iter().any(|value| !is_aggregate(value));
@@ -242,14 +242,14 @@ fn is_aggregate(value: &Value) -> bool {
 
 impl<T: FromValue> FromValue for Vec<T> {
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        elements(value, "list")
+        convert_elements(value, "list")
     }
 }
 
 impl<T: FromValue, const N: usize> FromValue for [T; N] {
     fn from_value(value: Value) -> Result<Self, ConvertError> {
         let error = ConvertError::new("list of that length", &value);
-        elements(value, "list")?.try_into().map_err(|_| error)
+        convert_elements(value, "list")?.try_into().map_err(|_| error)
     }
 }
 
@@ -268,25 +268,25 @@ impl<const N: usize> FromValue for [u8; N] {
 
 impl<T: FromValue + Eq + Hash, S: BuildHasher + Default> FromValue for HashSet<T, S> {
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        elements(value, "set").map(|values| values.into_iter().collect())
+        convert_elements(value, "set").map(|values| values.into_iter().collect())
     }
 }
 
 impl<T: FromValue + Ord> FromValue for BTreeSet<T> {
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        elements(value, "set").map(|values| values.into_iter().collect())
+        convert_elements(value, "set").map(|values| values.into_iter().collect())
     }
 }
 
 impl<K: FromValue + Eq + Hash, V: FromValue, S: BuildHasher + Default> FromValue for HashMap<K, V, S> {
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        elements::<(K, V)>(value, "map").map(|pairs| pairs.into_iter().collect())
+        convert_elements::<(K, V)>(value, "map").map(|pairs| pairs.into_iter().collect())
     }
 }
 
 impl<K: FromValue + Ord, V: FromValue> FromValue for BTreeMap<K, V> {
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        elements::<(K, V)>(value, "map").map(|pairs| pairs.into_iter().collect())
+        convert_elements::<(K, V)>(value, "map").map(|pairs| pairs.into_iter().collect())
     }
 }
 
@@ -294,7 +294,7 @@ impl<A: FromValue, B: FromValue> FromValue for (A, B) {
     const IS_PAIR: bool = true;
 
     fn from_value(value: Value) -> Result<Self, ConvertError> {
-        let [a, b] = exactly(value, "pair")?;
+        let [a, b] = into_fixed_array(value, "pair")?;
         Self::from_pair(a, b)
     }
 
@@ -309,7 +309,7 @@ macro_rules! tuples {
     ($len:tt: $($type:ident $part:ident),*) => {
         impl<$($type: FromValue),*> FromValue for ($($type,)*) {
             fn from_value(value: Value) -> Result<Self, ConvertError> {
-                let [$($part),*] = exactly(value, concat!("tuple of ", $len))?;
+                let [$($part),*] = into_fixed_array(value, concat!("tuple of ", $len))?;
                 Ok(($($type::from_value($part)?,)*))
             }
         }
@@ -318,7 +318,7 @@ macro_rules! tuples {
 
 for_tuples!(tuples);
 
-fn exactly<const N: usize>(value: Value, wanted: &'static str) -> Result<[Value; N], ConvertError> {
+fn into_fixed_array<const N: usize>(value: Value, wanted: &'static str) -> Result<[Value; N], ConvertError> {
     match value.without_attributes() {
         Value::Array(values) | Value::Set(values) => {
             values.try_into().map_err(|values| ConvertError::new(wanted, &Value::Array(values)))

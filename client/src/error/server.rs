@@ -66,8 +66,8 @@ impl ServerError {
         let text = String::from_utf8_lossy(text);
         let (code, rest) = text.split_once(' ').unwrap_or((&text, ""));
         let kind = match code {
-            "MOVED" => redirection(rest, |slot, addr| ServerErrorKind::Moved { slot, addr }),
-            "ASK" => redirection(rest, |slot, addr| ServerErrorKind::Ask { slot, addr }),
+            "MOVED" => parse_redirection(rest, |slot, addr| ServerErrorKind::Moved { slot, addr }),
+            "ASK" => parse_redirection(rest, |slot, addr| ServerErrorKind::Ask { slot, addr }),
             "TRYAGAIN" => ServerErrorKind::TryAgain,
             "CLUSTERDOWN" => ServerErrorKind::ClusterDown,
             "LOADING" => ServerErrorKind::Loading,
@@ -154,7 +154,7 @@ impl fmt::Display for ServerError {
 impl std::error::Error for ServerError {}
 
 /// Parses `SLOT HOST:PORT`. A redirection that cannot be parsed becomes [`ServerErrorKind::Other`].
-fn redirection(rest: &str, kind: impl FnOnce(u16, Box<str>) -> ServerErrorKind) -> ServerErrorKind {
+fn parse_redirection(rest: &str, kind: impl FnOnce(u16, Box<str>) -> ServerErrorKind) -> ServerErrorKind {
     let mut words = rest.split(' ');
     let slot = words.next().and_then(|word| word.parse().ok()).filter(|slot| *slot < rondache_protocol::slot::SLOTS);
     match (slot, words.next()) {

@@ -7,7 +7,7 @@ counters! {
     TableCounters => TableCounts {
         /// Keys returned from local memory.
         local_hits,
-        /// Other keys returned without waiting for a load.
+        /// Keys returned without waiting for a load, not counting `local_hits`.
         hits,
         /// Keys that had to wait for a load.
         misses,
@@ -25,7 +25,7 @@ counters! {
         stale_on_error,
         /// Keys that were not loaded because too many loads ran and waited.
         shed,
-        /// Reads that found only values of other versions, types or programs.
+        /// Reads that found a stored value which this table cannot decode, for example one of another version.
         undecodable,
         /// Reads that no node served.
         read_failures,

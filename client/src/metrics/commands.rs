@@ -13,25 +13,25 @@ use super::{
 };
 
 /// The index of all commands that are not in the command table.
-const OTHER: usize = command::COUNT;
+const UNKNOWN_COMMAND_INDEX: usize = command::COUNT;
 
 /// The counters of one node. Recording a request takes two atomic additions.
 #[derive(Debug)]
 pub(crate) struct NodeMetrics {
     /// By index in the command table. Created on first use, because most nodes get only a few different commands.
-    commands: Box<[OnceLock<Box<Requests>>]>,
+    commands: Box<[OnceLock<Box<CommandLatencies>>]>,
     hedges: Counter,
 }
 
 #[derive(Debug, Default)]
-struct Requests {
+struct CommandLatencies {
     succeeded: Histogram,
     failed: Histogram,
 }
 
 impl Default for NodeMetrics {
     fn default() -> Self {
-        Self { commands: (0..=OTHER).map(|_| OnceLock::new()).collect(), hedges: Counter::default() }
+        Self { commands: (0..=UNKNOWN_COMMAND_INDEX).map(|_| OnceLock::new()).collect(), hedges: Counter::default() }
     }
 }
 
@@ -39,7 +39,7 @@ impl NodeMetrics {
     /// Records a finished request. `command` is its index in the command table, if it has one.
     #[inline]
     pub(crate) fn record(&self, command: Option<u16>, latency: Duration, is_ok: bool) {
-        let place = command.map_or(OTHER, usize::from);
+        let place = command.map_or(UNKNOWN_COMMAND_INDEX, usize::from);
         if let Some(requests) = self.commands.get(place) {
             let requests = requests.get_or_init(Box::default);
             if is_ok { &requests.succeeded } else { &requests.failed }.record(latency);
@@ -57,7 +57,7 @@ impl NodeMetrics {
         let mut families: Vec<FamilySnapshot> = Vec::new();
         for (place, requests) in self.commands.iter().enumerate() {
             let Some(requests) = requests.get() else { continue };
-            let spec = u16::try_from(place).ok().filter(|_| place != OTHER).map(command::spec);
+            let spec = u16::try_from(place).ok().filter(|_| place != UNKNOWN_COMMAND_INDEX).map(command::spec);
             let (succeeded, failed) = (requests.succeeded.snapshot(), requests.failed.snapshot());
             let name = family_of(spec);
             let known = families.iter().position(|family| family.family == name).unwrap_or_else(|| {

@@ -1,6 +1,6 @@
 //! The client's counters and latencies.
 //!
-//! [`Client::metrics`](crate::Client::metrics) and [`Cache::metrics`](crate::cache::Cache::metrics)
+//! [`Client::metrics`](crate::Client::metrics) and [`Cache::metrics`](crate::cache::CacheServers::metrics)
 //! return them. With the feature `prometheus`,
 //! `PrometheusCollector` exports them.
 

@@ -10,10 +10,10 @@ use prometheus_client::{
 
 use super::{ClientSnapshot, HistogramSnapshot, TableCounts, TableSnapshot};
 
-type Read<T> = Box<dyn Fn() -> T + Send + Sync>;
+type SnapshotFn<T> = Box<dyn Fn() -> T + Send + Sync>;
 
 /// Exports the counters of clients and tables. Register it with
-/// [`Registry::register_collector`](prometheus_client::registry::Registry::register_collector).
+/// [`Registry::register_collector`](prometheus_client::registry::NodeRegistry::register_collector).
 ///
 /// Commands are exported twice: by family as `rondache_client_…`, and by command as
 /// `db_client_operation_duration_seconds`, the name in OpenTelemetry's conventions, which general database dashboards
@@ -30,8 +30,8 @@ type Read<T> = Box<dyn Fn() -> T + Send + Sync>;
 /// ```
 #[derive(Default)]
 pub struct PrometheusCollector {
-    clients: Vec<(String, Read<ClientSnapshot>)>,
-    caches: Vec<(String, Read<Vec<TableSnapshot>>)>,
+    clients: Vec<(String, SnapshotFn<ClientSnapshot>)>,
+    caches: Vec<(String, SnapshotFn<Vec<TableSnapshot>>)>,
 }
 
 impl PrometheusCollector {

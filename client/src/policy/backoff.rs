@@ -25,7 +25,7 @@ impl Default for Backoff {
 impl Backoff {
     /// Returns the longest possible wait before a retry. The first retry has number 0.
     #[must_use]
-    pub(crate) fn ceiling(&self, retry: u32) -> Duration {
+    pub(crate) fn max_delay(&self, retry: u32) -> Duration {
         let factor = 1u32.checked_shl(retry).unwrap_or(u32::MAX);
         self.first.checked_mul(factor).unwrap_or(Duration::MAX).min(self.longest)
     }
@@ -33,7 +33,7 @@ impl Backoff {
     /// Returns a random wait before a retry. The first retry has number 0.
     #[must_use]
     pub(crate) fn delay(&self, retry: u32, rng: &mut fastrand::Rng) -> Duration {
-        self.ceiling(retry).mul_f64(rng.f64())
+        self.max_delay(retry).mul_f64(rng.f64())
     }
 }
 
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn the_ceiling_doubles_until_the_longest_wait() {
         let backoff = Backoff { first: Duration::from_millis(10), longest: Duration::from_millis(50) };
-        let ceilings: Vec<u128> = (0..5).map(|retry| backoff.ceiling(retry).as_millis()).collect();
+        let ceilings: Vec<u128> = (0..5).map(|retry| backoff.max_delay(retry).as_millis()).collect();
         assert_eq!(ceilings, [10, 20, 40, 50, 50]);
     }
 
@@ -63,7 +63,7 @@ mod tests {
             let backoff =
                 Backoff { first: Duration::from_millis(first_ms), longest: Duration::from_millis(longest_ms) };
             let delay = backoff.delay(retry, &mut fastrand::Rng::with_seed(seed));
-            prop_assert!(delay <= backoff.ceiling(retry));
+            prop_assert!(delay <= backoff.max_delay(retry));
             prop_assert!(delay <= backoff.longest);
         }
     }

@@ -8,9 +8,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The budget counts thousandths of a request, so that a share of 0.1 % is exact.
-const MILLI: u64 = 1000;
+const UNITS_PER_REQUEST: u64 = 1000;
 
-/// The limits of a [`ShareBudget`].
+/// The limits of a budget for retries or hedges.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct BudgetConfig {
     /// The number of additional requests per regular request, from 0 to 1. 0.1 allows one in ten.
@@ -29,19 +29,23 @@ impl BudgetConfig {
 ///
 /// The bucket is usually full. Then regular requests only read it, so that threads do not compete for the cache line.
 #[derive(Debug)]
-pub(crate) struct ShareBudget {
+pub(crate) struct ExtraRequestBudget {
     balance_milli: AtomicU64,
     deposit_milli: u64,
     limit_milli: u64,
 }
 
-impl ShareBudget {
+impl ExtraRequestBudget {
     /// Creates a full budget. The share is limited to the range from 0 to 1. NaN counts as 0.
     #[must_use]
     pub(crate) fn new(config: BudgetConfig) -> Self {
-        let limit_milli = u64::from(config.burst) * MILLI;
+        let limit_milli = u64::from(config.burst) * UNITS_PER_REQUEST;
         let share = if config.share.is_nan() { 0.0 } else { config.share.clamp(0.0, 1.0) };
-        Self { balance_milli: AtomicU64::new(limit_milli), deposit_milli: (share * MILLI as f64) as u64, limit_milli }
+        Self {
+            balance_milli: AtomicU64::new(limit_milli),
+            deposit_milli: (share * UNITS_PER_REQUEST as f64) as u64,
+            limit_milli,
+        }
     }
 
     /// Counts a regular request, which adds its share to the budget.
@@ -56,14 +60,14 @@ impl ShareBudget {
     /// Takes one additional request from the budget. If this returns `false`, the request must not be sent.
     #[must_use]
     pub(crate) fn try_spend(&self) -> bool {
-        let take = |balance: u64| balance.checked_sub(MILLI);
+        let take = |balance: u64| balance.checked_sub(UNITS_PER_REQUEST);
         self.balance_milli.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     /// Returns how many additional requests are allowed now.
     #[must_use]
     pub(crate) fn available(&self) -> u64 {
-        self.balance_milli.load(Ordering::Relaxed) / MILLI
+        self.balance_milli.load(Ordering::Relaxed) / UNITS_PER_REQUEST
     }
 }
 
@@ -74,13 +78,13 @@ mod tests {
 
     #[test]
     fn a_new_budget_allows_its_burst_and_no_more() {
-        let budget = ShareBudget::new(BudgetConfig { share: 0.1, burst: 3 });
+        let budget = ExtraRequestBudget::new(BudgetConfig { share: 0.1, burst: 3 });
         assert_eq!((0..5).filter(|_| budget.try_spend()).count(), 3);
     }
 
     #[test]
     fn ten_requests_earn_one_retry_at_a_tenth() {
-        let budget = ShareBudget::new(BudgetConfig { share: 0.1, burst: 1 });
+        let budget = ExtraRequestBudget::new(BudgetConfig { share: 0.1, burst: 1 });
         assert!(budget.try_spend());
         (0..9).for_each(|_| budget.deposit());
         assert!(!budget.try_spend());
@@ -90,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_share_that_is_no_number_earns_nothing() {
-        let budget = ShareBudget::new(BudgetConfig { share: f64::NAN, burst: 0 });
+        let budget = ExtraRequestBudget::new(BudgetConfig { share: f64::NAN, burst: 0 });
         (0..1000).for_each(|_| budget.deposit());
         assert!(!budget.try_spend());
     }
@@ -100,7 +104,7 @@ mod tests {
         fn extra_requests_never_exceed_the_share_and_the_burst(
             share in 0.0..1.0f64, burst in 0u32..50, is_regular in prop::collection::vec(any::<bool>(), 0..2000)
         ) {
-            let budget = ShareBudget::new(BudgetConfig { share, burst });
+            let budget = ExtraRequestBudget::new(BudgetConfig { share, burst });
             let (mut regular, mut extra) = (0u32, 0u32);
             for is_regular in is_regular {
                 if is_regular {

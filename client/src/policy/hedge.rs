@@ -2,7 +2,7 @@
 
 use std::{future::Future, pin::pin, time::Duration};
 
-use super::{BudgetConfig, NodeLoad, ShareBudget};
+use super::{BudgetConfig, ExtraRequestBudget, NodeLoad};
 
 /// When a read is also sent to a second node.
 ///
@@ -57,19 +57,19 @@ impl Default for HedgeConfig {
 #[derive(Debug)]
 pub(crate) struct Hedger {
     config: HedgeConfig,
-    budget: ShareBudget,
+    budget: ExtraRequestBudget,
 }
 
 /// Which of the two requests of a hedged read returned the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Raced<T> {
+pub(crate) enum RaceWinner<T> {
     /// The first request.
     First(T),
     /// The hedge.
     Hedge(T),
 }
 
-impl<T> Raced<T> {
+impl<T> RaceWinner<T> {
     /// Returns the result, independent of its source.
     pub(crate) fn into_inner(self) -> T {
         match self {
@@ -82,13 +82,13 @@ impl Hedger {
     /// Creates a hedger with a full budget.
     #[must_use]
     pub(crate) fn new(config: HedgeConfig) -> Self {
-        Self { config, budget: ShareBudget::new(config.budget) }
+        Self { config, budget: ExtraRequestBudget::new(config.budget) }
     }
 
     /// Returns how long to wait for this node before hedging, or `None` if too few reads were measured.
     #[must_use]
     pub(crate) fn delay(&self, load: &NodeLoad) -> Option<Duration> {
-        let quantile = load.quantile()?;
+        let quantile = load.latency_quantile()?;
         Some(quantile.max(self.config.delay_min).min(self.config.delay_max))
     }
 
@@ -101,36 +101,36 @@ impl Hedger {
         delay: Option<Duration>,
         read: impl Future<Output = Result<T, E>>,
         hedge: impl FnOnce() -> Option<H>,
-    ) -> Raced<Result<T, E>>
+    ) -> RaceWinner<Result<T, E>>
     where
         H: Future<Output = Result<T, E>>,
     {
         self.budget.deposit();
         let Some(delay) = delay else {
-            return Raced::First(read.await);
+            return RaceWinner::First(read.await);
         };
         let mut read = pin!(read);
         tokio::select! {
             biased;
-            answer = &mut read => return Raced::First(answer),
+            answer = &mut read => return RaceWinner::First(answer),
             () = tokio::time::sleep(delay) => {}
         }
         if self.budget.available() == 0 {
-            return Raced::First(read.await);
+            return RaceWinner::First(read.await);
         }
         let Some(hedge) = hedge().filter(|_| self.budget.try_spend()) else {
-            return Raced::First(read.await);
+            return RaceWinner::First(read.await);
         };
         let mut hedge = pin!(hedge);
         tokio::select! {
             biased;
             answer = &mut read => match answer {
-                Ok(answer) => Raced::First(Ok(answer)),
-                Err(error) => Raced::Hedge(hedge.await.map_err(|_| error)),
+                Ok(answer) => RaceWinner::First(Ok(answer)),
+                Err(error) => RaceWinner::Hedge(hedge.await.map_err(|_| error)),
             },
             answer = &mut hedge => match answer {
-                Ok(answer) => Raced::Hedge(Ok(answer)),
-                Err(_) => Raced::First(read.await),
+                Ok(answer) => RaceWinner::Hedge(Ok(answer)),
+                Err(_) => RaceWinner::First(read.await),
             },
         }
     }
@@ -144,7 +144,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    async fn after(delay: Duration, answer: Result<u8, u8>) -> Result<u8, u8> {
+    async fn reply_after(delay: Duration, answer: Result<u8, u8>) -> Result<u8, u8> {
         sleep(delay).await;
         answer
     }
@@ -156,39 +156,39 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_read_is_not_hedged() {
-        let read = after(MS, Ok(1));
+        let read = reply_after(MS, Ok(1));
         let hedger = hedger(1);
         let raced = hedger.race(Some(5 * MS), read, || -> Option<std::future::Ready<Result<u8, u8>>> {
             panic!("hedged a quick read")
         });
-        assert_eq!(raced.await, Raced::First(Ok(1)));
+        assert_eq!(raced.await, RaceWinner::First(Ok(1)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_read_is_answered_by_its_hedge() {
         let hedger = hedger(1);
-        let raced = hedger.race(Some(5 * MS), after(1000 * MS, Ok(1)), || Some(after(MS, Ok(2))));
-        assert_eq!(raced.await, Raced::Hedge(Ok(2)));
+        let raced = hedger.race(Some(5 * MS), reply_after(1000 * MS, Ok(1)), || Some(reply_after(MS, Ok(2))));
+        assert_eq!(raced.await, RaceWinner::Hedge(Ok(2)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_hedge_that_fails_leaves_the_read_its_time() {
         let hedger = hedger(1);
-        let raced = hedger.race(Some(5 * MS), after(100 * MS, Ok(1)), || Some(after(MS, Err(9))));
-        assert_eq!(raced.await, Raced::First(Ok(1)));
+        let raced = hedger.race(Some(5 * MS), reply_after(100 * MS, Ok(1)), || Some(reply_after(MS, Err(9))));
+        assert_eq!(raced.await, RaceWinner::First(Ok(1)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_read_that_fails_late_is_saved_by_its_hedge() {
         let hedger = hedger(1);
-        let raced = hedger.race(Some(5 * MS), after(6 * MS, Err(9)), || Some(after(100 * MS, Ok(2))));
-        assert_eq!(raced.await, Raced::Hedge(Ok(2)));
+        let raced = hedger.race(Some(5 * MS), reply_after(6 * MS, Err(9)), || Some(reply_after(100 * MS, Ok(2))));
+        assert_eq!(raced.await, RaceWinner::Hedge(Ok(2)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn when_both_fail_the_reads_own_error_is_answered() {
         let hedger = hedger(1);
-        let raced = hedger.race(Some(5 * MS), after(6 * MS, Err(1)), || Some(after(100 * MS, Err(2))));
+        let raced = hedger.race(Some(5 * MS), reply_after(6 * MS, Err(1)), || Some(reply_after(100 * MS, Err(2))));
         assert_eq!(raced.await.into_inner(), Err(1));
     }
 
@@ -197,8 +197,8 @@ mod tests {
         let hedger = hedger(2);
         let mut hedged = 0;
         for _ in 0..10 {
-            let raced = hedger.race(Some(MS), after(10 * MS, Ok(1)), || Some(after(MS, Ok(2)))).await;
-            hedged += u32::from(matches!(raced, Raced::Hedge(_)));
+            let raced = hedger.race(Some(MS), reply_after(10 * MS, Ok(1)), || Some(reply_after(MS, Ok(2)))).await;
+            hedged += u32::from(matches!(raced, RaceWinner::Hedge(_)));
         }
         assert_eq!(hedged, 2);
     }

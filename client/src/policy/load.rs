@@ -14,8 +14,8 @@ use super::{DecayingQuantile, Ewma};
 
 /// After this time without a sample, a node's average latency has halved.
 const LATENCY_HALF_LIFE: Duration = Duration::from_secs(2);
-/// The quantile before the first sample.
-const UNKNOWN: u64 = u64::MAX;
+/// The value of `quantile_ns` until there are enough samples.
+const UNKNOWN_LATENCY_NS: u64 = u64::MAX;
 
 /// The load and latency of one node, shared by all tasks that send to it.
 #[derive(Debug)]
@@ -41,26 +41,27 @@ impl NodeLoad {
             Estimators { average_ns: Ewma::new(LATENCY_HALF_LIFE), quantile: DecayingQuantile::new(hedge_quantile) };
         Self {
             outstanding: AtomicU32::new(0),
-            quantile_ns: AtomicU64::new(UNKNOWN),
+            quantile_ns: AtomicU64::new(UNKNOWN_LATENCY_NS),
             estimators: Mutex::new(estimators),
         }
     }
 
     /// Counts a request as in flight until the returned guard is dropped.
     #[must_use]
-    pub(crate) fn begin(self: &Arc<Self>) -> InFlight {
+    pub(crate) fn begin_request(self: &Arc<Self>) -> InFlight {
         self.outstanding.fetch_add(1, Ordering::Relaxed);
         InFlight { load: Arc::clone(self) }
     }
 
     /// Records the latency of a reply.
     pub(crate) fn record(&self, latency: Duration, now: Instant) {
-        let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(UNKNOWN - 1);
+        let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(UNKNOWN_LATENCY_NS - 1);
         let mut estimators = self.estimators.lock();
         estimators.average_ns.record(latency_ns as f64, now);
         estimators.quantile.record(latency);
         if let Some(quantile) = estimators.quantile.value() {
-            self.quantile_ns.store(u64::try_from(quantile.as_nanos()).unwrap_or(UNKNOWN - 1), Ordering::Relaxed);
+            self.quantile_ns
+                .store(u64::try_from(quantile.as_nanos()).unwrap_or(UNKNOWN_LATENCY_NS - 1), Ordering::Relaxed);
         }
     }
 
@@ -79,9 +80,9 @@ impl NodeLoad {
 
     /// Returns the quantile of the latencies, or `None` before there are enough replies.
     #[must_use]
-    pub(crate) fn quantile(&self) -> Option<Duration> {
+    pub(crate) fn latency_quantile(&self) -> Option<Duration> {
         let quantile_ns = self.quantile_ns.load(Ordering::Relaxed);
-        (quantile_ns != UNKNOWN).then(|| Duration::from_nanos(quantile_ns))
+        (quantile_ns != UNKNOWN_LATENCY_NS).then(|| Duration::from_nanos(quantile_ns))
     }
 }
 
@@ -93,7 +94,7 @@ pub(crate) struct InFlight {
 
 impl InFlight {
     /// Records the latency of the reply, and ends the request.
-    pub(crate) fn answered(self, latency: Duration, now: Instant) {
+    pub(crate) fn record_reply(self, latency: Duration, now: Instant) {
         self.load.record(latency, now);
     }
 }
@@ -111,11 +112,11 @@ mod tests {
     #[test]
     fn a_cancelled_request_is_no_longer_in_flight() {
         let load = Arc::new(NodeLoad::new(0.95));
-        let first = load.begin();
-        let second = load.begin();
+        let first = load.begin_request();
+        let second = load.begin_request();
         assert_eq!(load.outstanding(), 2);
         drop(first);
-        second.answered(Duration::from_micros(80), Instant::now());
+        second.record_reply(Duration::from_micros(80), Instant::now());
         assert_eq!(load.outstanding(), 0);
     }
 
@@ -123,8 +124,8 @@ mod tests {
     fn latency_is_unknown_until_the_first_answer() {
         let load = Arc::new(NodeLoad::new(0.95));
         let now = Instant::now();
-        assert_eq!((load.latency_at(now), load.quantile()), (None, None));
-        load.begin().answered(Duration::from_micros(80), now);
+        assert_eq!((load.latency_at(now), load.latency_quantile()), (None, None));
+        load.begin_request().record_reply(Duration::from_micros(80), now);
         assert_eq!(load.latency_at(now), Some(Duration::from_micros(80)));
     }
 

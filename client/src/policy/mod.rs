@@ -24,10 +24,10 @@ mod read;
 
 pub(crate) use backoff::Backoff;
 pub(crate) use breaker::{Admission, BreakerConfig, BreakerState, CircuitBreaker};
-pub(crate) use budget::{BudgetConfig, ShareBudget};
+pub(crate) use budget::{BudgetConfig, ExtraRequestBudget};
 use ewma::Ewma;
 pub use hedge::HedgeConfig;
-pub(crate) use hedge::{Hedger, Raced};
+pub(crate) use hedge::{Hedger, RaceWinner};
 pub(crate) use load::NodeLoad;
 use quantile::DecayingQuantile;
 pub use read::ReadPolicy;

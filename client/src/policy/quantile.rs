@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 /// The number of buckets for each power of two, as a logarithm. It limits the error of the quantile to an eighth.
-const STEPS_LOG2: u32 = 3;
-const STEPS: usize = 1 << STEPS_LOG2;
+const SUB_BUCKET_BITS: u32 = 3;
+const SUB_BUCKETS: usize = 1 << SUB_BUCKET_BITS;
 /// The number of powers of two with buckets of their own: up to 2²⁶ µs, about a minute.
-const POWERS: usize = 26;
-const BUCKETS: usize = STEPS * (POWERS - 1);
+const LATENCY_US_LOG2_MAX: usize = 26;
+const BUCKETS: usize = SUB_BUCKETS * (LATENCY_US_LOG2_MAX - 1);
 /// At this many samples all counts are halved, so that old samples lose weight.
-const SAMPLES_MAX: u32 = 4096;
+const SAMPLES_BEFORE_DECAY: u32 = 4096;
 /// The quantile is computed once per this many samples.
 const RECOMPUTE_EVERY: u32 = 32;
 
@@ -37,7 +37,7 @@ impl DecayingQuantile {
         self.counts[bucket] += 1;
         self.samples += 1;
         self.since_computed += 1;
-        if self.samples >= SAMPLES_MAX {
+        if self.samples >= SAMPLES_BEFORE_DECAY {
             self.counts.iter_mut().for_each(|count| *count /= 2);
             self.samples = self.counts.iter().sum();
         }
@@ -64,27 +64,27 @@ impl DecayingQuantile {
     }
 }
 
-/// Returns the bucket of a latency. Values below [`STEPS`] have a bucket each. Above that, each power of two has
-/// [`STEPS`] buckets.
+/// Returns the bucket of a latency. Values below `SUB_BUCKETS` have a bucket each. Above that, each power of two is
+/// split into that many buckets.
 fn bucket_of(us: u64) -> usize {
-    let step = STEPS as u64;
+    let step = SUB_BUCKETS as u64;
     if us < step {
         return us as usize;
     }
     let power = us.ilog2();
-    let within = (us >> (power - STEPS_LOG2)) & (step - 1);
-    let bucket = (power - STEPS_LOG2 + 1) as usize * STEPS + within as usize;
+    let within = (us >> (power - SUB_BUCKET_BITS)) & (step - 1);
+    let bucket = (power - SUB_BUCKET_BITS + 1) as usize * SUB_BUCKETS + within as usize;
     bucket.min(BUCKETS - 1)
 }
 
 /// Returns the greatest value of a bucket, so that a quantile errs on the high side: a late hedge costs less than an
 /// early one.
 fn upper_end_us(bucket: usize) -> u64 {
-    let (power, within) = (bucket / STEPS, (bucket % STEPS) as u64);
+    let (power, within) = (bucket / SUB_BUCKETS, (bucket % SUB_BUCKETS) as u64);
     if power == 0 {
         return within;
     }
-    ((STEPS as u64 + within + 1) << (power - 1)) - 1
+    ((SUB_BUCKETS as u64 + within + 1) << (power - 1)) - 1
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub(super) enum Push {
 }
 
 impl Push {
-    pub(super) fn read(message: Vec<Value>) -> Self {
+    pub(super) fn parse(message: Vec<Value>) -> Self {
         let mut parts = message.into_iter();
         let mut next = || match parts.next() {
             Some(Value::Bulk(text) | Value::Simple(text)) => Some(text),
@@ -69,8 +69,8 @@ mod tests {
     use crate::Bytes;
     use rondache_protocol::resp::value::Value;
 
-    fn read(parts: &[&'static str]) -> Push {
-        Push::read(parts.iter().map(|part| Value::Bulk(Bytes::from_static(part.as_bytes()))).collect())
+    fn parse_push(parts: &[&'static str]) -> Push {
+        Push::parse(parts.iter().map(|part| Value::Bulk(Bytes::from_static(part.as_bytes()))).collect())
     }
 
     #[test]
@@ -79,18 +79,18 @@ mod tests {
             let pattern = pattern.map(Bytes::from);
             Push::Message(Message { channel: Bytes::from("c"), pattern, payload: Bytes::from("p") })
         };
-        assert_eq!(read(&["message", "c", "p"]), message(None));
-        assert_eq!(read(&["smessage", "c", "p"]), message(None));
-        assert_eq!(read(&["pmessage", "*", "c", "p"]), message(Some("*")));
-        assert_eq!(read(&["subscribe", "c"]), Push::Subscribed);
-        assert_eq!(read(&["sunsubscribe", "c"]), Push::Unsubscribed(Bytes::from("c")));
+        assert_eq!(parse_push(&["message", "c", "p"]), message(None));
+        assert_eq!(parse_push(&["smessage", "c", "p"]), message(None));
+        assert_eq!(parse_push(&["pmessage", "*", "c", "p"]), message(Some("*")));
+        assert_eq!(parse_push(&["subscribe", "c"]), Push::Subscribed);
+        assert_eq!(parse_push(&["sunsubscribe", "c"]), Push::Unsubscribed(Bytes::from("c")));
     }
 
     #[test]
     fn malformed_messages_are_nothing() {
         for parts in [&[][..], &["message"], &["message", "c"], &["pmessage", "*", "c"], &["invalidate", "k"]] {
-            assert_eq!(read(parts), Push::Other);
+            assert_eq!(parse_push(parts), Push::Other);
         }
-        assert_eq!(Push::read(vec![Value::Integer(1)]), Push::Other);
+        assert_eq!(Push::parse(vec![Value::Integer(1)]), Push::Other);
     }
 }

@@ -20,22 +20,22 @@ use crate::{
     Bytes, Client, Cmd, ToArg, ToArgs,
     error::{ClientError, RequestError},
 };
-use session::{Change, Session};
+use session::{ChannelChange, Session};
 
 /// The number of messages that are buffered for a slow reader. Beyond that the client stops reading from the
 /// connection, and the node may close it.
-const BACKLOG: usize = 1024;
+const BUFFERED_MESSAGES_MAX: usize = 1024;
 
 /// The kinds of channels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum SubscriptionKind {
     Channels,
     Patterns,
     ShardChannels,
 }
 
-impl Kind {
-    fn subscribe(self) -> &'static str {
+impl SubscriptionKind {
+    fn subscribe_command(self) -> &'static str {
         match self {
             Self::Channels => "SUBSCRIBE",
             Self::Patterns => "PSUBSCRIBE",
@@ -43,7 +43,7 @@ impl Kind {
         }
     }
 
-    fn unsubscribe(self) -> &'static str {
+    fn unsubscribe_command(self) -> &'static str {
         match self {
             Self::Channels => "UNSUBSCRIBE",
             Self::Patterns => "PUNSUBSCRIBE",
@@ -58,7 +58,7 @@ impl Kind {
 #[must_use = "a subscription does nothing unless it is polled"]
 pub struct Subscription {
     events: mpsc::Receiver<SubscriptionEvent>,
-    changes: mpsc::UnboundedSender<Change>,
+    changes: mpsc::UnboundedSender<ChannelChange>,
 }
 
 impl Client {
@@ -78,46 +78,46 @@ impl Client {
     ///
     /// Returns a [`ClientError`] if no node can be reached, or if the node refuses the subscription.
     pub async fn subscribe(&self, channels: impl ToArgs) -> Result<Subscription, ClientError> {
-        self.begin_subscription(Kind::Channels, channels, None).await
+        self.begin_subscription(SubscriptionKind::Channels, channels, None).await
     }
 
     /// Subscribes to all channels that match one of the patterns.
     ///
     /// # Errors
-    /// Returns the errors of [`subscribe`](Self::subscribe).
+    /// Returns the errors of [`subscribe`](Self::subscribe_command).
     pub async fn psubscribe(&self, patterns: impl ToArgs) -> Result<Subscription, ClientError> {
-        self.begin_subscription(Kind::Patterns, patterns, None).await
+        self.begin_subscription(SubscriptionKind::Patterns, patterns, None).await
     }
 
     /// Subscribes to shard channels. Their messages are distributed only by the owner of the channel's slot. All
     /// channels must be in the same slot. If the slot moves, the subscription follows it.
     ///
     /// # Errors
-    /// Returns the errors of [`subscribe`](Self::subscribe), and [`RequestError::CrossSlot`] if the channels are in
-    /// several slots.
+    /// Returns the errors of [`subscribe`](Self::subscribe_command), and [`RequestError::CrossSlot`] if the channels
+    /// are in several slots.
     pub async fn ssubscribe(&self, channels: impl ToArgs) -> Result<Subscription, ClientError> {
-        let channels: Vec<Bytes> = names(channels);
+        let channels: Vec<Bytes> = channel_names(channels);
         let mut slots = channels.iter().map(|channel| slot_of(channel));
         let slot = slots.next();
         if slots.any(|other| Some(other) != slot) {
             return Err(RequestError::CrossSlot("SSUBSCRIBE".into()).into());
         }
-        self.begin_subscription(Kind::ShardChannels, channels, slot).await
+        self.begin_subscription(SubscriptionKind::ShardChannels, channels, slot).await
     }
 
     async fn begin_subscription(
         &self,
-        kind: Kind,
+        kind: SubscriptionKind,
         channels: impl ToArgs,
         slot: Option<u16>,
     ) -> Result<Subscription, ClientError> {
-        let channels = names(channels);
+        let channels = channel_names(channels);
         if channels.is_empty() {
-            return Err(RequestError::Arguments(kind.subscribe().to_owned()).into());
+            return Err(RequestError::Arguments(kind.subscribe_command().to_owned()).into());
         }
         let started = Instant::now();
-        self.inner.ready(started + self.deadline).await?;
-        let (event_sender, events) = mpsc::channel(BACKLOG);
+        self.inner.wait_until_ready(started + self.deadline).await?;
+        let (event_sender, events) = mpsc::channel(BUFFERED_MESSAGES_MAX);
         let (changes, change_receiver) = mpsc::unbounded_channel();
         let (ready, is_ready) = oneshot::channel();
         let inner = Arc::downgrade(&self.inner);
@@ -134,8 +134,8 @@ impl Client {
     }
 }
 
-fn names(channels: impl ToArgs) -> Vec<Bytes> {
-    let cmd = Cmd::new("SUBSCRIBE").many(channels);
+fn channel_names(channels: impl ToArgs) -> Vec<Bytes> {
+    let cmd = Cmd::new("SUBSCRIBE").add_args(channels);
     cmd.iter().skip(1).map(Bytes::copy_from_slice).collect()
 }
 
@@ -158,16 +158,16 @@ impl Subscription {
     /// Subscribes to one more channel or pattern, in the background. A shard channel must be in the same slot as the
     /// others.
     pub fn add(&self, channel: impl ToArg) {
-        self.change(channel, Change::Add);
+        self.send_change(channel, ChannelChange::Add);
     }
 
     /// Unsubscribes from a channel or pattern, in the background.
     pub fn remove(&self, channel: impl ToArg) {
-        self.change(channel, Change::Remove);
+        self.send_change(channel, ChannelChange::Remove);
     }
 
-    fn change(&self, channel: impl ToArg, change: impl Fn(Bytes) -> Change) {
-        for name in names(channel) {
+    fn send_change(&self, channel: impl ToArg, change: impl Fn(Bytes) -> ChannelChange) {
+        for name in channel_names(channel) {
             // Sending fails only if the client is closed. Then the stream ends anyway.
             let _ = self.changes.send(change(name));
         }

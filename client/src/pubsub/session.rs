@@ -13,28 +13,28 @@ use tokio::{
 };
 
 use super::{
-    Kind,
+    SubscriptionKind,
     message::{Push, SubscriptionEvent},
 };
 use crate::{
     Bytes, Cmd,
     config::LinkConfig,
-    conn::connect::{Connected, Handshaken, Stream, connect},
+    conn::connect::{Connected, EstablishedStream, Stream, connect},
     error::{ClientError, LinkError, ServerError},
-    inner::{Inner, closed},
+    inner::{Inner, wait_until_closed},
     policy::Backoff,
 };
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
 
 /// A change that the subscriber has requested.
-pub(super) enum Change {
+pub(super) enum ChannelChange {
     Add(Bytes),
     Remove(Bytes),
 }
 
 /// Why a connection ended.
-enum End {
+enum DisconnectReason {
     /// The subscription was dropped, or the client was closed.
     Dropped,
     Lost(LinkError),
@@ -44,7 +44,7 @@ enum End {
     Moved,
 }
 
-impl From<std::io::Error> for End {
+impl From<std::io::Error> for DisconnectReason {
     fn from(error: std::io::Error) -> Self {
         Self::Lost(error.into())
     }
@@ -52,11 +52,11 @@ impl From<std::io::Error> for End {
 
 pub(super) struct Session {
     inner: Weak<Inner>,
-    kind: Kind,
+    kind: SubscriptionKind,
     slot: Option<u16>,
     channels: Vec<Bytes>,
     events: mpsc::Sender<SubscriptionEvent>,
-    changes: mpsc::UnboundedReceiver<Change>,
+    changes: mpsc::UnboundedReceiver<ChannelChange>,
     ready: Option<oneshot::Sender<Result<(), ClientError>>>,
     failures: u32,
 }
@@ -64,11 +64,11 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(
         inner: Weak<Inner>,
-        kind: Kind,
+        kind: SubscriptionKind,
         slot: Option<u16>,
         channels: Vec<Bytes>,
         events: mpsc::Sender<SubscriptionEvent>,
-        changes: mpsc::UnboundedReceiver<Change>,
+        changes: mpsc::UnboundedReceiver<ChannelChange>,
         ready: oneshot::Sender<Result<(), ClientError>>,
     ) -> Self {
         Self { inner, kind, slot, channels, events, changes, ready: Some(ready), failures: 0 }
@@ -80,7 +80,7 @@ impl Session {
             return;
         };
         tokio::select! {
-            () = closed(state) => {}
+            () = wait_until_closed(state) => {}
             () = self.serve_for_ever() => {}
         }
     }
@@ -92,20 +92,20 @@ impl Session {
             };
             let end = self.connect_and_serve(inner).await;
             match end {
-                End::Dropped => return,
-                End::Refused(error) if !error.is_retry_safe() => {
+                DisconnectReason::Dropped => return,
+                DisconnectReason::Refused(error) if !error.is_retry_safe() => {
                     if let Some(ready) = self.ready.take() {
                         let _ = ready.send(Err(ClientError::Server(error)));
                         return;
                     }
                 }
-                End::Lost(why) if !why.may_pass() && self.ready.is_some() => {
+                DisconnectReason::Lost(why) if !why.may_pass() && self.ready.is_some() => {
                     if let Some(ready) = self.ready.take() {
                         let _ = ready.send(Err(ClientError::NotSent { node: "the node".into(), reason: why }));
                         return;
                     }
                 }
-                End::Refused(_) | End::Lost(_) | End::Moved => {}
+                DisconnectReason::Refused(_) | DisconnectReason::Lost(_) | DisconnectReason::Moved => {}
             }
             if let Some(inner) = self.inner.upgrade() {
                 inner.refresher.request();
@@ -119,13 +119,13 @@ impl Session {
         }
     }
 
-    async fn connect_and_serve(&mut self, inner: Arc<Inner>) -> End {
+    async fn connect_and_serve(&mut self, inner: Arc<Inner>) -> DisconnectReason {
         let link = inner.with_topology(|topology| {
             let owner = self.slot.and_then(|slot| topology.owner(slot)).filter(|owner| !owner.is_down());
-            owner.or_else(|| topology.entry(None)).cloned()
+            owner.or_else(|| topology.next_entry_node(None)).cloned()
         });
         let Some(link) = link else {
-            return End::Lost(LinkError::ShutDown);
+            return DisconnectReason::Lost(LinkError::ShutDown);
         };
         // Observers follow only the shared connections.
         let config = LinkConfig { observers: Vec::new(), ..inner.config.link.clone() };
@@ -135,7 +135,7 @@ impl Session {
             Ok(Connected::Plain(greeted)) => self.serve(greeted, &config).await,
             #[cfg(feature = "tls")]
             Ok(Connected::Tls(greeted)) => self.serve(*greeted, &config).await,
-            Err(why) => return End::Lost(why),
+            Err(why) => return DisconnectReason::Lost(why),
         };
         match served {
             Ok(never) => match never {},
@@ -145,37 +145,37 @@ impl Session {
 
     async fn serve<S: Stream>(
         &mut self,
-        greeted: Handshaken<S>,
+        greeted: EstablishedStream<S>,
         config: &LinkConfig,
-    ) -> Result<std::convert::Infallible, End> {
+    ) -> Result<std::convert::Infallible, DisconnectReason> {
         const READ_LEN: usize = 16 * 1024;
-        let Handshaken { mut stream, mut decoder, mut rest } = greeted;
+        let EstablishedStream { mut stream, mut decoder, mut rest } = greeted;
         let mut chunk = vec![0; READ_LEN];
         let mut quiet_for = 0u32;
-        write(&mut stream, &Cmd::new(self.kind.subscribe()).args(&self.channels)).await?;
+        write(&mut stream, &Cmd::new(self.kind.subscribe_command()).args(&self.channels)).await?;
         loop {
             loop {
-                let decoded = decoder.decode(&rest).map_err(|error| End::Lost(error.into()))?;
+                let decoded = decoder.decode(&rest).map_err(|error| DisconnectReason::Lost(error.into()))?;
                 rest.drain(..decoded.consumed);
                 match decoded.value {
                     None => break,
-                    Some(value) => self.take(value).await?,
+                    Some(value) => self.handle_incoming(value).await?,
                 }
             }
             tokio::select! {
-                () = self.events.closed() => return Err(End::Dropped),
+                () = self.events.closed() => return Err(DisconnectReason::Dropped),
                 change = self.changes.recv() => match change {
-                    None => return Err(End::Dropped),
+                    None => return Err(DisconnectReason::Dropped),
                     Some(change) => self.apply(change, &mut stream).await?,
                 },
                 read = timeout(config.keepalive, stream.read(&mut chunk)) => match read {
-                    Ok(Ok(0)) => return Err(End::Lost(LinkError::ClosedByPeer)),
+                    Ok(Ok(0)) => return Err(DisconnectReason::Lost(LinkError::ClosedByPeer)),
                     Ok(read) => {
                         quiet_for = 0;
                         rest.extend_from_slice(chunk.get(..read?).unwrap_or_default());
                     }
                     // Subscriptions are often silent, but a PING must get a reply.
-                    Err(_) if quiet_for > 0 => return Err(End::Lost(LinkError::Silent(config.keepalive))),
+                    Err(_) if quiet_for > 0 => return Err(DisconnectReason::Lost(LinkError::Silent(config.keepalive))),
                     Err(_) => {
                         quiet_for += 1;
                         write(&mut stream, &Cmd::new("PING")).await?;
@@ -185,35 +185,35 @@ impl Session {
         }
     }
 
-    async fn apply<S: Stream>(&mut self, change: Change, stream: &mut S) -> Result<(), End> {
+    async fn apply<S: Stream>(&mut self, change: ChannelChange, stream: &mut S) -> Result<(), DisconnectReason> {
         let cmd = match change {
-            Change::Add(channel) => {
-                let cmd = Cmd::new(self.kind.subscribe()).arg(&channel);
+            ChannelChange::Add(channel) => {
+                let cmd = Cmd::new(self.kind.subscribe_command()).arg(&channel);
                 if !self.channels.contains(&channel) {
                     self.channels.push(channel);
                 }
                 cmd
             }
-            Change::Remove(channel) => {
+            ChannelChange::Remove(channel) => {
                 self.channels.retain(|known| *known != channel);
-                Cmd::new(self.kind.unsubscribe()).arg(&channel)
+                Cmd::new(self.kind.unsubscribe_command()).arg(&channel)
             }
         };
         write(stream, &cmd).await
     }
 
-    async fn take(&mut self, value: Value) -> Result<(), End> {
+    async fn handle_incoming(&mut self, value: Value) -> Result<(), DisconnectReason> {
         let message = match value {
             Value::Push(message) => message,
             other => {
                 return match other.as_error() {
-                    Some(text) => Err(End::Refused(ServerError::parse(text))),
+                    Some(text) => Err(DisconnectReason::Refused(ServerError::parse(text))),
                     // The reply to a PING.
                     None => Ok(()),
                 };
             }
         };
-        let event = match Push::read(message) {
+        let event = match Push::parse(message) {
             Push::Message(message) => SubscriptionEvent::Message(message),
             Push::Subscribed => {
                 let is_again = self.ready.is_none() && std::mem::take(&mut self.failures) > 0;
@@ -227,14 +227,14 @@ impl Session {
                 SubscriptionEvent::Resubscribed
             }
             // The client did not unsubscribe, so the slot has another owner.
-            Push::Unsubscribed(channel) if self.channels.contains(&channel) => return Err(End::Moved),
+            Push::Unsubscribed(channel) if self.channels.contains(&channel) => return Err(DisconnectReason::Moved),
             Push::Unsubscribed(_) | Push::Other => return Ok(()),
         };
-        self.events.send(event).await.map_err(|_| End::Dropped)
+        self.events.send(event).await.map_err(|_| DisconnectReason::Dropped)
     }
 }
 
-async fn write<S: Stream>(stream: &mut S, cmd: &Cmd) -> Result<(), End> {
+async fn write<S: Stream>(stream: &mut S, cmd: &Cmd) -> Result<(), DisconnectReason> {
     let mut out = Vec::new();
     cmd.encode_to(&mut out);
     stream.write_all(&out).await?;

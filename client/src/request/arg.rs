@@ -51,7 +51,7 @@ macro_rules! as_number {
     ($($type:ty),*) => {$(
         impl ToArg for $type {
             fn write_to(&self, cmd: &mut Cmd) {
-                let mut text = Digits { text: [0; 40], len: 0 };
+                let mut text = DigitBuffer { text: [0; 40], len: 0 };
                 // The buffer is long enough for all integers, so this cannot fail.
                 let _ = std::fmt::Write::write_fmt(&mut text, format_args!("{self}"));
                 cmd.push(text.as_bytes());
@@ -179,18 +179,18 @@ macro_rules! tuples {
 for_tuples!(tuples);
 
 /// The digits of an integer with up to 128 bits.
-struct Digits {
+struct DigitBuffer {
     text: [u8; 40],
     len: usize,
 }
 
-impl Digits {
+impl DigitBuffer {
     fn as_bytes(&self) -> &[u8] {
         self.text.get(..self.len).unwrap_or_default()
     }
 }
 
-impl std::fmt::Write for Digits {
+impl std::fmt::Write for DigitBuffer {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
         let room = self.text.get_mut(self.len..self.len + text.len()).ok_or(std::fmt::Error)?;
         room.copy_from_slice(text.as_bytes());

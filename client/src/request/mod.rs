@@ -27,7 +27,7 @@ pub struct Cmd {
     /// The name and the arguments as RESP bulk strings. The header of the array is added when the command is sent.
     body: Vec<u8>,
     argc: usize,
-    /// The index in the command table, or [`UNKNOWN`].
+    /// The index in the command table, or `UNKNOWN_COMMAND`.
     index: u16,
     pub(crate) purpose: Purpose,
 }
@@ -40,13 +40,14 @@ pub(crate) enum Purpose {
     /// A command of a cache table. The owner must execute the command. If it runs late or twice, that costs a miss at
     /// most.
     Table,
-    /// As `Table`. The reply waits for a replica, so reads must not queue behind it.
+    /// A cache table's invalidation, which is retried like `Table`. Its reply waits for a replica, so reads must not
+    /// queue behind it.
     Invalidation,
 }
 
 /// When a command that may have been sent can be sent again. The strictest case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Resend {
+pub(crate) enum ResendRule {
     Never,
     /// Only if the node is gone. The write is idempotent, but on a live node the first attempt could arrive after the
     /// call has returned, and undo a later write.
@@ -54,7 +55,7 @@ pub(crate) enum Resend {
     Always,
 }
 
-const UNKNOWN: u16 = u16::MAX;
+const UNKNOWN_COMMAND: u16 = u16::MAX;
 
 impl Cmd {
     /// Creates a command. Upper and lower case are equivalent. A subcommand is an argument:
@@ -68,7 +69,7 @@ impl Cmd {
         let mut cmd = Self {
             body: Vec::with_capacity(name.len() + args_len + 16),
             argc: 0,
-            index: command::lookup(name.as_bytes()).unwrap_or(UNKNOWN),
+            index: command::lookup(name.as_bytes()).unwrap_or(UNKNOWN_COMMAND),
             purpose: Purpose::Application,
         };
         cmd.push(name.as_bytes());
@@ -112,14 +113,14 @@ impl Cmd {
     }
 
     /// Adds one argument or several.
-    pub(crate) fn many(mut self, args: impl ToArgs) -> Self {
+    pub(crate) fn add_args(mut self, args: impl ToArgs) -> Self {
         args.write_all_to(&mut self);
         self
     }
 
     /// Adds the number of arguments, and then the arguments.
-    pub(crate) fn counted(self, args: impl ToArgs) -> Self {
-        let args = Self::without_name().many(args);
+    pub(crate) fn count_and_args(self, args: impl ToArgs) -> Self {
+        let args = Self::without_name().add_args(args);
         self.arg(args.argc).append(&args)
     }
 
@@ -131,7 +132,7 @@ impl Cmd {
 
     /// Creates an empty list of arguments, which can be appended to a command.
     fn without_name() -> Self {
-        Self { body: Vec::new(), argc: 0, index: UNKNOWN, purpose: Purpose::Application }
+        Self { body: Vec::new(), argc: 0, index: UNKNOWN_COMMAND, purpose: Purpose::Application }
     }
 
     fn append(mut self, other: &Self) -> Self {
@@ -210,30 +211,30 @@ impl Cmd {
 
     /// Returns the index in the command table.
     #[inline]
-    pub(crate) fn index(&self) -> Option<u16> {
-        (self.index != UNKNOWN).then_some(self.index)
+    pub(crate) fn table_index(&self) -> Option<u16> {
+        (self.index != UNKNOWN_COMMAND).then_some(self.index)
     }
 
     /// Returns the entry of the command's name, even if there is a subcommand.
     pub(crate) fn parent_spec(&self) -> Option<&'static CommandSpec> {
-        self.index().map(command::spec)
+        self.table_index().map(command::spec)
     }
 
     /// Returns when the command may be sent again after an attempt with an unknown outcome.
-    pub(crate) fn resend(&self) -> Resend {
+    pub(crate) fn resend_rule(&self) -> ResendRule {
         let Some(spec) = self.spec() else {
-            return Resend::Never;
+            return ResendRule::Never;
         };
         if self.purpose != Purpose::Application {
-            return Resend::Always;
+            return ResendRule::Always;
         }
         if !spec.flags.intersects(Flags::WRITE | Flags::ADMIN) {
-            return if spec.flags.contains(Flags::IDEMPOTENT) { Resend::Always } else { Resend::Never };
+            return if spec.flags.contains(Flags::IDEMPOTENT) { ResendRule::Always } else { ResendRule::Never };
         }
         let args: Vec<&[u8]> = self.iter().collect();
         match spec.is_idempotent_call(args.len(), |index| args.get(index).copied().unwrap_or_default()) {
-            true => Resend::IfNodeIsGone,
-            false => Resend::Never,
+            true => ResendRule::IfNodeIsGone,
+            false => ResendRule::Never,
         }
     }
 
@@ -246,13 +247,13 @@ impl Cmd {
     /// Whether the command may block on the server, for example until a list has an element.
     #[must_use]
     pub fn is_blocking(&self) -> bool {
-        self.timeout_at().is_some()
+        self.timeout_arg_index().is_some()
     }
 
     /// Returns the index of the argument that says how long the command may block.
-    pub(crate) fn timeout_at(&self) -> Option<usize> {
+    pub(crate) fn timeout_arg_index(&self) -> Option<usize> {
         let spec = self.spec().filter(|spec| spec.flags.contains(Flags::BLOCKING))?;
-        spec.timeout_at(self.argc, |index| self.get(index).unwrap_or_default())
+        spec.timeout_index(self.argc, |index| self.get(index).unwrap_or_default())
     }
 
     /// Appends the encoded command.

@@ -20,7 +20,7 @@ pub(crate) enum Routing {
 }
 
 /// A command that was split by slots.
-pub(crate) struct Split {
+pub(crate) struct SplitCommand {
     /// The parts, and for each part the indexes of its keys among all keys.
     pub(crate) parts: Vec<(Cmd, Vec<usize>)>,
     pub(crate) merge: Merge,
@@ -48,10 +48,10 @@ impl Cmd {
             let key = self.get(usize::try_from(spec.first_key).unwrap_or(0));
             return key.map(|key| Routing::Slot(db.slot_of(key))).ok_or_else(|| self.wrong_arguments());
         }
-        self.routing_of_many(db, spec)
+        self.route_by_all_keys(db, spec)
     }
 
-    fn routing_of_many(&self, db: Database, spec: &'static CommandSpec) -> Result<Routing, RequestError> {
+    fn route_by_all_keys(&self, db: Database, spec: &'static CommandSpec) -> Result<Routing, RequestError> {
         let args: Vec<&[u8]> = self.iter().collect();
         // The key indexes of a subcommand count from the command's name.
         let spec = args.get(1).and_then(|name| spec.subcommand(name)).map_or(spec, |(_, sub)| sub);
@@ -65,17 +65,17 @@ impl Cmd {
         match slot {
             None => Ok(Routing::Any),
             Some(slot) if !differ => Ok(Routing::Slot(slot)),
-            Some(_) if merge_of(spec).is_some() => Ok(Routing::Split),
+            Some(_) if reply_merge_rule(spec).is_some() => Ok(Routing::Split),
             Some(_) if matches!(spec.spread, Spread::FirstReady | Spread::SplitCounted(_)) => Ok(Routing::Any),
             Some(_) => Err(RequestError::CrossSlot(String::from_utf8_lossy(self.name()).into_owned())),
         }
     }
 
     /// Splits a command whose routing is [`Routing::Split`] into one part for each slot.
-    pub(crate) fn split(&self) -> Result<Split, RequestError> {
+    pub(crate) fn split(&self) -> Result<SplitCommand, RequestError> {
         let wrong = || self.wrong_arguments();
         let spec = self.parent_spec().ok_or_else(wrong)?;
-        let merge = merge_of(spec).ok_or_else(wrong)?;
+        let merge = reply_merge_rule(spec).ok_or_else(wrong)?;
         let first = usize::try_from(spec.legacy_keys.first).map_err(|_| wrong())?.max(1);
         let step = usize::try_from(spec.legacy_keys.step).map_err(|_| wrong())?.max(1);
         let args: Vec<&[u8]> = self.iter().skip(first).collect();
@@ -97,7 +97,7 @@ impl Cmd {
             }
             parts.push((cmd, run.iter().map(|(_, position)| *position).collect()));
         }
-        Ok(Split { parts, merge, keys: order.len() })
+        Ok(SplitCommand { parts, merge, keys: order.len() })
     }
 
     fn wrong_arguments(&self) -> RequestError {
@@ -105,7 +105,7 @@ impl Cmd {
     }
 
     /// Returns an error for commands that would change the state of a shared connection.
-    pub(crate) fn check_shareable(&self) -> Result<(), RequestError> {
+    pub(crate) fn check_safe_on_shared_connection(&self) -> Result<(), RequestError> {
         // Of the commands with keys only WATCH changes the connection, and it takes several keys.
         if self.parent_spec().is_none_or(|spec| spec.single_key) {
             return Ok(());
@@ -127,6 +127,6 @@ impl Cmd {
 }
 
 /// Returns how to combine the replies of a split command, or `None` if the command cannot be split.
-fn merge_of(spec: &CommandSpec) -> Option<Merge> {
+fn reply_merge_rule(spec: &CommandSpec) -> Option<Merge> {
     if let Spread::Split(merge) = spec.spread { Some(merge) } else { None }
 }

@@ -1,4 +1,4 @@
-use super::Resend;
+use super::ResendRule;
 use rondache_protocol::{command::Merge, slot::slot_of};
 
 use super::{Cmd, Routing};
@@ -72,21 +72,21 @@ fn a_split_keeps_pairs_together_and_positions_known() {
 
 #[test]
 fn conditions_take_idempotence_away() {
-    assert_eq!(Cmd::new("SET").arg("k").arg("v").resend(), Resend::IfNodeIsGone);
-    assert_eq!(Cmd::new("SET").arg("k").arg("v").arg("NX").resend(), Resend::Never);
-    assert_eq!(Cmd::new("INCR").arg("k").resend(), Resend::Never);
-    assert_eq!(Cmd::new("GET").arg("k").resend(), Resend::Always);
-    assert_eq!(Cmd::new("NOSUCHCOMMAND").resend(), Resend::Never);
+    assert_eq!(Cmd::new("SET").arg("k").arg("v").resend_rule(), ResendRule::IfNodeIsGone);
+    assert_eq!(Cmd::new("SET").arg("k").arg("v").arg("NX").resend_rule(), ResendRule::Never);
+    assert_eq!(Cmd::new("INCR").arg("k").resend_rule(), ResendRule::Never);
+    assert_eq!(Cmd::new("GET").arg("k").resend_rule(), ResendRule::Always);
+    assert_eq!(Cmd::new("NOSUCHCOMMAND").resend_rule(), ResendRule::Never);
 }
 
 #[test]
 fn what_would_change_a_shared_connection_is_refused() {
     for name in ["MULTI", "EXEC", "WATCH", "SUBSCRIBE", "MONITOR", "SELECT", "HELLO", "QUIT"] {
-        assert!(Cmd::new(name).arg("x").check_shareable().is_err(), "{name}");
+        assert!(Cmd::new(name).arg("x").check_safe_on_shared_connection().is_err(), "{name}");
     }
-    assert!(Cmd::new("CLIENT").arg("REPLY").arg("OFF").check_shareable().is_err());
+    assert!(Cmd::new("CLIENT").arg("REPLY").arg("OFF").check_safe_on_shared_connection().is_err());
     for name in ["GET", "PUBLISH", "MGET", "PING", "NOSUCHCOMMAND"] {
-        assert!(Cmd::new(name).arg("x").check_shareable().is_ok(), "{name}");
+        assert!(Cmd::new(name).arg("x").check_safe_on_shared_connection().is_ok(), "{name}");
     }
 }
 

@@ -21,18 +21,18 @@ use std::{
 
 use rondache_protocol::slot::SLOTS;
 
-pub(crate) use parse::{ListedNode, SlotRange, slot_ranges};
-pub(crate) use refresher::Refresher;
-pub(crate) use registry::Registry;
+pub(crate) use parse::{ListedNode, SlotRange, parse_slot_ranges};
+pub(crate) use refresher::RefreshTrigger;
+pub(crate) use registry::NodeRegistry;
 
-use crate::config::seed::Seed;
+use crate::config::seed::HostPort;
 use crate::conn::Conn;
 use crate::metrics::commands::NodeMetrics;
 use crate::policy::{Admission, BreakerConfig, CircuitBreaker, NodeLoad};
 
 /// A node with its shared connections.
-pub(crate) struct Link {
-    pub(crate) addr: Seed,
+pub(crate) struct NodeLink {
+    pub(crate) addr: HostPort,
     conns: Box<[Conn]>,
     /// For requests that would delay others: long ones, and invalidations. Established on first use.
     side_conn: Conn,
@@ -46,8 +46,8 @@ pub(crate) struct Link {
     pub(crate) breaker: CircuitBreaker,
 }
 
-impl Link {
-    pub(crate) fn new(addr: Seed, conns: Box<[Conn]>, side_conn: Conn, hedge_quantile: f64) -> Self {
+impl NodeLink {
+    pub(crate) fn new(addr: HostPort, conns: Box<[Conn]>, side_conn: Conn, hedge_quantile: f64) -> Self {
         Self {
             addr,
             conns,
@@ -83,17 +83,17 @@ impl Link {
     }
 
     /// Whether the last attempts to connect have failed.
-    fn is_refused(&self) -> bool {
-        self.conns.iter().all(Conn::is_refused)
+    fn last_connects_failed(&self) -> bool {
+        self.conns.iter().all(Conn::last_connect_failed)
     }
 
     /// Whether the node did not reply recently. Other nodes should then serve its requests if possible.
     #[inline]
-    pub(crate) fn is_avoided(&self) -> bool {
-        !self.breaker.is_surely_closed() && matches!(self.breaker.admit(Instant::now()), Admission::Refuse { .. })
+    pub(crate) fn is_blocked_by_breaker(&self) -> bool {
+        !self.breaker.is_closed_relaxed() && matches!(self.breaker.admit(Instant::now()), Admission::Refuse { .. })
     }
 
-    pub(crate) fn was_listed(&self) -> bool {
+    pub(crate) fn was_in_slot_table(&self) -> bool {
         self.was_listed.load(Ordering::Relaxed)
     }
 
@@ -113,19 +113,19 @@ impl Link {
 
 /// A node that can serve a read.
 #[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
-    pub(crate) link: &'a Arc<Link>,
+pub(crate) struct ReadNode<'a> {
+    pub(crate) link: &'a Arc<NodeLink>,
     pub(crate) traits: &'a ListedNode,
     pub(crate) is_owner: bool,
 }
 
 /// The value for a slot without an owner.
-const NOBODY: u16 = u16::MAX;
+const NO_OWNER: u16 = u16::MAX;
 
 /// A snapshot of the slot table.
 pub(crate) struct Topology {
     /// All owners and replicas.
-    pub(crate) nodes: Vec<Arc<Link>>,
+    pub(crate) nodes: Vec<Arc<NodeLink>>,
     /// The details of each node, in the order of `nodes`.
     traits: Vec<ListedNode>,
     /// For each slot the owner's index in `nodes`.
@@ -134,7 +134,7 @@ pub(crate) struct Topology {
     replicas_of: Box<[u16]>,
     replicas: Vec<Box<[u16]>>,
     /// The nodes for commands without keys, and for commands whose owner cannot be reached.
-    pub(crate) entries: Vec<Arc<Link>>,
+    pub(crate) entries: Vec<Arc<NodeLink>>,
     next_entry: AtomicUsize,
     /// Whether the nodes form a cluster.
     pub(crate) is_cluster: bool,
@@ -145,7 +145,7 @@ pub(crate) struct Topology {
 impl Topology {
     /// Creates the topology of a server without a cluster: one node that owns all slots. `others` serve the same keys,
     /// and are used if that node fails.
-    pub(crate) fn single(node: Arc<Link>, others: Vec<Arc<Link>>) -> Self {
+    pub(crate) fn single(node: Arc<NodeLink>, others: Vec<Arc<NodeLink>>) -> Self {
         Self {
             nodes: vec![node.clone()],
             traits: vec![ListedNode { addr: node.addr.clone(), main_port: None, zone: None, weight: 1.0 }],
@@ -162,29 +162,29 @@ impl Topology {
     /// Creates a topology from the reply of CLUSTER SLOTS.
     pub(crate) fn cluster(
         ranges: &[SlotRange],
-        entries: Vec<Arc<Link>>,
+        entries: Vec<Arc<NodeLink>>,
         entries_forward: bool,
-        mut link: impl FnMut(&Seed) -> Arc<Link>,
+        mut link: impl FnMut(&HostPort) -> Arc<NodeLink>,
     ) -> Self {
-        let mut nodes: Vec<Arc<Link>> = Vec::new();
+        let mut nodes: Vec<Arc<NodeLink>> = Vec::new();
         let mut traits: Vec<ListedNode> = Vec::new();
         // A Rondache node is listed with different ports as an owner and as a replica. The client uses only the owner's
         // port, because the other one does not accept writes.
         let mut place = |listed: &ListedNode| {
             let is_same = |known: &ListedNode| {
-                known.addr == listed.addr || known.main_port.is_some() && known.main() == listed.main()
+                known.addr == listed.addr || known.main_port.is_some() && known.main_addr() == listed.main_addr()
             };
             let found = traits.iter().position(is_same).unwrap_or_else(|| {
                 nodes.push(link(&listed.addr));
                 traits.push(listed.clone());
                 nodes.len() - 1
             });
-            u16::try_from(found).unwrap_or(NOBODY)
+            u16::try_from(found).unwrap_or(NO_OWNER)
         };
         for range in ranges {
             place(&range.owner);
         }
-        let owners: Box<[AtomicU16]> = (0..SLOTS).map(|_| AtomicU16::new(NOBODY)).collect();
+        let owners: Box<[AtomicU16]> = (0..SLOTS).map(|_| AtomicU16::new(NO_OWNER)).collect();
         let mut replicas_of = vec![0u16; usize::from(SLOTS)];
         let mut replicas: Vec<Box<[u16]>> = vec![Box::default()];
         for range in ranges {
@@ -207,7 +207,7 @@ impl Topology {
 
     /// Returns the owner of a slot.
     #[inline]
-    pub(crate) fn owner(&self, slot: u16) -> Option<&Arc<Link>> {
+    pub(crate) fn owner(&self, slot: u16) -> Option<&Arc<NodeLink>> {
         let place = self.owners.get(usize::from(slot))?.load(Ordering::Relaxed);
         self.nodes.get(usize::from(place))
     }
@@ -219,25 +219,25 @@ impl Topology {
     }
 
     /// Returns the nodes that can serve reads of a slot, beginning with the owner.
-    pub(crate) fn readers(&self, slot: u16) -> impl Iterator<Item = Reader<'_>> {
+    pub(crate) fn read_nodes(&self, slot: u16) -> impl Iterator<Item = ReadNode<'_>> {
         let owner = self.owners.get(usize::from(slot)).map(|place| place.load(Ordering::Relaxed));
         let replicas = self.replicas(slot).filter(move |place| Some(*place) != owner);
         let owner = owner.map(|place| (place, true));
         owner.into_iter().chain(replicas.map(|place| (place, false))).filter_map(|(place, is_owner)| {
             let (link, traits) = (self.nodes.get(usize::from(place))?, self.traits.get(usize::from(place))?);
-            Some(Reader { link, traits, is_owner })
+            Some(ReadNode { link, traits, is_owner })
         })
     }
 
     /// Returns the address of a listed node's main port.
-    pub(crate) fn main_of(&self, listed: &Seed) -> Option<Seed> {
+    pub(crate) fn main_addr_of(&self, listed: &HostPort) -> Option<HostPort> {
         let place = self.nodes.iter().position(|node| node.addr == *listed)?;
-        self.traits.get(place)?.main()
+        self.traits.get(place)?.main_addr()
     }
 
     /// Changes the owner of a slot after a redirection. Does nothing if the new owner is not in this snapshot. The next
     /// one will contain it.
-    pub(crate) fn correct(&self, slot: u16, owner: &Seed) {
+    pub(crate) fn set_owner(&self, slot: u16, owner: &HostPort) {
         let found = self.nodes.iter().position(|node| node.addr == *owner);
         let place = found.and_then(|place| u16::try_from(place).ok());
         if let (Some(place), Some(slot)) = (place, self.owners.get(usize::from(slot))) {
@@ -247,16 +247,16 @@ impl Topology {
 
     /// Returns the next entry in turn. Prefers connected entries, then those without a recent failure. Returns `avoid`
     /// only if there is no other.
-    pub(crate) fn entry(&self, avoid: Option<&Seed>) -> Option<&Arc<Link>> {
+    pub(crate) fn next_entry_node(&self, avoid: Option<&HostPort>) -> Option<&Arc<NodeLink>> {
         let candidates = if self.entries.is_empty() { &self.nodes } else { &self.entries };
         let start = self.next_entry.fetch_add(1, Ordering::Relaxed);
         let in_turn = || {
             let count = candidates.len();
             (0..count).filter_map(move |step| candidates.get((start.wrapping_add(step)) % count))
         };
-        let wanted = |link: &&Arc<Link>| avoid.is_none_or(|avoid| link.addr != *avoid);
+        let wanted = |link: &&Arc<NodeLink>| avoid.is_none_or(|avoid| link.addr != *avoid);
         in_turn()
-            .find(|link| wanted(link) && link.is_up() && !link.is_avoided())
+            .find(|link| wanted(link) && link.is_up() && !link.is_blocked_by_breaker())
             .or_else(|| in_turn().find(|link| wanted(link) && !link.is_down()))
             .or_else(|| in_turn().find(wanted))
             .or_else(|| in_turn().next())
@@ -264,12 +264,12 @@ impl Topology {
 
     /// Whether the last attempts to connect have failed for all nodes.
     pub(crate) fn is_refused_by_all(&self) -> bool {
-        self.entries.iter().chain(&self.nodes).all(|link| link.is_refused())
+        self.entries.iter().chain(&self.nodes).all(|link| link.last_connects_failed())
     }
 
     /// Returns all nodes that own slots, in the order of their slots.
-    pub(crate) fn all_owners(&self) -> Vec<Arc<Link>> {
-        let mut owners: Vec<Arc<Link>> = Vec::new();
+    pub(crate) fn all_owners(&self) -> Vec<Arc<NodeLink>> {
+        let mut owners: Vec<Arc<NodeLink>> = Vec::new();
         let mut seen = vec![false; self.nodes.len()];
         for slot in &self.owners {
             let place = usize::from(slot.load(Ordering::Relaxed));
@@ -287,8 +287,8 @@ impl Topology {
 mod tests {
     use super::*;
 
-    fn listed(port: u16, main_port: u16) -> ListedNode {
-        let addr = Seed { host: "a".into(), port };
+    fn listed_node(port: u16, main_port: u16) -> ListedNode {
+        let addr = HostPort { host: "a".into(), port };
         ListedNode { addr, main_port: Some(main_port), zone: None, weight: 1.0 }
     }
 
@@ -296,13 +296,18 @@ mod tests {
     fn a_node_is_reached_at_its_owners_port_also_where_it_is_a_replica() {
         // The first node is listed as a replica before it is listed as an owner. The third one owns nothing.
         let ranges = [
-            SlotRange { first: 0, last: 9, owner: listed(8002, 7002), replicas: vec![listed(10_001, 7001)] },
-            SlotRange { first: 10, last: 19, owner: listed(8001, 7001), replicas: vec![listed(10_003, 7003)] },
+            SlotRange { first: 0, last: 9, owner: listed_node(8002, 7002), replicas: vec![listed_node(10_001, 7001)] },
+            SlotRange {
+                first: 10,
+                last: 19,
+                owner: listed_node(8001, 7001),
+                replicas: vec![listed_node(10_003, 7003)],
+            },
         ];
-        let conn = |addr: &Seed| Conn::new(addr.clone(), Arc::default(), Arc::default());
-        let link = |addr: &Seed| Arc::new(Link::new(addr.clone(), Box::default(), conn(addr), 0.5));
+        let conn = |addr: &HostPort| Conn::new(addr.clone(), Arc::default(), Arc::default());
+        let link = |addr: &HostPort| Arc::new(NodeLink::new(addr.clone(), Box::default(), conn(addr), 0.5));
         let topology = Topology::cluster(&ranges, Vec::new(), true, link);
-        let readers = |slot| topology.readers(slot).map(|reader| reader.link.addr.port).collect::<Vec<_>>();
+        let readers = |slot| topology.read_nodes(slot).map(|reader| reader.link.addr.port).collect::<Vec<_>>();
         assert_eq!((readers(0), readers(10)), (vec![8002, 8001], vec![8001, 10_003]));
     }
 }

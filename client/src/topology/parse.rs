@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondache_protocol::{resp::value::Value, slot::SLOTS};
 
-use crate::config::seed::Seed;
+use crate::config::seed::HostPort;
 
 /// A range of slots with the same owner.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,7 +19,7 @@ pub(crate) struct SlotRange {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ListedNode {
     /// The address that the node is listed with, which serves only the node's own slots.
-    pub(crate) addr: Seed,
+    pub(crate) addr: HostPort,
     /// The port that serves every key, if the node has one.
     pub(crate) main_port: Option<u16>,
     pub(crate) zone: Option<Arc<str>>,
@@ -29,8 +29,8 @@ pub(crate) struct ListedNode {
 
 impl ListedNode {
     /// Returns the address that serves every key.
-    pub(crate) fn main(&self) -> Option<Seed> {
-        self.main_port.map(|port| Seed { host: self.addr.host.clone(), port })
+    pub(crate) fn main_addr(&self) -> Option<HostPort> {
+        self.main_port.map(|port| HostPort { host: self.addr.host.clone(), port })
     }
 }
 
@@ -42,14 +42,14 @@ const NODES_MAX: usize = 4096;
 /// Parses the reply of CLUSTER SLOTS. `asked` is the node that sent it. Its host replaces missing hosts. Invalid
 /// entries are skipped, so their slots have no owner, and requests for them go through an entry. Returns `None` if the
 /// reply is not a list, or all its entries are invalid.
-pub(crate) fn slot_ranges(reply: &Value, asked: &Seed) -> Option<Vec<SlotRange>> {
+pub(crate) fn parse_slot_ranges(reply: &Value, asked: &HostPort) -> Option<Vec<SlotRange>> {
     let Value::Array(entries) = reply else {
         return None;
     };
     let mut nodes = std::collections::HashSet::new();
     let mut ranges = Vec::new();
     for entry in entries.iter().take(RANGES_MAX) {
-        let Some(range) = slot_range(entry, asked) else {
+        let Some(range) = parse_slot_range(entry, asked) else {
             tracing::debug!(?entry, "unreadable entry of CLUSTER SLOTS");
             continue;
         };
@@ -63,7 +63,7 @@ pub(crate) fn slot_ranges(reply: &Value, asked: &Seed) -> Option<Vec<SlotRange>>
     (entries.is_empty() || !ranges.is_empty()).then_some(ranges)
 }
 
-fn slot_range(entry: &Value, asked: &Seed) -> Option<SlotRange> {
+fn parse_slot_range(entry: &Value, asked: &HostPort) -> Option<SlotRange> {
     let Value::Array(fields) = entry else {
         return None;
     };
@@ -74,13 +74,13 @@ fn slot_range(entry: &Value, asked: &Seed) -> Option<SlotRange> {
     if first > last || last >= SLOTS {
         return None;
     }
-    let owner = node(owner, asked)?;
-    let replicas = replicas.iter().take(REPLICAS_MAX).filter_map(|replica| node(replica, asked));
+    let owner = parse_node(owner, asked)?;
+    let replicas = replicas.iter().take(REPLICAS_MAX).filter_map(|replica| parse_node(replica, asked));
     let replicas = replicas.filter(|replica| replica.addr != owner.addr).collect();
     Some(SlotRange { first, last, owner, replicas })
 }
 
-fn node(value: &Value, asked: &Seed) -> Option<ListedNode> {
+fn parse_node(value: &Value, asked: &HostPort) -> Option<ListedNode> {
     let Value::Array(fields) = value else {
         return None;
     };
@@ -101,10 +101,10 @@ fn node(value: &Value, asked: &Seed) -> Option<ListedNode> {
     };
     // A node that does not know its own address sends "?".
     if host.is_empty() || host == "?" {
-        return Some(listed(Seed { host: asked.host.clone(), port }));
+        return Some(listed(HostPort { host: asked.host.clone(), port }));
     }
     let is_plain = host.len() <= 255 && host.chars().all(|char| char.is_ascii_graphic());
-    is_plain.then(|| listed(Seed::new(host, port)))
+    is_plain.then(|| listed(HostPort::new(host, port)))
 }
 
 /// Returns a value from a node's metadata, which is a map, or a list of alternating names and values.
@@ -133,13 +133,13 @@ fn weight_of(metadata: Option<&Value>) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{ListedNode, SlotRange, slot_ranges};
-    use crate::config::seed::Seed;
+    use super::{ListedNode, SlotRange, parse_slot_ranges};
+    use crate::config::seed::HostPort;
     use bytes::Bytes;
     use rondache_protocol::resp::value::Value;
 
-    fn listed(host: &str, port: u16) -> ListedNode {
-        ListedNode { addr: Seed::new(host, port), main_port: None, zone: None, weight: 1.0 }
+    fn listed_node(host: &str, port: u16) -> ListedNode {
+        ListedNode { addr: HostPort::new(host, port), main_port: None, zone: None, weight: 1.0 }
     }
 
     fn text(text: &str) -> Value {
@@ -154,14 +154,14 @@ mod tests {
         Value::Array([Value::Integer(first), Value::Integer(last)].into_iter().chain(nodes).collect())
     }
 
-    fn read(entries: Vec<Value>) -> Option<Vec<SlotRange>> {
-        slot_ranges(&Value::Array(entries), &Seed::new("asked", 1))
+    fn parse_entries(entries: Vec<Value>) -> Option<Vec<SlotRange>> {
+        parse_slot_ranges(&Value::Array(entries), &HostPort::new("asked", 1))
     }
 
     #[test]
     fn ranges_have_an_owner_and_replicas() {
-        let ranges = read(vec![range(0, 99, vec![node(text("a"), 7), node(text("b"), 8)])]);
-        let wanted = SlotRange { first: 0, last: 99, owner: listed("a", 7), replicas: vec![listed("b", 8)] };
+        let ranges = parse_entries(vec![range(0, 99, vec![node(text("a"), 7), node(text("b"), 8)])]);
+        let wanted = SlotRange { first: 0, last: 99, owner: listed_node("a", 7), replicas: vec![listed_node("b", 8)] };
         assert_eq!(ranges, Some(vec![wanted]));
     }
 
@@ -172,10 +172,10 @@ mod tests {
         let as_list = Value::Array(pairs.iter().flat_map(|(name, value)| [text(name), text(value)]).collect());
         for metadata in [as_map, as_list] {
             let node = Value::Array(vec![text("a"), Value::Integer(7), text("id"), metadata]);
-            let owner = read(vec![range(0, 1, vec![node])]).expect("ranges").remove(0).owner;
+            let owner = parse_entries(vec![range(0, 1, vec![node])]).expect("ranges").remove(0).owner;
             assert_eq!(
                 owner,
-                ListedNode { main_port: Some(6), zone: Some("east".into()), weight: 2.5, ..listed("a", 7) }
+                ListedNode { main_port: Some(6), zone: Some("east".into()), weight: 2.5, ..listed_node("a", 7) }
             );
         }
     }
@@ -185,7 +185,7 @@ mod tests {
         for weight in ["-1", "NaN", "inf", "x", ""] {
             let metadata = Value::Array(vec![text("weight"), text(weight)]);
             let node = Value::Array(vec![text("a"), Value::Integer(7), text("id"), metadata]);
-            let owner = read(vec![range(0, 1, vec![node])]).expect("ranges").remove(0).owner;
+            let owner = parse_entries(vec![range(0, 1, vec![node])]).expect("ranges").remove(0).owner;
             assert!((owner.weight - 1.0).abs() < f64::EPSILON, "{weight:?}");
         }
     }
@@ -193,8 +193,8 @@ mod tests {
     #[test]
     fn a_host_that_is_left_out_is_the_one_that_was_asked() {
         for host in [Value::Null, text(""), text("?")] {
-            let ranges = read(vec![range(0, 1, vec![node(host, 7)])]).expect("ranges");
-            assert_eq!(ranges.first().map(|range| range.owner.clone()), Some(listed("asked", 7)));
+            let ranges = parse_entries(vec![range(0, 1, vec![node(host, 7)])]).expect("ranges");
+            assert_eq!(ranges.first().map(|range| range.owner.clone()), Some(listed_node("asked", 7)));
         }
     }
 
@@ -213,10 +213,10 @@ mod tests {
             Value::Array(vec![]),
         ];
         for bad in bad {
-            assert_eq!(read(vec![bad.clone(), good.clone()]).map(|ranges| ranges.len()), Some(1), "{bad:?}");
-            assert_eq!(read(vec![bad]), None);
+            assert_eq!(parse_entries(vec![bad.clone(), good.clone()]).map(|ranges| ranges.len()), Some(1), "{bad:?}");
+            assert_eq!(parse_entries(vec![bad]), None);
         }
-        assert_eq!(read(vec![]), Some(vec![]));
-        assert_eq!(slot_ranges(&text("x"), &Seed::new("a", 1)), None);
+        assert_eq!(parse_entries(vec![]), Some(vec![]));
+        assert_eq!(parse_slot_ranges(&text("x"), &HostPort::new("a", 1)), None);
     }
 }

@@ -11,11 +11,11 @@ use tokio::{sync::Notify, time::timeout};
 use crate::config::observer::ConnectionObserver;
 
 /// The push message for changed owners. Connections request it with `CLIENT CAPA`.
-const TOPOLOGY: &[u8] = b"topology";
+const TOPOLOGY_PUSH_KIND: &[u8] = b"topology";
 
 /// Triggers refreshes. A single task executes them.
 #[derive(Default)]
-pub(crate) struct Refresher {
+pub(crate) struct RefreshTrigger {
     wanted: Notify,
     is_wanted: AtomicBool,
     /// Whether the task is running.
@@ -23,19 +23,19 @@ pub(crate) struct Refresher {
 }
 
 /// Refreshes the topology when a node reports a change or a connection ends, so that no call has to fail first.
-impl ConnectionObserver for Refresher {
-    fn pushed(&self, kind: &[u8], _: &[Value]) {
-        if kind == TOPOLOGY {
+impl ConnectionObserver for RefreshTrigger {
+    fn on_push_message(&self, kind: &[u8], _: &[Value]) {
+        if kind == TOPOLOGY_PUSH_KIND {
             self.request();
         }
     }
 
-    fn disconnected(&self) {
+    fn on_disconnect(&self) {
         self.request();
     }
 }
 
-impl Refresher {
+impl RefreshTrigger {
     /// Requests a refresh.
     pub(crate) fn request(&self) {
         // If a refresh is already requested, this only reads one cache line.
@@ -45,7 +45,7 @@ impl Refresher {
     }
 
     /// Waits for a request, at most for this time.
-    pub(crate) async fn requested(&self, limit: Duration) {
+    pub(crate) async fn wait_for_request(&self, limit: Duration) {
         let _ = timeout(limit, self.wanted.notified()).await;
         self.is_wanted.store(false, Ordering::Relaxed);
     }

@@ -4,11 +4,11 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::Link;
+use super::NodeLink;
 use crate::{
-    config::{Config, LinkConfig, seed::Seed},
+    config::{Config, LinkConfig, seed::HostPort},
     conn::Conn,
-    runtime::Runtime,
+    runtime::TaskSpawner,
 };
 
 /// The largest number of nodes. Beyond it, nodes that are not in the current topology are removed.
@@ -16,18 +16,18 @@ const LINKS_MAX: usize = 1024;
 
 /// The known nodes by address. Old nodes are kept, so that the client can reconnect through them if all seeds and all
 /// nodes of the topology are lost.
-pub(crate) struct Registry {
-    links: Mutex<HashMap<Seed, Arc<Link>>>,
+pub(crate) struct NodeRegistry {
+    links: Mutex<HashMap<HostPort, Arc<NodeLink>>>,
     link_config: Arc<LinkConfig>,
     /// The settings of side connections. They have no observers, because observers follow only the shared connections.
     side_link_config: Arc<LinkConfig>,
     connections: usize,
     hedge_quantile: f64,
-    runtime: Arc<Runtime>,
+    runtime: Arc<TaskSpawner>,
 }
 
-impl Registry {
-    pub(crate) fn new(config: &Config, runtime: Arc<Runtime>) -> Self {
+impl NodeRegistry {
+    pub(crate) fn new(config: &Config, runtime: Arc<TaskSpawner>) -> Self {
         Self {
             links: Mutex::default(),
             link_config: Arc::new(config.link.clone()),
@@ -39,7 +39,7 @@ impl Registry {
     }
 
     /// Returns the node with this address. Does not connect to it.
-    pub(crate) fn link(&self, addr: &Seed) -> Arc<Link> {
+    pub(crate) fn link(&self, addr: &HostPort) -> Arc<NodeLink> {
         let mut links = self.links.lock();
         if let Some(link) = links.get(addr) {
             return link.clone();
@@ -50,7 +50,7 @@ impl Registry {
         let conn = |config: &Arc<LinkConfig>| Conn::new(addr.clone(), config.clone(), self.runtime.clone());
         let conns = (0..self.connections).map(|_| conn(&self.link_config)).collect();
         let side_conn = conn(&self.side_link_config);
-        let link = Arc::new(Link::new(addr.clone(), conns, side_conn, self.hedge_quantile));
+        let link = Arc::new(NodeLink::new(addr.clone(), conns, side_conn, self.hedge_quantile));
         links.insert(addr.clone(), link.clone());
         link
     }
@@ -60,7 +60,7 @@ impl Registry {
         self.links.lock().clear();
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Link>> {
+    pub(crate) fn all(&self) -> Vec<Arc<NodeLink>> {
         self.links.lock().values().cloned().collect()
     }
 }

@@ -127,7 +127,7 @@ async fn a_password_is_given_and_a_wrong_one_is_told() {
     let error = Client::builder().seed(url("wrong")).build().await.expect_err("a wrong password");
     assert!(error.to_string().contains("WRONGPASS"), "{error}");
     assert!(!error.is_retry_safe());
-    let error = node.builder().build().await.expect_err("no password");
+    let error = node.client_builder().build().await.expect_err("no password");
     assert!(error.to_string().contains("NOAUTH"), "{error}");
 }
 

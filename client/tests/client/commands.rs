@@ -12,7 +12,7 @@ use rondache_client::{
 
 use crate::client::support::TestNode;
 
-async fn start() -> (TestNode, Client) {
+async fn start_node_and_client() -> (TestNode, Client) {
     let node = TestNode::start();
     let client = node.client().await;
     (node, client)
@@ -20,7 +20,7 @@ async fn start() -> (TestNode, Client) {
 
 #[tokio::test]
 async fn strings() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     client.set("k", "v").await.expect("SET");
     assert_eq!(client.get::<Option<String>>("k").await.expect("GET").as_deref(), Some("v"));
     assert_eq!(client.get::<Option<String>>("none").await.expect("GET"), None);
@@ -48,7 +48,7 @@ async fn strings() {
 #[tokio::test]
 async fn streams() {
     type Fields = Vec<(String, u32)>;
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     let fields = |value: u32| vec![("f".to_owned(), value)];
     let one = |id: &str, value| vec![("s".to_owned(), vec![(id.to_owned(), fields(value))])];
     client.xgroup_create("s", "g", "$").await.expect("XGROUP CREATE");
@@ -83,7 +83,7 @@ async fn streams() {
 
 #[tokio::test]
 async fn keys_and_their_time_to_live() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     client.set_for("k", "v", Duration::from_millis(5_500)).await.expect("SET PX");
     assert!((1..=5_500).contains(&client.pttl("k").await.expect("PTTL")));
     assert!(client.persist("k").await.expect("PERSIST"));
@@ -112,7 +112,7 @@ async fn keys_and_their_time_to_live() {
 
 #[tokio::test]
 async fn hashes() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     assert_eq!(client.hset_many("h", [("a", 1), ("b", 2)]).await.expect("HSET"), 2);
     let all: BTreeMap<String, i64> = client.hgetall("h").await.expect("HGETALL");
     assert_eq!(all, BTreeMap::from([("a".to_owned(), 1), ("b".to_owned(), 2)]));
@@ -135,7 +135,7 @@ async fn hashes() {
 
 #[tokio::test]
 async fn lists() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     assert_eq!(client.rpush("l", [1, 2, 3]).await.expect("RPUSH"), 3);
     assert_eq!(client.lpop::<i64>("l").await.expect("LPOP"), Some(1));
     assert_eq!(client.lrange::<i64>("l", 0, -1).await.expect("LRANGE"), [2, 3]);
@@ -162,7 +162,7 @@ async fn lists() {
 
 #[tokio::test]
 async fn sets() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     assert_eq!(client.sadd("s", ["a", "b", "c"]).await.expect("SADD"), 3);
     client.sadd("{s}2", ["b", "d"]).await.expect("SADD");
     let members: BTreeSet<String> = client.smembers("s").await.expect("SMEMBERS");
@@ -177,7 +177,7 @@ async fn sets() {
 
 #[tokio::test]
 async fn sorted_sets() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     assert_eq!(client.zadd("z", "a", 1.5).await.expect("ZADD"), 1);
     let options = ZAdd::default().with_update(ScoreUpdate::Greater).counting_changed();
     assert_eq!(client.zadd_many("z", options, [(1.0, "a"), (2.0, "b")]).await.expect("ZADD"), 1);
@@ -207,7 +207,7 @@ async fn sorted_sets() {
 
 #[tokio::test]
 async fn bits_estimates_and_places() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     assert!(!client.setbit("b", 7, true).await.expect("SETBIT"));
     assert!(client.getbit("b", 7).await.expect("GETBIT"));
     assert_eq!(client.bitcount("b").await.expect("BITCOUNT"), 1);
@@ -240,7 +240,7 @@ async fn bits_estimates_and_places() {
 
 #[tokio::test]
 async fn the_server() {
-    let (_node, client) = start().await;
+    let (_node, client) = start_node_and_client().await;
     client.ping().await.expect("PING");
     assert!(client.time().await.expect("TIME").0 > 1_700_000_000);
     assert!(client.info("server").await.expect("INFO").contains("redis_version"));

@@ -19,7 +19,7 @@ use tokio_stream::StreamExt;
 use crate::client::support::TestNode;
 
 /// A time limit that only a test that hangs exceeds.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns addresses on which no node listens.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
@@ -28,7 +28,7 @@ fn free_addresses<const N: usize>() -> [SocketAddr; N] {
     listeners.map(|listener| listener.local_addr().expect("it listens"))
 }
 
-fn lazy(addresses: &[SocketAddr]) -> Client {
+fn lazy_client(addresses: &[SocketAddr]) -> Client {
     let seeds = addresses.iter().map(ToString::to_string);
     Client::builder().seeds(seeds).build_lazy().expect("good settings")
 }
@@ -36,7 +36,7 @@ fn lazy(addresses: &[SocketAddr]) -> Client {
 #[tokio::test]
 async fn a_lazy_client_is_built_without_a_node_and_works_once_there_is_one() {
     let [address] = free_addresses();
-    let client = lazy(&[address]);
+    let client = lazy_client(&[address]);
     let error = client.set("k", "v").await.expect_err("there is no node");
     assert!(matches!(error, ClientError::NotSent { .. }) && error.is_retry_safe(), "{error}");
     let _node = TestNode::start_with(|settings| settings.listen = vec![address]);
@@ -45,29 +45,29 @@ async fn a_lazy_client_is_built_without_a_node_and_works_once_there_is_one() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, found).await.expect("the node is found");
+    timeout(TEST_TIMEOUT, found).await.expect("the node is found");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
 }
 
 #[tokio::test]
 async fn a_lazy_clients_first_calls_wait_for_the_topology() {
     let node = TestNode::start();
-    let client = node.builder().build_lazy().expect("good settings");
+    let client = node.client_builder().build_lazy().expect("good settings");
     let writes: Vec<_> = (0..100).map(|number| cmd::set("k", number)).collect();
     let (_, last) = client.pipeline((writes, cmd::get::<u32>("k"))).await.expect("the node answers");
     assert_eq!(last, 99);
-    let client = node.builder().build_lazy().expect("good settings");
+    let client = node.client_builder().build_lazy().expect("good settings");
     let keys: Vec<String> = client.scan("*", 10).collect::<Result<_, _>>().await.expect("SCAN");
     assert_eq!(keys, ["k"]);
 }
 
 #[tokio::test]
 async fn nodes_that_all_refuse_cost_a_call_next_to_nothing() {
-    let client = lazy(&free_addresses::<3>());
+    let client = lazy_client(&free_addresses::<3>());
     let started = Instant::now();
     client.get::<Option<String>>("k").await.expect_err("there is no node");
     let numbers: Table<u32, u32> =
-        Cache::new(client.clone()).table("number", PATIENCE).loader(|number| async move { Ok(number) });
+        Cache::new(client.clone()).table("number", TEST_TIMEOUT).loader(|number| async move { Ok(number) });
     for number in 0..1000 {
         client.set(number, "v").await.expect_err("there is no node");
         assert_eq!(numbers.get(&number).await.expect("the origin is up"), number);
@@ -84,14 +84,14 @@ async fn a_node_that_goes_away_and_comes_back_is_found_again() {
     client.set("k", "v").await.expect("SET");
     node.stop();
     let lost = async { while client.set("k", "v").await.is_ok() {} };
-    timeout(PATIENCE, lost).await.expect("the loss is noticed");
+    timeout(TEST_TIMEOUT, lost).await.expect("the loss is noticed");
     let _node = TestNode::start_with(|settings| settings.listen = vec![address]);
     let found = async {
         while client.set("k", "v").await.is_err() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, found).await.expect("the node is found again");
+    timeout(TEST_TIMEOUT, found).await.expect("the node is found again");
 }
 
 fn runtimes() -> [Runtime; 3] {
@@ -103,16 +103,16 @@ fn runtimes() -> [Runtime; 3] {
 fn a_client_outlives_the_runtime_that_it_was_built_in() {
     let node = TestNode::start();
     // The client is built outside a runtime, like a static one.
-    let client = node.builder().build_lazy().expect("good settings");
+    let client = node.client_builder().build_lazy().expect("good settings");
     for runtime in runtimes() {
         runtime.block_on(async {
             let calls = async {
                 client.set("k", "v").await.expect("SET");
                 client.rpush("list", ["x"]).await.expect("RPUSH");
-                client.blpop::<String>(["list"], PATIENCE).await.expect("BLPOP").expect("an element");
+                client.blpop::<String>(["list"], TEST_TIMEOUT).await.expect("BLPOP").expect("an element");
                 client.get::<String>("k").await.expect("GET")
             };
-            assert_eq!(timeout(PATIENCE, calls).await.expect("calls end"), "v");
+            assert_eq!(timeout(TEST_TIMEOUT, calls).await.expect("calls end"), "v");
         });
     }
 }
@@ -138,7 +138,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
     first.block_on(async { other.set("k", "v").await }).expect("SET");
     drop(first);
     has_ended.store(true, Ordering::SeqCst);
-    second.block_on(async { timeout(PATIENCE, running).await }).expect("calls end").expect("no call was wrong");
+    second.block_on(async { timeout(TEST_TIMEOUT, running).await }).expect("calls end").expect("no call was wrong");
 }
 
 #[tokio::test]
@@ -166,14 +166,14 @@ async fn a_walk_ends_with_an_error_that_lasts() {
     client.set("k", "v").await.expect("SET");
     let mut walk = client.scan::<String>("*", 10);
     node.stop();
-    assert!(matches!(timeout(PATIENCE, walk.next()).await, Ok(Some(Err(_)))));
+    assert!(matches!(timeout(TEST_TIMEOUT, walk.next()).await, Ok(Some(Err(_)))));
     assert!(walk.next().await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_huge_value_does_not_make_other_calls_fail() {
     let node = TestNode::start();
-    let client = node.builder().deadline(PATIENCE).build().await.expect("a node");
+    let client = node.client_builder().deadline(TEST_TIMEOUT).build().await.expect("a node");
     let huge = vec![b'x'; 100 << 20];
     let (writer, other) = (client.clone(), client.clone());
     let writing = tokio::spawn(async move { writer.set("huge", huge).await });
@@ -192,7 +192,7 @@ async fn transactions_and_blocking_calls_are_counted() {
     let node = TestNode::start();
     let client = node.client().await;
     client.transaction(cmd::rpush("list", "x")).await.expect("EXEC");
-    client.blpop::<String>(["list"], PATIENCE).await.expect("BLPOP").expect("an element");
+    client.blpop::<String>(["list"], TEST_TIMEOUT).await.expect("BLPOP").expect("an element");
     let metrics = client.metrics();
     let requests = |name: &str| {
         let families = metrics.nodes.iter().flat_map(|node| &node.families);

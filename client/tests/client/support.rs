@@ -38,12 +38,12 @@ impl TestNode {
         self.node.as_ref().expect("it runs").local()
     }
 
-    pub(crate) fn builder(&self) -> ClientBuilder {
+    pub(crate) fn client_builder(&self) -> ClientBuilder {
         Client::builder().seed(self.address())
     }
 
     pub(crate) async fn client(&self) -> Client {
-        self.builder().build().await.expect("the node accepts connections")
+        self.client_builder().build().await.expect("the node accepts connections")
     }
 }
 

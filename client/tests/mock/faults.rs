@@ -10,14 +10,18 @@ use std::{
 
 use rondache_client::{BusyLimit, ClientError, Cmd, LinkError, WhenBusy};
 
-use crate::mock::node::{Act, MockNode};
+use crate::mock::node::{MockAction, MockNode};
 
 /// Reacts with `bad` to the first `count` commands, and with `good` to the others.
-fn first(count: usize, bad: impl Fn() -> Act, good: impl Fn() -> Act) -> impl Fn(&[String]) -> Act {
+fn misbehave_at_first(
+    count: usize,
+    bad: impl Fn() -> MockAction,
+    good: impl Fn() -> MockAction,
+) -> impl Fn(&[String]) -> MockAction {
     let asked = AtomicUsize::new(0);
     move |words| {
         if words.first().is_some_and(|word| word == "CLUSTER") {
-            Act::Ignore
+            MockAction::Ignore
         } else if asked.fetch_add(1, Ordering::SeqCst) < count {
             bad()
         } else {
@@ -28,28 +32,28 @@ fn first(count: usize, bad: impl Fn() -> Act, good: impl Fn() -> Act) -> impl Fn
 
 #[tokio::test]
 async fn what_may_be_repeated_survives_a_lost_connection() {
-    let node = MockNode::start(first(3, || Act::Close, || Act::reply("$1\r\nv\r\n"))).await;
-    let client = node.builder().build().await.expect("a node");
+    let node = MockNode::start(misbehave_at_first(3, || MockAction::Close, || MockAction::reply("$1\r\nv\r\n"))).await;
+    let client = node.client_builder().build().await.expect("a node");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
-    assert_eq!(node.asked(), 4);
+    assert_eq!(node.command_count(), 4);
 }
 
 #[tokio::test]
 async fn what_may_not_be_repeated_is_told_to_be_uncertain() {
-    let node = MockNode::start(first(1, || Act::Close, || Act::reply(":1\r\n"))).await;
-    let client = node.builder().build().await.expect("a node");
+    let node = MockNode::start(misbehave_at_first(1, || MockAction::Close, || MockAction::reply(":1\r\n"))).await;
+    let client = node.client_builder().build().await.expect("a node");
     let error = client.incr("k").await.expect_err("lost");
     assert!(matches!(error, ClientError::MaybeExecuted { reason: LinkError::ClosedByPeer, .. }), "{error}");
     assert!(error.may_have_executed() && !error.is_retry_safe());
-    assert_eq!(node.asked(), 1);
+    assert_eq!(node.command_count(), 1);
     assert_eq!(client.incr("k").await.expect("a new connection"), 1);
 }
 
 #[tokio::test]
 async fn a_half_written_reply_is_no_reply() {
-    let cut = || Act::ReplyAndClose("$10\r\nhalf".to_owned());
-    let node = MockNode::start(first(1, cut, || Act::reply("$4\r\nfull\r\n"))).await;
-    let client = node.builder().build().await.expect("a node");
+    let cut = || MockAction::ReplyAndClose("$10\r\nhalf".to_owned());
+    let node = MockNode::start(misbehave_at_first(1, cut, || MockAction::reply("$4\r\nfull\r\n"))).await;
+    let client = node.client_builder().build().await.expect("a node");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "full");
 }
 
@@ -58,8 +62,10 @@ async fn nonsense_on_the_wire_ends_the_connection_and_nothing_else() {
     for nonsense in
         ["hello\r\n", "$x\r\n", "*-5\r\n", "$99999999999999\r\n", "$3\r\nabcd\r\n", ":1\r\n:2\r\n", "*?\r\n"]
     {
-        let node = MockNode::start(first(1, move || Act::reply(nonsense), || Act::reply(":7\r\n"))).await;
-        let client = node.builder().deadline(Duration::from_secs(2)).build().await.expect("a node");
+        let node =
+            MockNode::start(misbehave_at_first(1, move || MockAction::reply(nonsense), || MockAction::reply(":7\r\n")))
+                .await;
+        let client = node.client_builder().deadline(Duration::from_secs(2)).build().await.expect("a node");
         let _ = client.cmd(Cmd::new("INCR").arg("k")).await;
         let mut reply = client.query::<i64>(Cmd::new("STRLEN").arg("k")).await;
         if reply.is_err() {
@@ -72,8 +78,13 @@ async fn nonsense_on_the_wire_ends_the_connection_and_nothing_else() {
 
 #[tokio::test]
 async fn a_reply_of_another_type_is_an_error_of_the_call_alone() {
-    let node = MockNode::start(first(1, || Act::reply("*2\r\n:1\r\n:2\r\n"), || Act::reply("$1\r\nv\r\n"))).await;
-    let client = node.builder().build().await.expect("a node");
+    let node = MockNode::start(misbehave_at_first(
+        1,
+        || MockAction::reply("*2\r\n:1\r\n:2\r\n"),
+        || MockAction::reply("$1\r\nv\r\n"),
+    ))
+    .await;
+    let client = node.client_builder().build().await.expect("a node");
     let error = client.get::<String>("k").await.expect_err("an array");
     assert!(matches!(error, ClientError::Convert(_)), "{error}");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
@@ -81,8 +92,8 @@ async fn a_reply_of_another_type_is_an_error_of_the_call_alone() {
 
 #[tokio::test]
 async fn a_silent_node_costs_no_more_than_the_deadline() {
-    let node = MockNode::start(|_| Act::Ignore).await;
-    let client = node.builder().deadline(Duration::from_millis(200)).build().await.expect("a node");
+    let node = MockNode::start(|_| MockAction::Ignore).await;
+    let client = node.client_builder().deadline(Duration::from_millis(200)).build().await.expect("a node");
     let started = Instant::now();
     let error = client.incr("k").await.expect_err("silence");
     assert!(matches!(error, ClientError::Timeout { sent: true, .. }), "{error}");
@@ -91,19 +102,25 @@ async fn a_silent_node_costs_no_more_than_the_deadline() {
 
 #[tokio::test]
 async fn a_silent_attempt_is_repeated_if_that_is_safe() {
-    let node = MockNode::start(first(1, || Act::Ignore, || Act::ReplyAndClose("$1\r\nv\r\n".into()))).await;
-    let builder = node.builder().attempt_timeout(Duration::from_millis(50)).silence_max(Duration::from_millis(80));
+    let node = MockNode::start(misbehave_at_first(
+        1,
+        || MockAction::Ignore,
+        || MockAction::ReplyAndClose("$1\r\nv\r\n".into()),
+    ))
+    .await;
+    let builder =
+        node.client_builder().attempt_timeout(Duration::from_millis(50)).silence_max(Duration::from_millis(80));
     let client = builder.build().await.expect("a node");
     // The first attempt gets no reply, so the reply to the second one is taken for the first. The connection then ends,
     // and the third attempt uses a new one.
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
-    assert_eq!(node.asked(), 3);
+    assert_eq!(node.command_count(), 3);
 }
 
 #[tokio::test]
 async fn a_connection_that_stays_silent_is_replaced() {
-    let node = MockNode::start(first(1, || Act::Ignore, || Act::reply(":1\r\n"))).await;
-    let client = node.builder().silence_max(Duration::from_millis(100)).build().await.expect("a node");
+    let node = MockNode::start(misbehave_at_first(1, || MockAction::Ignore, || MockAction::reply(":1\r\n"))).await;
+    let client = node.client_builder().silence_max(Duration::from_millis(100)).build().await.expect("a node");
     let error = client.incr("k").await.expect_err("silence");
     assert!(matches!(error, ClientError::MaybeExecuted { reason: LinkError::Silent(_), .. }), "{error}");
     assert_eq!(client.incr("k").await.expect("a new connection"), 1);
@@ -111,8 +128,8 @@ async fn a_connection_that_stays_silent_is_replaced() {
 
 #[tokio::test]
 async fn a_full_queue_is_an_error_or_a_wait() {
-    let node = MockNode::start(|_| Act::Ignore).await;
-    let builder = node.builder().in_flight_max(2).deadline(Duration::from_millis(150));
+    let node = MockNode::start(|_| MockAction::Ignore).await;
+    let builder = node.client_builder().in_flight_max(2).deadline(Duration::from_millis(150));
     let client = builder.clone().build().await.expect("a node");
     let calls = || async { tokio::join!(client.incr("a"), client.incr("b"), client.incr("c")) };
     let (a, b, c) = calls().await;
@@ -129,12 +146,12 @@ async fn a_full_queue_is_an_error_or_a_wait() {
 async fn many_tasks_survive_a_node_that_closes_every_tenth_time() {
     let asked = AtomicUsize::new(0);
     let node = MockNode::start(move |words| match words.first().map(String::as_str) {
-        Some("CLUSTER") => Act::Ignore,
-        _ if asked.fetch_add(1, Ordering::SeqCst).is_multiple_of(10) => Act::Close,
-        _ => Act::reply(format!("${}\r\n{}\r\n", words[1].len(), words[1])),
+        Some("CLUSTER") => MockAction::Ignore,
+        _ if asked.fetch_add(1, Ordering::SeqCst).is_multiple_of(10) => MockAction::Close,
+        _ => MockAction::reply(format!("${}\r\n{}\r\n", words[1].len(), words[1])),
     })
     .await;
-    let client = Arc::new(node.builder().deadline(Duration::from_secs(20)).build().await.expect("a node"));
+    let client = Arc::new(node.client_builder().deadline(Duration::from_secs(20)).build().await.expect("a node"));
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..8 {
         let client = client.clone();

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 /// The reaction to a command.
-pub(crate) enum Act {
+pub(crate) enum MockAction {
     /// Send this reply.
     Reply(String),
     /// Send this reply, and close the connection.
@@ -31,7 +31,7 @@ pub(crate) enum Act {
     Ignore,
 }
 
-impl Act {
+impl MockAction {
     pub(crate) fn reply(text: impl Into<String>) -> Self {
         Self::Reply(text.into())
     }
@@ -45,42 +45,45 @@ pub(crate) struct MockNode {
     greetings: Arc<Mutex<Vec<String>>>,
 }
 
-type Script = Arc<dyn Fn(&[String]) -> Act + Send + Sync>;
+type CommandHandler = Arc<dyn Fn(&[String]) -> MockAction + Send + Sync>;
 
 impl MockNode {
     /// Starts a node that accepts the handshake. `script` decides on the other commands. If it ignores CLUSTER SLOTS,
     /// the node replies that it is not part of a cluster.
-    pub(crate) async fn start(script: impl Fn(&[String]) -> Act + Send + Sync + 'static) -> Self {
+    pub(crate) async fn start(script: impl Fn(&[String]) -> MockAction + Send + Sync + 'static) -> Self {
         Self::serve(listen().await, script)
     }
 
     /// Like [`MockNode::start`], but with an existing listener, so that scripts can contain its address.
-    pub(crate) fn serve(listener: TcpListener, script: impl Fn(&[String]) -> Act + Send + Sync + 'static) -> Self {
+    pub(crate) fn serve(
+        listener: TcpListener,
+        script: impl Fn(&[String]) -> MockAction + Send + Sync + 'static,
+    ) -> Self {
         let addr = listener.local_addr().expect("it listens");
         let asked = Arc::new(AtomicUsize::new(0));
         let greetings = Arc::<Mutex<Vec<String>>>::default();
-        let (script, count): (Script, _) = (Arc::new(script), asked.clone());
+        let (script, count): (CommandHandler, _) = (Arc::new(script), asked.clone());
         let heard = greetings.clone();
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(converse(stream, script.clone(), count.clone(), heard.clone()));
+                connections.spawn(serve_connection(stream, script.clone(), count.clone(), heard.clone()));
             }
         });
         Self { addr, task, asked, greetings }
     }
 
     /// Returns the number of received commands, without those of the handshake and CLUSTER.
-    pub(crate) fn asked(&self) -> usize {
+    pub(crate) fn command_count(&self) -> usize {
         self.asked.load(Ordering::SeqCst)
     }
 
     /// Returns how many handshakes contained this command.
-    pub(crate) fn greeted_with(&self, name: &str) -> usize {
+    pub(crate) fn handshakes_with_command(&self, name: &str) -> usize {
         self.greetings.lock().iter().filter(|known| *known == name).count()
     }
 
-    pub(crate) fn builder(&self) -> ClientBuilder {
+    pub(crate) fn client_builder(&self) -> ClientBuilder {
         Client::builder().seed(self.addr.to_string())
     }
 }
@@ -96,30 +99,35 @@ pub(crate) async fn listen() -> TcpListener {
 }
 
 /// Returns a reply to CLUSTER SLOTS in which one node owns all slots.
-pub(crate) fn all_slots_at(addr: SocketAddr) -> String {
+pub(crate) fn single_owner_slots_reply(addr: SocketAddr) -> String {
     format!("*1\r\n*3\r\n:0\r\n:16383\r\n*3\r\n$9\r\n127.0.0.1\r\n:{}\r\n$2\r\nid\r\n", addr.port())
 }
 
 /// Whether a request is this command.
-pub(crate) fn is(words: &[String], name: &str) -> bool {
+pub(crate) fn is_command(words: &[String], name: &str) -> bool {
     words.first().is_some_and(|word| word.eq_ignore_ascii_case(name))
 }
 
-async fn converse(mut stream: TcpStream, script: Script, asked: Arc<AtomicUsize>, greetings: Arc<Mutex<Vec<String>>>) {
+async fn serve_connection(
+    mut stream: TcpStream,
+    script: CommandHandler,
+    asked: Arc<AtomicUsize>,
+    greetings: Arc<Mutex<Vec<String>>>,
+) {
     let mut buf = Vec::new();
     loop {
-        while let Some((words, len)) = parse(&buf) {
+        while let Some((words, len)) = parse_request(&buf) {
             buf.drain(..len);
             let act = match words.first().map(|word| word.to_ascii_uppercase()).as_deref() {
-                Some("HELLO") => Act::reply("%1\r\n+proto\r\n:3\r\n"),
-                Some("CLIENT") => Act::reply("+OK\r\n"),
+                Some("HELLO") => MockAction::reply("%1\r\n+proto\r\n:3\r\n"),
+                Some("CLIENT") => MockAction::reply("+OK\r\n"),
                 Some("READONLY") => {
                     greetings.lock().push("READONLY".to_owned());
-                    Act::reply("+OK\r\n")
+                    MockAction::reply("+OK\r\n")
                 }
-                Some("RONDACHE") => Act::reply("-ERR unknown command 'RONDACHE'\r\n"),
+                Some("RONDACHE") => MockAction::reply("-ERR unknown command 'RONDACHE'\r\n"),
                 Some("CLUSTER") => match script(&words) {
-                    Act::Ignore => Act::reply("-ERR This instance has cluster support disabled\r\n"),
+                    MockAction::Ignore => MockAction::reply("-ERR This instance has cluster support disabled\r\n"),
                     act => act,
                 },
                 _ => {
@@ -128,15 +136,15 @@ async fn converse(mut stream: TcpStream, script: Script, asked: Arc<AtomicUsize>
                 }
             };
             let (text, ends) = match act {
-                Act::Reply(text) => (text, false),
-                Act::ReplyAndClose(text) => (text, true),
-                Act::Delayed(delay, text) => {
+                MockAction::Reply(text) => (text, false),
+                MockAction::ReplyAndClose(text) => (text, true),
+                MockAction::Delayed(delay, text) => {
                     // This delay is a part of the script. The test does not wait for it.
                     tokio::time::sleep_until(tokio::time::Instant::now() + delay).await;
                     (text, false)
                 }
-                Act::Close => (String::new(), true),
-                Act::Ignore => continue,
+                MockAction::Close => (String::new(), true),
+                MockAction::Ignore => continue,
             };
             if stream.write_all(text.as_bytes()).await.is_err() || ends {
                 return;
@@ -151,7 +159,7 @@ async fn converse(mut stream: TcpStream, script: Script, asked: Arc<AtomicUsize>
 }
 
 /// Returns the first command of a buffer and its length, if the command is complete.
-fn parse(buf: &[u8]) -> Option<(Vec<String>, usize)> {
+fn parse_request(buf: &[u8]) -> Option<(Vec<String>, usize)> {
     let mut at = 0;
     let number = |at: &mut usize| -> Option<usize> {
         let rest = &buf[*at..];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rondache_client::{ClientError, Cmd, RequestError, cmd};
 
-use crate::mock::node::{Act, MockNode, all_slots_at, is, listen};
+use crate::mock::node::{MockAction, MockNode, is_command, listen, single_owner_slots_reply};
 
 #[tokio::test]
 async fn a_redirection_is_followed_and_remembered() {
@@ -18,19 +18,19 @@ async fn a_redirection_is_followed_and_remembered() {
         format!("*2\r\n{}{}", half(":0\r\n:16382\r\n", first), half(":16383\r\n:16383\r\n", new_addr.port()))
     };
     let old = MockNode::serve(old, move |words| match () {
-        () if is(words, "CLUSTER") => Act::reply(slots(old_addr.port())),
-        () => Act::reply(format!("-MOVED 12182 {new_addr}\r\n")),
+        () if is_command(words, "CLUSTER") => MockAction::reply(slots(old_addr.port())),
+        () => MockAction::reply(format!("-MOVED 12182 {new_addr}\r\n")),
     });
     let new = MockNode::serve(new, move |words| match () {
-        () if is(words, "CLUSTER") => Act::reply(slots(old_addr.port())),
-        () => Act::reply("$1\r\nv\r\n"),
+        () if is_command(words, "CLUSTER") => MockAction::reply(slots(old_addr.port())),
+        () => MockAction::reply("$1\r\nv\r\n"),
     });
-    let client = old.builder().build().await.expect("a topology");
+    let client = old.client_builder().build().await.expect("a topology");
     assert!(client.is_cluster());
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
-    assert_eq!((old.asked(), new.asked()), (1, 1));
+    assert_eq!((old.command_count(), new.command_count()), (1, 1));
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
-    assert_eq!(new.asked(), 2);
+    assert_eq!(new.command_count(), 2);
 }
 
 #[tokio::test]
@@ -39,19 +39,19 @@ async fn nodes_that_point_at_each_other_are_given_up_on() {
     let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
     let script = move |other| {
         move |words: &[String]| {
-            if is(words, "CLUSTER") {
-                Act::reply(all_slots_at(a_addr))
+            if is_command(words, "CLUSTER") {
+                MockAction::reply(single_owner_slots_reply(a_addr))
             } else {
-                Act::reply(format!("-MOVED 1 {other}\r\n"))
+                MockAction::reply(format!("-MOVED 1 {other}\r\n"))
             }
         }
     };
     let a = MockNode::serve(a, script(b_addr));
     let b = MockNode::serve(b, script(a_addr));
-    let client = a.builder().redirects_max(5).build().await.expect("a topology");
+    let client = a.client_builder().redirects_max(5).build().await.expect("a topology");
     let error = client.get::<String>("foo").await.expect_err("a loop");
     assert!(matches!(error, ClientError::Redirects { count: 5, .. }), "{error}");
-    assert_eq!(a.asked() + b.asked(), 6);
+    assert_eq!(a.command_count() + b.command_count(), 6);
 }
 
 #[tokio::test]
@@ -65,15 +65,15 @@ async fn a_storm_of_redirections_asks_for_the_topology_once_in_a_while() {
     let refreshes = Arc::new(AtomicUsize::new(0));
     let counter = refreshes.clone();
     let a = MockNode::serve(a, move |words| {
-        if is(words, "CLUSTER") {
+        if is_command(words, "CLUSTER") {
             counter.fetch_add(1, Ordering::SeqCst);
-            Act::reply(all_slots_at(a_addr))
+            MockAction::reply(single_owner_slots_reply(a_addr))
         } else {
-            Act::reply(format!("-MOVED 1 {b_addr}\r\n"))
+            MockAction::reply(format!("-MOVED 1 {b_addr}\r\n"))
         }
     });
-    let _b = MockNode::serve(b, |_| Act::reply("$1\r\nv\r\n"));
-    let client = a.builder().build().await.expect("a topology");
+    let _b = MockNode::serve(b, |_| MockAction::reply("$1\r\nv\r\n"));
+    let client = a.client_builder().build().await.expect("a topology");
     for number in 0..500 {
         client.get::<String>(number).await.expect("GET");
     }
@@ -83,14 +83,15 @@ async fn a_storm_of_redirections_asks_for_the_topology_once_in_a_while() {
 #[tokio::test]
 async fn a_topology_of_unreachable_nodes_is_survived_through_an_entry() {
     let lie = listen().await.local_addr().expect("an address that nobody listens at soon");
-    let node =
-        MockNode::start(
-            move |words| {
-                if is(words, "CLUSTER") { Act::reply(all_slots_at(lie)) } else { Act::reply("$1\r\nv\r\n") }
-            },
-        )
-        .await;
-    let client = node.builder().build().await.expect("a topology");
+    let node = MockNode::start(move |words| {
+        if is_command(words, "CLUSTER") {
+            MockAction::reply(single_owner_slots_reply(lie))
+        } else {
+            MockAction::reply("$1\r\nv\r\n")
+        }
+    })
+    .await;
+    let client = node.client_builder().build().await.expect("a topology");
     assert_eq!(client.get::<String>("foo").await.expect("through the entry"), "v");
     // A command that was never sent can be sent to another node, even if it is not idempotent.
     assert_eq!(client.query::<String>(Cmd::new("INCR").arg("foo")).await.expect("INCR"), "v");
@@ -99,12 +100,14 @@ async fn a_topology_of_unreachable_nodes_is_survived_through_an_entry() {
 #[tokio::test]
 async fn try_again_is_tried_again_until_the_deadline() {
     let refusal = "-TRYAGAIN the slot is being moved\r\n";
-    let script = move |words: &[String]| if is(words, "CLUSTER") { Act::Ignore } else { Act::reply(refusal) };
+    let script = move |words: &[String]| {
+        if is_command(words, "CLUSTER") { MockAction::Ignore } else { MockAction::reply(refusal) }
+    };
     let node = MockNode::start(script).await;
-    let client = node.builder().deadline(Duration::from_millis(300)).build().await.expect("a node");
+    let client = node.client_builder().deadline(Duration::from_millis(300)).build().await.expect("a node");
     let error = client.cmd(Cmd::new("INCR").arg("k")).await.expect_err("never ready");
     assert_eq!(error.code(), Some("TRYAGAIN"));
-    assert!(node.asked() > 2, "{} attempts", node.asked());
+    assert!(node.command_count() > 2, "{} attempts", node.command_count());
 }
 
 #[tokio::test]
@@ -112,12 +115,12 @@ async fn a_pipeline_follows_redirections_of_single_commands() {
     let (a, b) = (listen().await, listen().await);
     let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
     let a = MockNode::serve(a, move |words| match () {
-        () if is(words, "CLUSTER") => Act::reply(all_slots_at(a_addr)),
-        () if words.get(1).is_some_and(|key| key == "foo") => Act::reply(format!("-MOVED 12182 {b_addr}\r\n")),
-        () => Act::reply("$1\r\na\r\n"),
+        () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(a_addr)),
+        () if words.get(1).is_some_and(|key| key == "foo") => MockAction::reply(format!("-MOVED 12182 {b_addr}\r\n")),
+        () => MockAction::reply("$1\r\na\r\n"),
     });
-    let _b = MockNode::serve(b, |_| Act::reply("$1\r\nb\r\n"));
-    let client = a.builder().build().await.expect("a topology");
+    let _b = MockNode::serve(b, |_| MockAction::reply("$1\r\nb\r\n"));
+    let client = a.client_builder().build().await.expect("a topology");
     let values = client.pipeline(["x", "foo", "y"].map(cmd::get::<String>)).await.expect("all");
     assert_eq!(values, ["a", "b", "a"]);
 }
@@ -131,20 +134,21 @@ async fn where_owners_point_at_each_other_an_entry_finds_the_way() {
         let port = main_addr.port().to_string();
         let metadata = format!("%1\r\n$9\r\nmain-port\r\n${}\r\n{port}\r\n", port.len());
         let node = format!("*4\r\n$9\r\n127.0.0.1\r\n:{}\r\n$1\r\nx\r\n{metadata}", a_addr.port());
-        Act::reply(format!("*1\r\n*3\r\n:0\r\n:16383\r\n{node}"))
+        MockAction::reply(format!("*1\r\n*3\r\n:0\r\n:16383\r\n{node}"))
     };
     let script = move |other| {
-        move |words: &[String]| match is(words, "CLUSTER") {
+        move |words: &[String]| match is_command(words, "CLUSTER") {
             true => slots(),
-            false => Act::reply(format!("-MOVED 12182 {other}\r\n")),
+            false => MockAction::reply(format!("-MOVED 12182 {other}\r\n")),
         }
     };
-    let answer = move |words: &[String]| if is(words, "CLUSTER") { slots() } else { Act::reply("$1\r\nv\r\n") };
+    let answer =
+        move |words: &[String]| if is_command(words, "CLUSTER") { slots() } else { MockAction::reply("$1\r\nv\r\n") };
     let main = MockNode::serve(main, answer);
     let (a, b) = (MockNode::serve(a, script(b_addr)), MockNode::serve(b, script(a_addr)));
-    let client = main.builder().build().await.expect("a topology");
+    let client = main.client_builder().build().await.expect("a topology");
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
-    assert_eq!((a.asked() + b.asked(), main.asked()), (3, 1));
+    assert_eq!((a.command_count() + b.command_count(), main.command_count()), (3, 1));
 }
 
 #[tokio::test]
@@ -158,20 +162,20 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
     let has_moved = Arc::new(AtomicBool::new(false));
     let (seen, moves) = (has_moved.clone(), has_moved.clone());
     let a = MockNode::serve(a, move |words| match () {
-        () if is(words, "CLUSTER") => {
-            Act::reply(all_slots_at(if seen.load(Ordering::SeqCst) { b_addr } else { a_addr }))
+        () if is_command(words, "CLUSTER") => {
+            MockAction::reply(single_owner_slots_reply(if seen.load(Ordering::SeqCst) { b_addr } else { a_addr }))
         }
-        () if is(words, "SET") => {
+        () if is_command(words, "SET") => {
             moves.store(true, Ordering::SeqCst);
-            Act::reply("+OK\r\n>2\r\n$8\r\ntopology\r\n:7\r\n")
+            MockAction::reply("+OK\r\n>2\r\n$8\r\ntopology\r\n:7\r\n")
         }
-        () => Act::reply("$1\r\na\r\n"),
+        () => MockAction::reply("$1\r\na\r\n"),
     });
     let b = MockNode::serve(b, move |words| match () {
-        () if is(words, "CLUSTER") => Act::reply(all_slots_at(b_addr)),
-        () => Act::reply("$1\r\nb\r\n"),
+        () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(b_addr)),
+        () => MockAction::reply("$1\r\nb\r\n"),
     });
-    let client = a.builder().refresh_interval(Duration::from_secs(3600)).build().await.expect("a topology");
+    let client = a.client_builder().refresh_interval(Duration::from_secs(3600)).build().await.expect("a topology");
     client.set("k", "v").await.expect("SET");
     let learnt = async {
         while client.nodes() != [Arc::from(b_addr.to_string())] {
@@ -180,7 +184,7 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
     };
     tokio::time::timeout(Duration::from_secs(10), learnt).await.expect("the new topology");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "b");
-    assert_eq!((a.asked(), b.asked()), (1, 1));
+    assert_eq!((a.command_count(), b.command_count()), (1, 1));
 }
 
 #[tokio::test]
@@ -188,10 +192,14 @@ async fn a_transaction_over_several_slots_is_refused_where_nodes_do_not_divide_i
     let listener = listen().await;
     let addr = listener.local_addr().expect("it listens");
     let node = MockNode::serve(listener, move |words| {
-        if is(words, "CLUSTER") { Act::reply(all_slots_at(addr)) } else { Act::reply("+OK\r\n") }
+        if is_command(words, "CLUSTER") {
+            MockAction::reply(single_owner_slots_reply(addr))
+        } else {
+            MockAction::reply("+OK\r\n")
+        }
     });
-    let client = node.builder().build().await.expect("a topology");
+    let client = node.client_builder().build().await.expect("a topology");
     let error = client.transaction((cmd::set("a", 1), cmd::set("b", 1))).await.expect_err("two slots");
     assert!(matches!(error, ClientError::Request(RequestError::CrossSlot(_))), "{error}");
-    assert_eq!(node.asked(), 0);
+    assert_eq!(node.command_count(), 0);
 }

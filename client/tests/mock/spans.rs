@@ -17,22 +17,22 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-use crate::mock::node::{Act, MockNode, all_slots_at, is, listen};
+use crate::mock::node::{MockAction, MockNode, is_command, listen, single_owner_slots_reply};
 
 /// The name and the fields of a span that has ended.
 #[derive(Clone, Debug, Default)]
-struct Ended {
+struct RecordedSpan {
     name: &'static str,
     fields: BTreeMap<&'static str, String>,
 }
 
-impl Ended {
+impl RecordedSpan {
     fn field(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", String::as_str)
     }
 }
 
-impl Visit for Ended {
+impl Visit for RecordedSpan {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.fields.insert(field.name(), format!("{value:?}"));
     }
@@ -44,18 +44,18 @@ impl Visit for Ended {
 
 /// Collects the client's spans when they end.
 #[derive(Clone, Default)]
-struct Spans(Arc<Mutex<Vec<Ended>>>);
+struct SpanCollector(Arc<Mutex<Vec<RecordedSpan>>>);
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Spans {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanCollector {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        let mut begun = Ended { name: attributes.metadata().name(), ..Ended::default() };
+        let mut begun = RecordedSpan { name: attributes.metadata().name(), ..RecordedSpan::default() };
         attributes.record(&mut begun);
         context.span(id).expect("a new span").extensions_mut().insert(begun);
     }
 
     fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
         let span = context.span(id).expect("a span");
-        if let Some(open) = span.extensions_mut().get_mut::<Ended>() {
+        if let Some(open) = span.extensions_mut().get_mut::<RecordedSpan>() {
             values.record(open);
         }
     }
@@ -63,26 +63,26 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Spans {
     fn on_close(&self, id: Id, context: Context<'_, S>) {
         let span = context.span(&id).expect("a span");
         if span.metadata().target().starts_with("rondache_client") {
-            self.0.lock().extend(span.extensions().get::<Ended>().cloned());
+            self.0.lock().extend(span.extensions().get::<RecordedSpan>().cloned());
         }
     }
 }
 
-impl Spans {
+impl SpanCollector {
     /// Subscribes in this thread, in which the calls of the test run.
-    fn listen(level: Level) -> (Self, DefaultGuard) {
+    fn install(level: Level) -> (Self, DefaultGuard) {
         let spans = Self::default();
         let filtered = spans.clone().with_filter(LevelFilter::from_level(level));
         let guard = tracing::subscriber::set_default(Registry::default().with(filtered));
         (spans, guard)
     }
 
-    fn take(&self) -> Vec<Ended> {
+    fn take(&self) -> Vec<RecordedSpan> {
         std::mem::take(&mut *self.0.lock())
     }
 
     /// Returns the only span that has ended.
-    fn only(&self) -> Ended {
+    fn take_single_span(&self) -> RecordedSpan {
         let mut spans = self.take();
         assert_eq!(spans.len(), 1, "{spans:?}");
         spans.remove(0)
@@ -90,24 +90,24 @@ impl Spans {
 }
 
 /// A node that replies as if it had a single string. It never replies to BLPOP.
-async fn node() -> MockNode {
+async fn start_mock_node() -> MockNode {
     MockNode::start(|words| match words[0].as_str() {
-        "SET" | "MULTI" => Act::reply("+OK\r\n"),
-        "HSET" => Act::reply(":1\r\n"),
-        "INCR" => Act::reply("-ERR value is not an integer or out of range\r\n"),
-        "EXEC" => Act::reply("*1\r\n+OK\r\n"),
-        _ => Act::Ignore,
+        "SET" | "MULTI" => MockAction::reply("+OK\r\n"),
+        "HSET" => MockAction::reply(":1\r\n"),
+        "INCR" => MockAction::reply("-ERR value is not an integer or out of range\r\n"),
+        "EXEC" => MockAction::reply("*1\r\n+OK\r\n"),
+        _ => MockAction::Ignore,
     })
     .await
 }
 
 #[tokio::test]
 async fn a_call_is_a_span_with_command_family_node_attempts_and_outcome() {
-    let node = node().await;
-    let client = node.builder().build().await.expect("a node");
-    let (spans, _guard) = Spans::listen(Level::DEBUG);
+    let node = start_mock_node().await;
+    let client = node.client_builder().build().await.expect("a node");
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     client.hset("a secret key", "field", "a secret value").await.expect("HSET");
-    let span = spans.only();
+    let span = spans.take_single_span();
     assert_eq!((span.name, span.field("command"), span.field("family")), ("call", "HSET", "hash"));
     assert_eq!((span.field("attempts"), span.field("outcome")), ("1", "ok"));
     assert_eq!(span.field("node"), node.addr.to_string());
@@ -116,11 +116,11 @@ async fn a_call_is_a_span_with_command_family_node_attempts_and_outcome() {
 
 #[tokio::test]
 async fn spans_have_the_attributes_of_opentelemetry() {
-    let node = node().await;
-    let client = node.builder().build().await.expect("a node");
-    let (spans, _guard) = Spans::listen(Level::DEBUG);
+    let node = start_mock_node().await;
+    let client = node.client_builder().build().await.expect("a node");
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     client.incr("k").await.expect_err("no number");
-    let span = spans.only();
+    let span = spans.take_single_span();
     let fields = [
         ("otel.name", "INCR"),
         ("otel.kind", "client"),
@@ -144,61 +144,61 @@ async fn a_redirection_is_an_attempt_more_at_another_node() {
     let (old, new) = (listen().await, listen().await);
     let (old_addr, new_addr) = (old.local_addr().expect("it listens"), new.local_addr().expect("it listens"));
     let old = MockNode::serve(old, move |words| match () {
-        () if is(words, "CLUSTER") => Act::reply(all_slots_at(old_addr)),
-        () => Act::reply(format!("-MOVED 12182 {new_addr}\r\n")),
+        () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(old_addr)),
+        () => MockAction::reply(format!("-MOVED 12182 {new_addr}\r\n")),
     });
     let _new = MockNode::serve(new, move |words| match () {
-        () if is(words, "CLUSTER") => Act::reply(all_slots_at(new_addr)),
-        () => Act::reply("$1\r\nv\r\n"),
+        () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(new_addr)),
+        () => MockAction::reply("$1\r\nv\r\n"),
     });
-    let client = old.builder().build().await.expect("a topology");
-    let (spans, _guard) = Spans::listen(Level::DEBUG);
+    let client = old.client_builder().build().await.expect("a topology");
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
-    let span = spans.only();
+    let span = spans.take_single_span();
     assert_eq!((span.field("attempts"), span.field("outcome")), ("2", "ok"));
     assert_eq!(span.field("node"), format!("{old_addr},{new_addr}"));
 }
 
 #[tokio::test]
 async fn the_outcome_of_a_failed_call_is_its_error() {
-    let node = node().await;
-    let client = node.builder().build().await.expect("a node");
-    let (spans, _guard) = Spans::listen(Level::DEBUG);
+    let node = start_mock_node().await;
+    let client = node.client_builder().build().await.expect("a node");
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     let error = client.incr("k").await.expect_err("no number");
-    assert_eq!(spans.only().field("outcome"), error.to_string());
+    assert_eq!(spans.take_single_span().field("outcome"), error.to_string());
 }
 
 #[tokio::test]
 async fn a_call_that_nobody_waits_for_any_more_is_cancelled() {
-    let node = node().await;
-    let client = node.builder().build().await.expect("a node");
-    let (spans, _guard) = Spans::listen(Level::DEBUG);
+    let node = start_mock_node().await;
+    let client = node.client_builder().build().await.expect("a node");
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     let mut call = Box::pin(client.cmd(Cmd::new("BLPOP").arg("k").arg(0)));
     assert!(poll_once(&mut call).await.is_none());
     drop(call);
-    let span = spans.only();
+    let span = spans.take_single_span();
     assert_eq!((span.field("outcome"), span.field("attempts")), ("cancelled", "1"));
 }
 
 #[tokio::test]
 async fn pipelines_and_transactions_are_one_span_each() {
-    let node = node().await;
-    let client = node.builder().build().await.expect("a node");
-    let (spans, _guard) = Spans::listen(Level::DEBUG);
+    let node = start_mock_node().await;
+    let client = node.client_builder().build().await.expect("a node");
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     client.pipeline((cmd::set("k", "text"), cmd::incr("k"))).await.expect_err("no number");
-    let span = spans.only();
+    let span = spans.take_single_span();
     assert_eq!((span.name, span.field("commands"), span.field("attempts")), ("pipeline", "2", "1"));
     assert!(span.field("outcome").contains("not an integer"), "{span:?}");
     client.transaction(cmd::set("k", "text")).await.expect("EXEC");
-    let span = spans.only();
+    let span = spans.take_single_span();
     assert_eq!((span.name, span.field("commands"), span.field("outcome")), ("transaction", "1", "ok"));
 }
 
 #[tokio::test]
 async fn above_the_level_debug_there_are_no_spans() {
-    let node = node().await;
-    let client = node.builder().build().await.expect("a node");
-    let (spans, _guard) = Spans::listen(Level::INFO);
+    let node = start_mock_node().await;
+    let client = node.client_builder().build().await.expect("a node");
+    let (spans, _guard) = SpanCollector::install(Level::INFO);
     client.set("k", "v").await.expect("SET");
     assert!(spans.take().is_empty());
 }

@@ -10,14 +10,14 @@ use super::*;
 
 #[tokio::test]
 async fn write_that_may_still_arrive_is_not_reported_as_done() {
-    let (_node, admin, proxy) = start().await;
-    run(&admin, "ACL SETUSER app +@transaction").await;
+    let (_node, admin, proxy) = start_node_with_proxy().await;
+    run_command(&admin, "ACL SETUSER app +@transaction").await;
     for way in ["alone", "pipeline", "transaction", "deletion"] {
         let client = proxy.builder().build().await.unwrap();
-        let mut fate = Fate::Late(PATIENCE);
-        proxy.set(
-            move |bytes| if bytes.contains("old") { std::mem::replace(&mut fate, Fate::Pass) } else { Fate::Pass },
-        );
+        let mut fate = ProxyAction::Late(TEST_TIMEOUT);
+        proxy.set_traffic_rule(move |bytes| {
+            if bytes.contains("old") { std::mem::replace(&mut fate, ProxyAction::Pass) } else { ProxyAction::Pass }
+        });
         let result = match way {
             "alone" => client.set("k", "old").await,
             "pipeline" => client.pipeline((cmd::set("k", "old"), cmd::set("l", "old"))).await.map(drop),
@@ -30,33 +30,34 @@ async fn write_that_may_still_arrive_is_not_reported_as_done() {
 
 #[tokio::test]
 async fn write_that_times_out_in_the_queue_may_have_executed() {
-    let (_node, admin, proxy) = start().await;
-    let client = proxy.builder().connect_timeout(PATIENCE).build().await.unwrap();
-    proxy.set(|bytes| match bytes {
-        _ if bytes.contains("INCR") => Fate::Cut,
-        _ if bytes.contains("AUTH") => Fate::Delay(Duration::from_secs(1)),
-        _ => Fate::Pass,
+    let (_node, admin, proxy) = start_node_with_proxy().await;
+    let client = proxy.builder().connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+    proxy.set_traffic_rule(|bytes| match bytes {
+        _ if bytes.contains("INCR") => ProxyAction::Cut,
+        _ if bytes.contains("AUTH") => ProxyAction::Delay(Duration::from_secs(1)),
+        _ => ProxyAction::Pass,
     });
     client.incr("n").await.unwrap_err();
     let error = client.with_deadline(Duration::from_millis(20)).set("k", 1).await.unwrap_err();
-    until("the write arrives", async || admin.get::<Option<u32>>("k").await.unwrap().is_some()).await;
+    wait_until("the write arrives", async || admin.get::<Option<u32>>("k").await.unwrap().is_some()).await;
     assert!(error.may_have_executed(), "{error}");
 }
 
 #[tokio::test]
 async fn client_stays_with_its_cluster_while_a_member_replies() {
-    let ((own, own_admin, proxy), (other, other_admin, _)) = (start().await, start().await);
-    run(&own_admin, "SET cluster own").await;
-    run(&other_admin, "SET cluster other").await;
+    let ((own, own_admin, proxy), (other, other_admin, _)) =
+        (start_node_with_proxy().await, start_node_with_proxy().await);
+    run_command(&own_admin, "SET cluster own").await;
+    run_command(&other_admin, "SET cluster other").await;
     let client = proxy.builder().seed(own.address()).build().await.unwrap();
     *proxy.target.lock() = other.address();
     for _ in 0..20 {
-        run(&own_admin, "CLIENT KILL USER app").await;
+        run_command(&own_admin, "CLIENT KILL USER app").await;
         let cluster = client.get::<String>("cluster").await;
         assert!(!cluster.is_ok_and(|cluster| cluster == "other"));
     }
     own.stop();
-    until("the seed's cluster is used", async || {
+    wait_until("the seed's cluster is used", async || {
         client.get::<String>("cluster").await.is_ok_and(|name| name == "other")
     })
     .await;
@@ -64,7 +65,7 @@ async fn client_stays_with_its_cluster_while_a_member_replies() {
 
 #[tokio::test]
 async fn new_connections_use_rotated_credentials() {
-    let (_node, admin, proxy) = start().await;
+    let (_node, admin, proxy) = start_node_with_proxy().await;
     let password = Arc::new(Mutex::new(Err("the vault is sealed")));
     let vault = password.clone();
     let builder = proxy
@@ -73,8 +74,8 @@ async fn new_connections_use_rotated_credentials() {
     assert!(builder.clone().build().await.unwrap_err().to_string().contains("the vault is sealed"));
     *password.lock() = Ok("secret");
     let client = builder.build().await.unwrap();
-    run(&admin, "ACL SETUSER app resetpass >rotated").await;
+    run_command(&admin, "ACL SETUSER app resetpass >rotated").await;
     *password.lock() = Ok("rotated");
-    run(&admin, "CLIENT KILL USER app").await;
+    run_command(&admin, "CLIENT KILL USER app").await;
     assert_eq!(client.get::<Option<u32>>("k").await.unwrap(), None);
 }

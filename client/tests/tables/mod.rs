@@ -16,21 +16,21 @@ use rondache_client::{
 use tokio::task::JoinSet;
 
 use crate::client::support::TestNode;
-use proxy::{Fate, Proxy};
+use proxy::{Proxy, ProxyAction};
 
 /// A time limit that only a test that hangs exceeds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const TTL: Duration = Duration::from_secs(600);
 
 /// Starts a node with the user of [`Proxy::builder`]. Returns a client with all permissions, too.
-async fn start() -> (TestNode, Client, Proxy) {
+async fn start_node_with_proxy() -> (TestNode, Client, Proxy) {
     let node = TestNode::start();
     let (admin, proxy) = (node.client().await, Proxy::start(node.address()).await);
-    run(&admin, "ACL SETUSER app on >secret ~* +@read +@write +client|tracking").await;
+    run_command(&admin, "ACL SETUSER app on >secret ~* +@read +@write +client|tracking").await;
     (node, admin, proxy)
 }
 
-async fn run(client: &Client, line: &str) {
+async fn run_command(client: &Client, line: &str) {
     let mut words = line.split(' ');
     let cmd = Cmd::new(words.next().unwrap_or_default()).args(words);
     client.cmd(cmd).await.unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -38,27 +38,29 @@ async fn run(client: &Client, line: &str) {
 
 /// Creates a cache that stands for one process. Its timeouts are long, so that a busy machine is not mistaken for a
 /// failed node.
-async fn process(client: ClientBuilder) -> Cache {
-    Cache::builder().read_timeout(PATIENCE).build(client.deadline(PATIENCE).build().await.expect("the node replies"))
+async fn cache_with_own_client(client: ClientBuilder) -> Cache {
+    Cache::builder()
+        .read_timeout(TEST_TIMEOUT)
+        .build(client.deadline(TEST_TIMEOUT).build().await.expect("the node replies"))
 }
 
 /// The value of each load is its number, beginning with 1.
-pub(crate) fn counting(table: TableBuilder<u64>) -> Table<u64, u64> {
+pub(crate) fn with_counting_loader(table: TableBuilder<u64>) -> Table<u64, u64> {
     let loads = AtomicU64::new(1);
     table.loader(move |_| std::future::ready(Ok(loads.fetch_add(1, SeqCst))))
 }
 
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let (began, mut looks) = (Instant::now(), tokio::time::interval(Duration::from_millis(2)));
     while !holds().await {
-        assert!(began.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(began.elapsed() < TEST_TIMEOUT, "waited in vain until {what}");
         looks.tick().await;
     }
 }
 
 /// Waits until the key 7 has this value in local memory.
-pub(crate) async fn until_local(table: &Table<u64, u64>, value: u64) {
-    until("the value is in local memory", async || {
+pub(crate) async fn wait_for_local_hit(table: &Table<u64, u64>, value: u64) {
+    wait_until("the value is in local memory", async || {
         let before = table.metrics().counts.local_hits;
         table.get(&7).await.unwrap() == value && table.metrics().counts.local_hits > before
     })
@@ -67,9 +69,9 @@ pub(crate) async fn until_local(table: &Table<u64, u64>, value: u64) {
 
 #[tokio::test]
 async fn a_thousand_tasks_of_two_processes_make_one_load() {
-    let (node, admin, proxy) = start().await;
-    let tables =
-        [process(node.builder()).await, process(proxy.builder()).await].map(|cache| counting(cache.table("user", TTL)));
+    let (node, admin, proxy) = start_node_with_proxy().await;
+    let tables = [cache_with_own_client(node.client_builder()).await, cache_with_own_client(proxy.builder()).await]
+        .map(|cache| with_counting_loader(cache.table("user", TTL)));
     let calls = tables.iter().cycle().take(1000).cloned().map(|users| async move { users.get(&7).await.unwrap() });
     assert_eq!(JoinSet::from_iter(calls).join_all().await, [1; 1000]);
     assert_eq!(tables.iter().map(|users| users.metrics().counts.loads).sum::<u64>(), 1);
@@ -79,13 +81,13 @@ async fn a_thousand_tasks_of_two_processes_make_one_load() {
 
 #[tokio::test]
 async fn versions_of_a_service_share_a_key_and_its_invalidations() {
-    let (node, admin, _) = start().await;
-    run(&admin, "SET user:7 nonsense").await;
-    let old = counting(process(node.builder()).await.table("user", TTL));
-    let new = counting(process(node.builder()).await.table("user", TTL).version(1));
+    let (node, admin, _) = start_node_with_proxy().await;
+    run_command(&admin, "SET user:7 nonsense").await;
+    let old = with_counting_loader(cache_with_own_client(node.client_builder()).await.table("user", TTL));
+    let new = with_counting_loader(cache_with_own_client(node.client_builder()).await.table("user", TTL).version(1));
     // This table has another value type, but its author forgot to change the version.
     let text: Table<u64, String> =
-        process(node.builder()).await.table("user", TTL).loader(|_| async { Ok("Ada".into()) });
+        cache_with_own_client(node.client_builder()).await.table("user", TTL).loader(|_| async { Ok("Ada".into()) });
     for (loads, writer) in [(1, &old), (2, &new), (3, &old)] {
         for _ in 0..30 {
             assert_eq!((old.get(&7).await.unwrap(), new.get(&7).await.unwrap()), (loads, loads));
@@ -98,10 +100,13 @@ async fn versions_of_a_service_share_a_key_and_its_invalidations() {
 #[tokio::test]
 async fn origin_gets_one_load_a_second_for_a_key_that_cannot_be_stored() {
     for fault in ["ACL SETUSER app -fill", "ACL SETUSER app -fetch", "ACL DELUSER app", "a dead node"] {
-        let (node, admin, proxy) = start().await;
-        let (users, keys) = (counting(process(proxy.builder()).await.table("user", TTL)), Vec::from_iter(0..50));
+        let (node, admin, proxy) = start_node_with_proxy().await;
+        let (users, keys) = (
+            with_counting_loader(cache_with_own_client(proxy.builder()).await.table("user", TTL)),
+            Vec::from_iter(0..50),
+        );
         if fault.starts_with("ACL") {
-            run(&admin, fault).await
+            run_command(&admin, fault).await
         } else {
             node.stop()
         }
@@ -118,50 +123,57 @@ async fn origin_gets_one_load_a_second_for_a_key_that_cannot_be_stored() {
 
 #[tokio::test]
 async fn silent_node_costs_one_deadline_and_is_used_again_when_it_replies() {
-    let (_node, _, proxy) = start().await;
+    let (_node, _, proxy) = start_node_with_proxy().await;
     let client = proxy.builder().silence_max(Duration::from_secs(2)).build().await.unwrap();
-    let users = counting(Cache::builder().read_timeout(Duration::from_secs(2)).build(client).table("user", TTL));
+    let users =
+        with_counting_loader(Cache::builder().read_timeout(Duration::from_secs(2)).build(client).table("user", TTL));
     assert_eq!(users.get(&7).await.unwrap(), 1);
-    proxy.set(|_| Fate::Delay(Duration::from_secs(4)));
+    proxy.set_traffic_rule(|_| ProxyAction::Delay(Duration::from_secs(4)));
     let (hurried, began) = (users.with_deadline(Duration::from_millis(200)), Instant::now());
     assert!(hurried.get(&7).await.is_err() && hurried.invalidate(&8).await.is_err());
     assert!(began.elapsed() < Duration::from_secs(2));
-    until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value > 1)).await;
-    proxy.set(|_| Fate::Pass);
-    until("the node is used again", async || users.get(&7).await.unwrap() == 1).await;
+    wait_until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value > 1)).await;
+    proxy.set_traffic_rule(|_| ProxyAction::Pass);
+    wait_until("the node is used again", async || users.get(&7).await.unwrap() == 1).await;
 }
 
 #[tokio::test]
 async fn failed_invalidation_is_repeated() {
-    let (node, _, proxy) = start().await;
+    let (node, _, proxy) = start_node_with_proxy().await;
     let [reader, writer] =
-        [process(node.builder()).await, process(proxy.builder()).await].map(|cache| counting(cache.table("user", TTL)));
+        [cache_with_own_client(node.client_builder()).await, cache_with_own_client(proxy.builder()).await]
+            .map(|cache| with_counting_loader(cache.table("user", TTL)));
     reader.get(&7).await.unwrap();
-    proxy.set(|_| Fate::Cut);
+    proxy.set_traffic_rule(|_| ProxyAction::Cut);
     assert!(writer.invalidate(&7).await.is_err());
-    proxy.set(|_| Fate::Pass);
-    until("the key is deleted", async || reader.get(&7).await.unwrap() == 2).await;
+    proxy.set_traffic_rule(|_| ProxyAction::Pass);
+    wait_until("the key is deleted", async || reader.get(&7).await.unwrap() == 2).await;
 }
 
 #[tokio::test]
 async fn invalidation_is_repeated_after_an_earlier_one_that_was_late() {
-    let (node, _, proxy) = start().await;
-    let (reader, writer) = (counting(process(node.builder()).await.table("page", TTL)), process(proxy.builder()).await);
-    let [names, pages] =
-        ["name", "page"].map(|name| counting(writer.table(name, TTL)).with_deadline(Duration::from_millis(50)));
-    proxy.set(|bytes| if bytes.contains("name:7") { Fate::Cut } else { Fate::Pass });
+    let (node, _, proxy) = start_node_with_proxy().await;
+    let (reader, writer) = (
+        with_counting_loader(cache_with_own_client(node.client_builder()).await.table("page", TTL)),
+        cache_with_own_client(proxy.builder()).await,
+    );
+    let [names, pages] = ["name", "page"]
+        .map(|name| with_counting_loader(writer.table(name, TTL)).with_deadline(Duration::from_millis(50)));
+    proxy.set_traffic_rule(|bytes| if bytes.contains("name:7") { ProxyAction::Cut } else { ProxyAction::Pass });
     assert!(names.invalidate(&7).await.is_err());
-    let _ = pages.with_deadline(PATIENCE).invalidate(&7).await;
+    let _ = pages.with_deadline(TEST_TIMEOUT).invalidate(&7).await;
     let made_from_old_name = reader.get(&7).await.unwrap();
-    proxy.set(|_| Fate::Pass);
-    until("the page is deleted again", async || reader.get(&7).await.unwrap() > made_from_old_name).await;
+    proxy.set_traffic_rule(|_| ProxyAction::Pass);
+    wait_until("the page is deleted again", async || reader.get(&7).await.unwrap() > made_from_old_name).await;
 }
 
 #[tokio::test]
 async fn processes_do_not_queue_for_a_value_that_is_not_stored() {
-    let (node, admin, _) = start().await;
-    let users = counting(process(node.builder()).await.table("user", TTL).ttl_of(|_| Duration::ZERO));
-    until("the others are told", async || {
+    let (node, admin, _) = start_node_with_proxy().await;
+    let users = with_counting_loader(
+        cache_with_own_client(node.client_builder()).await.table("user", TTL).ttl_of(|_| Duration::ZERO),
+    );
+    wait_until("the others are told", async || {
         users.get(&7).await.unwrap();
         let fetch = admin.query::<(Option<String>, Option<String>, u32)>(Cmd::new("FETCH").arg("user:7"));
         matches!(fetch.await.unwrap(), (None, None, 1..))
@@ -172,21 +184,21 @@ async fn processes_do_not_queue_for_a_value_that_is_not_stored() {
 
 #[tokio::test]
 async fn local_memory_follows_the_node() {
-    let (_node, admin, proxy) = start().await;
-    let users = counting(process(proxy.builder()).await.table("user", TTL).local(100));
+    let (_node, admin, proxy) = start_node_with_proxy().await;
+    let users = with_counting_loader(cache_with_own_client(proxy.builder()).await.table("user", TTL).local(100));
     for (value, change) in (1..).zip(["DEL user:7", "FLUSHALL", "PEXPIRE user:7 50", "INVALIDATE user:"]) {
-        until_local(&users, value).await;
-        run(&admin, change).await;
+        wait_for_local_hit(&users, value).await;
+        run_command(&admin, change).await;
     }
-    until_local(&users, 5).await;
-    proxy.set(|bytes| if bytes.contains("invalidate") { Fate::Cut } else { Fate::Pass });
-    run(&admin, "DEL user:7").await;
-    until("the lost report is noticed", async || users.get(&7).await.unwrap() == 6).await;
-    proxy.set(|_| Fate::Pass);
-    until_local(&users, 6).await;
-    proxy.set(|_| Fate::Delay(2 * PATIENCE));
+    wait_for_local_hit(&users, 5).await;
+    proxy.set_traffic_rule(|bytes| if bytes.contains("invalidate") { ProxyAction::Cut } else { ProxyAction::Pass });
+    run_command(&admin, "DEL user:7").await;
+    wait_until("the lost report is noticed", async || users.get(&7).await.unwrap() == 6).await;
+    proxy.set_traffic_rule(|_| ProxyAction::Pass);
+    wait_for_local_hit(&users, 6).await;
+    proxy.set_traffic_rule(|_| ProxyAction::Delay(2 * TEST_TIMEOUT));
     let (hurried, silent_since) = (users.with_deadline(Duration::ZERO), Instant::now());
-    until("the silence is noticed", async || {
+    wait_until("the silence is noticed", async || {
         let (silence, is_local) = (silent_since.elapsed(), hurried.get(&7).await.is_ok());
         assert!(!is_local || silence <= Duration::from_secs(1));
         !is_local
@@ -196,14 +208,15 @@ async fn local_memory_follows_the_node() {
 
 #[tokio::test]
 async fn user_who_may_only_read_and_write_has_a_cache() {
-    let (_node, admin, proxy) = start().await;
-    run(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
+    let (_node, admin, proxy) = start_node_with_proxy().await;
+    run_command(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
     // Another client has a lease. A GET that waited for it would stall the shared connection.
-    run(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
-    run(&admin, "GET app:user:7").await;
+    run_command(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
+    run_command(&admin, "GET app:user:7").await;
     for client in [proxy.builder().build().await.unwrap(), proxy.builder().build_lazy().unwrap()] {
-        let users =
-            counting(Cache::builder().prefix("app:").read_timeout(PATIENCE).build(client).table("user", TTL).local(10));
+        let users = with_counting_loader(
+            Cache::builder().prefix("app:").read_timeout(TEST_TIMEOUT).build(client).table("user", TTL).local(10),
+        );
         assert_eq!([users.get(&7).await.unwrap(), users.get(&7).await.unwrap()], [1, 1]);
         assert_eq!((users.metrics().counts.unstored, users.metrics().counts.read_failures), (0, 0));
     }
@@ -211,35 +224,35 @@ async fn user_who_may_only_read_and_write_has_a_cache() {
 
 #[tokio::test]
 async fn value_that_a_rule_finds_due_is_refreshed_in_the_background() {
-    let (node, admin, _) = start().await;
-    run(&admin, "SHIELD SET user: EARLY 100s JITTER 0").await;
-    let users = counting(process(node.builder()).await.table("user", TTL));
+    let (node, admin, _) = start_node_with_proxy().await;
+    run_command(&admin, "SHIELD SET user: EARLY 100s JITTER 0").await;
+    let users = with_counting_loader(cache_with_own_client(node.client_builder()).await.table("user", TTL));
     users.get(&7).await.unwrap();
-    run(&admin, "EXPIRE user:7 90").await;
+    run_command(&admin, "EXPIRE user:7 90").await;
     assert_eq!(users.get(&7).await.unwrap(), 1);
-    until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
+    wait_until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
 }
 
 #[tokio::test]
 async fn value_that_was_loaded_within_lag_is_loaded_again() {
-    let (node, admin, _) = start().await;
-    run(&admin, "SHIELD SET user: LAG 3s").await;
-    let users = counting(process(node.builder()).await.table("user", TTL));
-    run(&admin, "DEL user:7").await;
+    let (node, admin, _) = start_node_with_proxy().await;
+    run_command(&admin, "SHIELD SET user: LAG 3s").await;
+    let users = with_counting_loader(cache_with_own_client(node.client_builder()).await.table("user", TTL));
+    run_command(&admin, "DEL user:7").await;
     assert_eq!(users.get(&7).await.unwrap(), 1);
-    until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
+    wait_until("it is renewed", async || users.get(&7).await.unwrap() == 2).await;
 }
 
 #[test]
 fn table_outlives_the_runtime_of_its_first_call() {
     let node = TestNode::start();
-    let cache = Cache::builder().read_timeout(PATIENCE).build(node.builder().build_lazy().unwrap());
-    let users = counting(cache.table("user", TTL).local(10));
+    let cache = Cache::builder().read_timeout(TEST_TIMEOUT).build(node.client_builder().build_lazy().unwrap());
+    let users = with_counting_loader(cache.table("user", TTL).local(10));
     for value in 1..=3 {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-            run(&node.client().await, "DEL user:7").await;
+            run_command(&node.client().await, "DEL user:7").await;
             assert_eq!(users.get(&7).await.unwrap(), value);
-            until_local(&users, value).await;
+            wait_for_local_hit(&users, value).await;
         });
     }
 }

@@ -13,7 +13,7 @@ use tokio::{
 
 /// The proxy's treatment of a piece of a request or a reply.
 #[derive(Clone, Copy)]
-pub(super) enum Fate {
+pub(super) enum ProxyAction {
     Pass,
     Delay(Duration),
     Cut,
@@ -21,20 +21,23 @@ pub(super) enum Fate {
     Late(Duration),
 }
 
-type Judge = Arc<Mutex<Box<dyn FnMut(&str) -> Fate + Send>>>;
+type TrafficRule = Arc<Mutex<Box<dyn FnMut(&str) -> ProxyAction + Send>>>;
 
 pub(super) struct Proxy {
     address: String,
     pub(super) target: Arc<Mutex<String>>,
-    judge: Judge,
+    judge: TrafficRule,
 }
 
 impl Proxy {
     pub(super) async fn start(target: String) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it listens").to_string();
-        let proxy =
-            Self { address, target: Arc::new(target.into()), judge: Arc::new(Mutex::new(Box::new(|_| Fate::Pass))) };
+        let proxy = Self {
+            address,
+            target: Arc::new(target.into()),
+            judge: Arc::new(Mutex::new(Box::new(|_| ProxyAction::Pass))),
+        };
         let (target, judge, mut connections) = (proxy.target.clone(), proxy.judge.clone(), JoinSet::new());
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -44,7 +47,7 @@ impl Proxy {
         proxy
     }
 
-    pub(super) fn set(&self, judge: impl FnMut(&str) -> Fate + Send + 'static) {
+    pub(super) fn set_traffic_rule(&self, judge: impl FnMut(&str) -> ProxyAction + Send + 'static) {
         *self.judge.lock() = Box::new(judge);
     }
 
@@ -54,7 +57,7 @@ impl Proxy {
     }
 }
 
-async fn relay(mut client: TcpStream, target: String, judge: Judge) -> std::io::Result<()> {
+async fn relay(mut client: TcpStream, target: String, judge: TrafficRule) -> std::io::Result<()> {
     let (mut node, mut request, mut reply) = (TcpStream::connect(target).await?, [0; 4096], [0; 4096]);
     client.set_nodelay(true).and(node.set_nodelay(true))?;
     loop {
@@ -62,12 +65,12 @@ async fn relay(mut client: TcpStream, target: String, judge: Judge) -> std::io::
             len = client.read(&mut request) => (&request[..len?], &mut client, &mut node),
             len = node.read(&mut reply) => (&reply[..len?], &mut node, &mut client),
         };
-        let fate = if bytes.is_empty() { Fate::Cut } else { judge.lock()(&String::from_utf8_lossy(bytes)) };
+        let fate = if bytes.is_empty() { ProxyAction::Cut } else { judge.lock()(&String::from_utf8_lossy(bytes)) };
         match fate {
-            Fate::Pass => {}
-            Fate::Delay(delay) => sleep(delay).await,
-            Fate::Cut => return Ok(()),
-            Fate::Late(delay) => {
+            ProxyAction::Pass => {}
+            ProxyAction::Delay(delay) => sleep(delay).await,
+            ProxyAction::Cut => return Ok(()),
+            ProxyAction::Late(delay) => {
                 from.shutdown().await?;
                 sleep(delay).await;
             }

@@ -19,7 +19,7 @@ const PROCESSES: u16 = 4;
 const TASKS: usize = 6;
 const DURATION: Duration = Duration::from_secs(4);
 /// How long local memory may lag behind the invalidations of other processes.
-const STALENESS: Duration = Duration::from_secs(1);
+const LOCAL_STALENESS_MAX: Duration = Duration::from_secs(1);
 
 struct Invalidation {
     version: u64,
@@ -27,31 +27,31 @@ struct Invalidation {
     returned: Instant,
 }
 
-struct World {
+struct SharedTestState {
     rng: Mutex<Rng>,
     rows: [AtomicU64; KEYS],
     invalidations: [Mutex<Vec<Invalidation>>; KEYS],
     cuts: AtomicU64,
 }
 
-impl World {
-    fn below(&self, end: usize) -> usize {
+impl SharedTestState {
+    fn random_below(&self, end: usize) -> usize {
         self.rng.lock().usize(..end)
     }
 
-    fn delay(&self, ms_max: usize) -> Duration {
-        Duration::from_millis(self.below(ms_max) as u64)
+    fn random_delay(&self, ms_max: usize) -> Duration {
+        Duration::from_millis(self.random_below(ms_max) as u64)
     }
 
-    fn fate(&self, bytes: &str) -> Fate {
+    fn random_proxy_action(&self, bytes: &str) -> ProxyAction {
         // Never disturb a login: its failure would count as an outage, in which each process serves its own values.
         let is_login = ["HELLO", "proto", "NOPERM"].iter().any(|word| bytes.contains(word));
-        let fate = match self.below(200) {
-            _ if is_login => return Fate::Pass,
-            0 => Fate::Cut,
-            1 => Fate::Late(self.delay(200)),
-            2..20 => return Fate::Delay(self.delay(30)),
-            _ => return Fate::Pass,
+        let fate = match self.random_below(200) {
+            _ if is_login => return ProxyAction::Pass,
+            0 => ProxyAction::Cut,
+            1 => ProxyAction::Late(self.random_delay(200)),
+            2..20 => return ProxyAction::Delay(self.random_delay(30)),
+            _ => return ProxyAction::Pass,
         };
         self.cuts.fetch_add(1, SeqCst);
         fate
@@ -61,19 +61,21 @@ impl World {
 #[derive(Clone)]
 struct Process {
     number: u16,
-    world: Arc<World>,
+    world: Arc<SharedTestState>,
     rows: Table<usize, Option<u64>>,
     pages: Table<usize, Option<u64>>,
     has_local_rows: bool,
 }
 
 impl Process {
-    fn new(number: u16, cache: &Cache, world: Arc<World>) -> Self {
+    fn new(number: u16, cache: &Cache, world: Arc<SharedTestState>) -> Self {
         let (origin, version, has_local_rows) = (world.clone(), number % VERSIONS, number >= PROCESSES / 2);
         let rows = cache.table("row", TTL).version(version).local(if has_local_rows { 100 } else { 0 });
         let rows: Table<_, _> = rows.batch_loader(move |keys: Vec<usize>| {
-            let (found, delay) =
-                (Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst)))), origin.delay(80));
+            let (found, delay) = (
+                Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst)))),
+                origin.random_delay(80),
+            );
             async move {
                 sleep(delay).await;
                 Ok(found)
@@ -87,7 +89,7 @@ impl Process {
         Self { number, world, rows, pages, has_local_rows }
     }
 
-    async fn change(&self, key: usize) {
+    async fn update_and_invalidate(&self, key: usize) {
         let version = self.world.rows[key].fetch_add(1, SeqCst) + 1;
         self.rows.invalidate(&key).await.expect("a lost connection is replaced");
         self.pages.invalidate(&key).await.expect("a lost connection is replaced");
@@ -98,14 +100,15 @@ impl Process {
         });
     }
 
-    async fn read(&self) {
+    async fn read_and_check_freshness(&self) {
         let world = &self.world;
         let (table, is_local) =
-            if world.below(2) == 0 { (&self.rows, self.has_local_rows) } else { (&self.pages, false) };
-        let (keys, began) = (Vec::from_iter((0..=world.below(2)).map(|_| world.below(KEYS))), Instant::now());
-        let versions = match world.below(4) {
-            0 => timeout(world.delay(40), table.get_many(&keys)).await.unwrap_or(Ok(Vec::new())),
-            1 => match table.with_deadline(world.delay(40)).get_many(&keys).await {
+            if world.random_below(2) == 0 { (&self.rows, self.has_local_rows) } else { (&self.pages, false) };
+        let (keys, began) =
+            (Vec::from_iter((0..=world.random_below(2)).map(|_| world.random_below(KEYS))), Instant::now());
+        let versions = match world.random_below(4) {
+            0 => timeout(world.random_delay(40), table.get_many(&keys)).await.unwrap_or(Ok(Vec::new())),
+            1 => match table.with_deadline(world.random_delay(40)).get_many(&keys).await {
                 Err(TableError::TimedOut(_)) => return,
                 versions => versions,
             },
@@ -113,7 +116,7 @@ impl Process {
         };
         for (key, version) in keys.into_iter().zip(versions.expect("a patient caller gets its values")) {
             for change in world.invalidations[key].lock().iter().filter(|change| Some(change.version) > version) {
-                let lag = if is_local && change.process != self.number { STALENESS } else { Duration::ZERO };
+                let lag = if is_local && change.process != self.number { LOCAL_STALENESS_MAX } else { Duration::ZERO };
                 assert!(
                     began <= change.returned + lag,
                     "{table:?} {key}: {version:?} after the invalidation of {}",
@@ -123,10 +126,14 @@ impl Process {
         }
     }
 
-    async fn work(self, until: Instant) {
+    async fn run_random_operations(self, until: Instant) {
         while Instant::now() < until {
-            sleep(self.world.delay(20)).await;
-            if self.world.below(40) == 0 { self.change(self.world.below(KEYS)).await } else { self.read().await }
+            sleep(self.world.random_delay(20)).await;
+            if self.world.random_below(40) == 0 {
+                self.update_and_invalidate(self.world.random_below(KEYS)).await
+            } else {
+                self.read_and_check_freshness().await
+            }
         }
     }
 }
@@ -137,11 +144,11 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
     let first = variable("TEST_SEED").unwrap_or_else(|| fastrand::u32(..).into());
     for seed in first..first + variable("TEST_SEEDS").unwrap_or(2) {
         eprintln!("TEST_SEED={seed}");
-        let (_node, admin, proxy) = start().await;
+        let (_node, admin, proxy) = start_node_with_proxy().await;
         if seed % 2 == 0 {
-            run(&admin, "SHIELD SET row:").await;
+            run_command(&admin, "SHIELD SET row:").await;
         }
-        let world = Arc::new(World {
+        let world = Arc::new(SharedTestState {
             rng: Rng::with_seed(seed).into(),
             rows: Default::default(),
             invalidations: Default::default(),
@@ -149,13 +156,17 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         });
         let mut processes = Vec::new();
         for number in 0..PROCESSES {
-            let client = proxy.builder().deadline(PATIENCE).connect_timeout(PATIENCE).build().await.unwrap();
-            let cache = Cache::builder().read_timeout(PATIENCE).loads_max(1 + world.below(4)).build(client);
+            let client = proxy.builder().deadline(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+            let cache = Cache::builder().read_timeout(TEST_TIMEOUT).loads_max(1 + world.random_below(4)).build(client);
             processes.push(Process::new(number, &cache, world.clone()));
         }
         let (judge, until) = (world.clone(), Instant::now() + DURATION);
-        proxy.set(move |bytes| judge.fate(bytes));
-        let tasks = processes.iter().cycle().take(processes.len() * TASKS).map(|process| process.clone().work(until));
+        proxy.set_traffic_rule(move |bytes| judge.random_proxy_action(bytes));
+        let tasks = processes
+            .iter()
+            .cycle()
+            .take(processes.len() * TASKS)
+            .map(|process| process.clone().run_random_operations(until));
         JoinSet::from_iter(tasks).join_all().await;
 
         let (changes, cuts) = (world.rows.iter().map(|row| row.load(SeqCst)).sum::<u64>(), world.cuts.load(SeqCst));

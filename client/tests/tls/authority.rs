@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rondache_server::{ClientCertificates, TlsSettings};
+use rondache_server::{ClientCertPolicy, TlsSettings};
 
 /// An authority that signs certificates.
 pub(crate) struct Authority {
@@ -26,7 +26,7 @@ impl Authority {
     }
 
     /// Writes a certificate for these names and its key to `dir`. Returns the TLS settings of a node that uses them.
-    pub(crate) fn certify(&self, names: &[&str], dir: &Path) -> TlsSettings {
+    pub(crate) fn issue_node_certificate(&self, names: &[&str], dir: &Path) -> TlsSettings {
         let params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>());
         let key = KeyPair::generate().expect("a key");
         let certificate = params.expect("names").signed_by(&key, &self.issuer).expect("a certificate");
@@ -38,7 +38,7 @@ impl Authority {
         TlsSettings {
             cert_file: write("node.crt", certificate.pem()),
             key_file: write("node.key", key.serialize_pem()),
-            client_certificates: ClientCertificates::Ignored,
+            client_certificates: ClientCertPolicy::Ignored,
             ..TlsSettings::default()
         }
     }

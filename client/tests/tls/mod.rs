@@ -14,19 +14,19 @@ use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
 
 /// A time limit that only a test that hangs exceeds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The operating system chooses this port, and with it all others.
+/// Port 0 lets the operating system choose the node's ports.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A node in this process with TLS, and the authority that has signed its certificate.
-struct Secured {
+struct TlsNode {
     node: RunningNode,
     authority: Authority,
     _files: TempDir,
 }
 
-impl Secured {
+impl TlsNode {
     fn start() -> Self {
         Self::start_with(&["127.0.0.1"], |_| {})
     }
@@ -34,23 +34,23 @@ impl Secured {
     /// Starts a node with a certificate for these names.
     fn start_with(names: &[&str], change: impl FnOnce(&mut Settings)) -> Self {
         let (authority, files) = (Authority::new(), tempfile::tempdir().expect("a directory"));
-        let tls = TlsSettings { listen: vec![ANY_PORT], ..authority.certify(names, files.path()) };
+        let tls = TlsSettings { listen: vec![ANY_PORT], ..authority.issue_node_certificate(names, files.path()) };
         let mut settings = Settings { listen: vec![ANY_PORT], tls, threads: 1, ..Settings::default() };
         change(&mut settings);
         Self { node: Node::start(settings).expect("a free port"), authority, _files: files }
     }
 
-    fn seed(&self) -> String {
+    fn seed_url(&self) -> String {
         format!("rediss://{}", self.node.tls_ports().main[0])
     }
 
     /// Closes all present connections.
-    fn cut(&self) {
+    fn close_client_connections(&self) {
         self.node.node().clients.all().iter().for_each(|client| client.mailbox.close(CloseReason::Killed));
     }
 
     fn builder(&self) -> ClientBuilder {
-        Client::builder().seed(self.seed()).tls_authorities(self.authority.pem())
+        Client::builder().seed(self.seed_url()).tls_authorities(self.authority.pem())
     }
 
     async fn client(&self) -> Client {
@@ -58,14 +58,14 @@ impl Secured {
     }
 }
 
-impl Drop for Secured {
+impl Drop for TlsNode {
     fn drop(&mut self) {
         self.node.shutdown();
     }
 }
 
 /// Returns the reason why the client cannot connect.
-async fn refusal(builder: ClientBuilder) -> LinkError {
+async fn connect_error(builder: ClientBuilder) -> LinkError {
     match builder.build().await {
         Err(ClientError::NotSent { reason, .. }) => reason,
         other => panic!("{other:?}"),
@@ -74,7 +74,7 @@ async fn refusal(builder: ClientBuilder) -> LinkError {
 
 #[tokio::test]
 async fn commands_travel_over_tls_alone_and_together() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     let client = secured.client().await;
     client.set("k", "v").await.expect("SET");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
@@ -95,7 +95,7 @@ async fn commands_travel_over_tls_alone_and_together() {
 
 #[tokio::test]
 async fn values_longer_than_many_tls_records_arrive_whole() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     let client = secured.client().await;
     let value: Vec<u8> = (0..3_000_001u32).map(|at| (at % 251) as u8).collect();
     client.set("long", value.as_slice()).await.expect("SET");
@@ -104,13 +104,13 @@ async fn values_longer_than_many_tls_records_arrive_whole() {
 
 #[tokio::test]
 async fn messages_and_blocking_commands_have_tls_too() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     let client = secured.client().await;
     let mut news = client.subscribe(["news"]).await.expect("SUBSCRIBE");
     assert_eq!(client.publish("news", "one").await.expect("PUBLISH"), 1);
     assert_eq!(&news.next_message().await.expect("open").payload[..], b"one");
     let waiter = client.clone();
-    let waiting = tokio::spawn(async move { waiter.blpop::<String>(["queue"], PATIENCE).await });
+    let waiting = tokio::spawn(async move { waiter.blpop::<String>(["queue"], TEST_TIMEOUT).await });
     client.rpush("queue", ["work"]).await.expect("RPUSH");
     let popped = waiting.await.expect("no panic").expect("BLPOP");
     assert_eq!(popped.map(|(_, value)| value).as_deref(), Some("work"));
@@ -118,53 +118,53 @@ async fn messages_and_blocking_commands_have_tls_too() {
 
 #[tokio::test]
 async fn local_memory_gets_reports_over_tls() {
-    let secured = Secured::start();
-    let cache = Cache::builder().read_timeout(PATIENCE).build(secured.client().await);
-    let users = crate::tables::counting(cache.table("user", 100 * PATIENCE).local(10));
-    crate::tables::until_local(&users, 1).await;
+    let secured = TlsNode::start();
+    let cache = Cache::builder().read_timeout(TEST_TIMEOUT).build(secured.client().await);
+    let users = crate::tables::with_counting_loader(cache.table("user", 100 * TEST_TIMEOUT).local(10));
+    crate::tables::wait_for_local_hit(&users, 1).await;
     secured.client().await.del("user:7").await.expect("DEL");
-    crate::tables::until_local(&users, 2).await;
+    crate::tables::wait_for_local_hit(&users, 2).await;
 }
 
 #[tokio::test]
 async fn a_connection_that_breaks_is_made_again_by_tls() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     let client = secured.client().await;
     for round in 0..3 {
         client.set("k", round).await.expect("SET");
-        secured.cut();
+        secured.close_client_connections();
         assert_eq!(client.get::<u32>("k").await.expect("an idempotent call outlives its connection"), round);
     }
 }
 
 #[tokio::test]
 async fn a_certificate_of_an_unknown_authority_is_refused_by_name() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     let stranger = Authority::new();
-    let reason = refusal(Client::builder().seed(secured.seed()).tls_authorities(stranger.pem())).await;
+    let reason = connect_error(Client::builder().seed(secured.seed_url()).tls_authorities(stranger.pem())).await;
     assert!(matches!(reason, LinkError::Certificate(_)), "{reason:?}");
     assert!(!reason.may_pass() && reason.to_string().contains("authorities"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_certificate_for_another_name_is_refused_by_name() {
-    let secured = Secured::start_with(&["cache.example"], |_| {});
-    let reason = refusal(secured.builder()).await;
+    let secured = TlsNode::start_with(&["cache.example"], |_| {});
+    let reason = connect_error(secured.builder()).await;
     assert!(matches!(reason, LinkError::Certificate(_)), "{reason:?}");
 }
 
 #[tokio::test]
 async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
     /// The type of a TLS record that contains a handshake message (RFC 8446, section 5.1).
-    const HANDSHAKE: u8 = 22;
-    const OUTSIDE: &str = "127.0.0.2";
-    let secured = Secured::start_with(&[OUTSIDE], |settings| {
-        settings.tls.listen = vec![format!("{OUTSIDE}:0").parse().expect("an address")];
+    const TLS_HANDSHAKE_RECORD: u8 = 22;
+    const ADVERTISED_HOST: &str = "127.0.0.2";
+    let secured = TlsNode::start_with(&[ADVERTISED_HOST], |settings| {
+        settings.tls.listen = vec![format!("{ADVERTISED_HOST}:0").parse().expect("an address")];
         settings.tls.redirect_listen = vec![ANY_PORT];
-        settings.cluster.advertise = OUTSIDE.to_owned();
+        settings.cluster.advertise = ADVERTISED_HOST.to_owned();
     });
     // At the address that the node announces for its redirect port, a listener without TLS is waiting.
-    let announced = (OUTSIDE, secured.node.tls_ports().redirect[0].port());
+    let announced = (ADVERTISED_HOST, secured.node.tls_ports().redirect[0].port());
     let plain = TcpListener::bind(announced).await.expect("a free port");
     let client = secured.client().await;
     let setting = client.set("k", "v");
@@ -172,24 +172,25 @@ async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
         let (mut stream, _) = plain.accept().await.expect("the client comes");
         stream.read_u8().await.expect("the client speaks first")
     };
-    let (set, first) = timeout(PATIENCE, async { tokio::join!(setting, hearing) }).await.expect("a client that speaks");
-    assert_eq!(first, HANDSHAKE);
+    let (set, first) =
+        timeout(TEST_TIMEOUT, async { tokio::join!(setting, hearing) }).await.expect("a client that speaks");
+    assert_eq!(first, TLS_HANDSHAKE_RECORD);
     set.expect("the main port answers for every key");
 }
 
 #[tokio::test]
 async fn a_port_without_tls_is_told_as_such() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     let plain = format!("rediss://{}", secured.node.addr());
-    let reason = refusal(Client::builder().seed(plain).tls_authorities(secured.authority.pem())).await;
+    let reason = connect_error(Client::builder().seed(plain).tls_authorities(secured.authority.pem())).await;
     assert!(matches!(reason, LinkError::Tls(_)), "{reason:?}");
 }
 
 #[tokio::test]
 async fn asking_for_tls_is_not_undone_by_the_form_of_a_seed() {
-    let secured = Secured::start();
+    let secured = TlsNode::start();
     for seed in [format!("redis://{}", secured.node.addr()), secured.node.addr().to_string()] {
-        let reason = refusal(Client::builder().tls_authorities(secured.authority.pem()).seed(&seed)).await;
+        let reason = connect_error(Client::builder().tls_authorities(secured.authority.pem()).seed(&seed)).await;
         assert!(matches!(reason, LinkError::Tls(_)), "spoke without TLS to {seed}: {reason:?}");
     }
 }

@@ -21,11 +21,11 @@ use fastrand::Rng;
 use rondache_test_kit::{
     lines,
     netns::Network,
-    process::{NodeProcess, wait_agreed},
+    process::{NodeProcess, wait_until_slot_tables_agree},
 };
 use tempfile::TempDir;
 
-use crate::workload::{self, KEYS, LEASE, Phase, Record, Stage, Workload};
+use crate::workload::{self, KEYS_PER_WORKLOAD, KeyHistory, LEASE, Phase, RoundContext, Workload};
 
 /// Three machines for the members, and one for a node that joins.
 pub(crate) const MACHINES: usize = 4;
@@ -33,14 +33,14 @@ const PORT: u16 = 6379;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mode {
+pub(crate) struct ConsistencyMode {
     pub(crate) write_acks: u8,
     pub(crate) policy: &'static str,
     pub(crate) read_from: &'static str,
     pub(crate) has_whole_databases: bool,
 }
 
-impl Mode {
+impl ConsistencyMode {
     pub(crate) const DEFAULT: Self =
         Self { write_acks: 0, policy: "available", read_from: "owner", has_whole_databases: false };
     pub(crate) const STRICT: Self = Self { write_acks: 1, policy: "majority", ..Self::DEFAULT };
@@ -74,7 +74,7 @@ pub(crate) enum Fault {
 impl Fault {
     /// All faults in a random order. The leave follows the join, so that all other faults hit a cluster of three
     /// members.
-    pub(crate) fn schedule(rng: &mut Rng) -> Vec<Self> {
+    pub(crate) fn random_order(rng: &mut Rng) -> Vec<Self> {
         use Fault::*;
         let mut groups = [&[Kill][..], &[Freeze], &[Partition], &[Clock], &[Join, Leave], &[Upgrade]];
         rng.shuffle(&mut groups);
@@ -88,7 +88,7 @@ impl Fault {
 
 /// The timeline of one fault.
 #[derive(Clone, Debug)]
-pub(crate) struct Event {
+pub(crate) struct FaultTimeline {
     pub(crate) fault: Fault,
     /// The machine that a kill, freeze, partition, step of the clock or leave concerns.
     pub(crate) victim: usize,
@@ -100,7 +100,7 @@ pub(crate) struct Event {
 }
 
 /// The resources that all clusters share.
-pub(crate) struct Site {
+pub(crate) struct TestEnvironment {
     pub(crate) network: Network,
     pub(crate) program: PathBuf,
     pub(crate) upgrade_to: PathBuf,
@@ -108,8 +108,8 @@ pub(crate) struct Site {
 }
 
 pub(crate) struct Cluster<'a> {
-    site: &'a Site,
-    mode: Mode,
+    site: &'a TestEnvironment,
+    mode: ConsistencyMode,
     /// The index of this cluster's first machine in the shared network.
     first_machine: usize,
     program: &'a Path,
@@ -122,14 +122,14 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    pub(crate) fn start(site: &'a Site, mode: Mode, first_machine: usize) -> io::Result<Self> {
+    pub(crate) fn start(site: &'a TestEnvironment, mode: ConsistencyMode, first_machine: usize) -> io::Result<Self> {
         let (program, clocks, began) = (site.program.as_path(), TempDir::new()?, Instant::now());
         let mut cluster =
             Self { site, mode, first_machine, program, nodes: Vec::new(), clocks, began, old_logs: BTreeMap::new() };
         for _ in 1..MACHINES {
-            cluster.add()?;
+            cluster.add_node()?;
         }
-        wait_agreed(&mut cluster.nodes);
+        wait_until_slot_tables_agree(&mut cluster.nodes);
         cluster.began = Instant::now();
         Ok(cluster)
     }
@@ -140,8 +140,8 @@ impl<'a> Cluster<'a> {
         self.old_logs.clone().into_iter().chain(running).collect()
     }
 
-    pub(crate) fn round(&mut self, fault: Fault, rng: &mut Rng) -> io::Result<(Event, Vec<Record>)> {
-        let stage = &Stage {
+    pub(crate) fn run_round(&mut self, fault: Fault, rng: &mut Rng) -> io::Result<(FaultTimeline, Vec<KeyHistory>)> {
+        let stage = &RoundContext {
             began: self.began,
             addrs: (0..MACHINES).map(|machine| self.addr(machine)).collect(),
             has_whole_databases: self.mode.has_whole_databases,
@@ -149,13 +149,15 @@ impl<'a> Cluster<'a> {
         };
         thread::scope(|scope| {
             let mut keys = Vec::new();
-            for (workload, number) in Workload::ALL.into_iter().flat_map(|one| (0..KEYS).map(move |at| (one, at))) {
+            for (workload, number) in
+                Workload::ALL.into_iter().flat_map(|one| (0..KEYS_PER_WORKLOAD).map(move |at| (one, at)))
+            {
                 let rng = rng.fork();
                 keys.push(scope.spawn(move || workload::run(stage, &fault.name(), workload, number, rng)));
             }
             let victim = rng.usize(..self.nodes.len());
             // Inject the fault in its own thread, so that the clients are stopped even if it panics.
-            let event = scope.spawn(move || self.direct(stage, fault, victim)).join();
+            let event = scope.spawn(move || self.inject_and_repair_fault(stage, fault, victim)).join();
             stage.enter(Phase::Over);
             let records = keys.into_iter().map(|key| key.join().expect("the last reads succeed")).collect();
             Ok((event.expect("the cluster recovers")?, records))
@@ -163,16 +165,16 @@ impl<'a> Cluster<'a> {
     }
 
     /// Causes a fault at one of the nodes, repairs it, and leads the clients through the phases.
-    fn direct(&mut self, stage: &Stage, fault: Fault, at: usize) -> io::Result<Event> {
+    fn inject_and_repair_fault(&mut self, stage: &RoundContext, fault: Fault, at: usize) -> io::Result<FaultTimeline> {
         let victim = self.machine_of(&self.nodes[at]);
         thread::sleep(SECOND);
         let start = self.began.elapsed();
         match fault {
             Fault::Kill => self.nodes[at].kill(),
             Fault::Freeze => self.nodes[at].freeze(),
-            Fault::Partition => self.with_others(victim, Network::part)?,
+            Fault::Partition => self.change_links_to_others(victim, Network::cut_link)?,
             Fault::Clock => self.step_clock(at, 3600)?,
-            Fault::Join => self.add()?,
+            Fault::Join => self.add_node()?,
             Fault::Leave => self.remove(at),
             Fault::Upgrade => self.upgrade(),
         }
@@ -188,23 +190,24 @@ impl<'a> Cluster<'a> {
         match fault {
             Fault::Kill => self.restart(at),
             Fault::Freeze => self.nodes[at].thaw(),
-            Fault::Partition => self.with_others(victim, Network::rejoin)?,
+            Fault::Partition => self.change_links_to_others(victim, Network::restore_link)?,
             Fault::Clock => self.step_clock(at, 0)?,
             Fault::Join | Fault::Leave | Fault::Upgrade => {}
         }
-        wait_agreed(&mut self.nodes);
+        wait_until_slot_tables_agree(&mut self.nodes);
         let calm = self.began.elapsed();
         thread::sleep(SECOND);
         stage.enter(Phase::Quiet);
         // The shield may need three leases to drop a stale value. The extra half second is for the last `DEL`.
         thread::sleep(3 * LEASE + SECOND / 2);
-        Ok(Event { fault, victim, onset, repair, calm })
+        Ok(FaultTimeline { fault, victim, onset, repair, calm })
     }
 
-    fn add(&mut self) -> io::Result<()> {
+    fn add_node(&mut self) -> io::Result<()> {
         let machine = self.nodes.len();
-        fs::write(self.clock(machine), "+0")?;
-        let mut node = NodeProcess::start_with(self.command(machine), self.addr(machine), &self.arguments(machine));
+        fs::write(self.clock_offset_file(machine), "+0")?;
+        let mut node =
+            NodeProcess::start_with(self.node_command(machine), self.addr(machine), &self.arguments(machine));
         node.wait_ready();
         self.nodes.push(node);
         Ok(())
@@ -224,7 +227,7 @@ impl<'a> Cluster<'a> {
 
     fn restart(&mut self, at: usize) {
         let machine = self.machine_of(&self.nodes[at]);
-        let (command, arguments) = (self.command(machine), self.arguments(machine));
+        let (command, arguments) = (self.node_command(machine), self.arguments(machine));
         self.nodes[at].start_again_with(command, &arguments);
     }
 
@@ -233,7 +236,7 @@ impl<'a> Cluster<'a> {
         for at in 0..self.nodes.len() {
             self.stop(at);
             self.restart(at);
-            wait_agreed(&mut self.nodes);
+            wait_until_slot_tables_agree(&mut self.nodes);
         }
     }
 
@@ -242,7 +245,7 @@ impl<'a> Cluster<'a> {
         // The node must never read a file that is half written.
         let next = self.clocks.path().join("next");
         fs::write(&next, format!("+{offset_s}"))?;
-        fs::rename(next, self.clock(self.machine_of(&self.nodes[at])))?;
+        fs::rename(next, self.clock_offset_file(self.machine_of(&self.nodes[at])))?;
         let mut connection = self.nodes[at].connect();
         self.nodes[at].wait_until("follows libfaketime", |_| {
             let (its_s, _): (u64, u64) = lines::call(&mut connection, "TIME");
@@ -251,21 +254,25 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    fn with_others(&self, victim: usize, change: fn(&Network, usize, usize) -> io::Result<()>) -> io::Result<()> {
+    fn change_links_to_others(
+        &self,
+        victim: usize,
+        change: fn(&Network, usize, usize) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut others = self.nodes.iter().map(|node| self.machine_of(node)).filter(|other| *other != victim);
         others.try_for_each(|other| change(&self.site.network, self.first_machine + victim, self.first_machine + other))
     }
 
-    fn command(&self, machine: usize) -> Command {
+    fn node_command(&self, machine: usize) -> Command {
         let mut command = self.site.network.command(self.first_machine + machine, Path::new("env"));
         command.arg(format!("LD_PRELOAD={}", self.site.libfaketime.display()));
-        command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", self.clock(machine).display()));
+        command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", self.clock_offset_file(machine).display()));
         command.args(["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]).arg(self.program);
         command
     }
 
     fn arguments(&self, machine: usize) -> Vec<String> {
-        let Mode { write_acks, policy, read_from, .. } = self.mode;
+        let ConsistencyMode { write_acks, policy, read_from, .. } = self.mode;
         let line = format!(
             "--write-acks {write_acks} --partition-policy {policy} --read-from {read_from} --threads 2 \
              --protected-mode no --cluster-secret only-for-the-consistency-report-{}",
@@ -289,7 +296,7 @@ impl<'a> Cluster<'a> {
         (0..MACHINES).find(|machine| self.addr(*machine) == node.addr()).expect("a node runs on a machine")
     }
 
-    fn clock(&self, machine: usize) -> PathBuf {
+    fn clock_offset_file(&self, machine: usize) -> PathBuf {
         self.clocks.path().join(machine.to_string())
     }
 }

@@ -6,11 +6,12 @@ use std::{
 };
 
 use rondache_protocol::resp::value::Value;
-use rondache_test_kit::{PATIENCE, wire};
+use rondache_test_kit::{TEST_TIMEOUT, wire};
 
 use crate::history::{Command, Outcome};
 
-const UNLOCK: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+const UNLOCK_SCRIPT: &str =
+    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 
 pub(crate) struct Connection {
     wire: wire::Wire,
@@ -20,8 +21,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn open(addr: SocketAddr, database: usize, is_tracking: bool) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&addr, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&addr, TEST_TIMEOUT)?;
+        stream.set_read_timeout(Some(TEST_TIMEOUT))?;
         let mut connection = Self { wire: wire::Wire::new(stream), cached: None };
         let tracking = if is_tracking { "ON" } else { "OFF" };
         for words in [&["HELLO", "3"][..], &["SELECT", &database.to_string()], &["CLIENT", "TRACKING", tracking]] {
@@ -33,7 +34,7 @@ impl Connection {
     }
 
     /// Applies the invalidations that have arrived. Returns whether the connection is still open.
-    pub(crate) fn poll(&mut self) -> bool {
+    pub(crate) fn poll_invalidations(&mut self) -> bool {
         self.wire.transport().set_nonblocking(true).is_ok()
             && self.reply().is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
             && self.wire.transport().set_nonblocking(false).is_ok()
@@ -50,7 +51,7 @@ impl Connection {
             Command::Push(job) => self.query(&["RPUSH", key, &job.to_string()]),
             Command::Pop => self.query(&["LPOP", key]),
             Command::Lock(token) => self.query(&[&["SET", key, &token.to_string(), "NX"], &ttl[..]].concat()),
-            Command::Unlock(token) => self.query(&["EVAL", UNLOCK, "1", key, &token.to_string()]),
+            Command::Unlock(token) => self.query(&["EVAL", UNLOCK_SCRIPT, "1", key, &token.to_string()]),
         }?;
         let text = wire::text_of(&reply);
         Ok(match reply {
@@ -63,7 +64,7 @@ impl Connection {
     }
 
     fn query(&mut self, words: &[&str]) -> io::Result<Value> {
-        self.wire.transport().write_all(&wire::request(words))?;
+        self.wire.transport().write_all(&wire::encode_request(words))?;
         self.reply()
     }
 

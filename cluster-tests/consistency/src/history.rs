@@ -53,7 +53,7 @@ impl Request {
     }
 
     /// Whether this write could have produced the value that `read` returned.
-    pub(crate) fn explains(&self, read: &Self) -> bool {
+    pub(crate) fn could_be_source_of(&self, read: &Self) -> bool {
         let value = match self.command {
             Command::Set(value) => Some(value),
             Command::Del => None,
@@ -65,9 +65,9 @@ impl Request {
 
 /// One key of a single server. A string is a list of one element.
 #[derive(Clone, Debug)]
-struct SingleServer;
+struct SingleServerModel;
 
-impl Model for SingleServer {
+impl Model for SingleServerModel {
     type State = VecDeque<u64>;
     type Op = (Command, Outcome);
     type Metadata = ();
@@ -95,13 +95,13 @@ impl Model for SingleServer {
 }
 
 /// Asks Porcupine whether a history is linearizable. `Unknown`: it did not finish in time.
-pub(crate) fn check(history: &[Request]) -> CheckResult {
+pub(crate) fn check_linearizable(history: &[Request]) -> CheckResult {
     let matters = |request: &&Request| match request.outcome {
         Outcome::Reply(_) => true,
         Outcome::Refused => false,
         Outcome::Unknown => request.command != Command::Get,
     };
-    let operation = |request: &Request| Operation::<SingleServer> {
+    let operation = |request: &Request| Operation::<SingleServerModel> {
         client_id: None,
         call_time: request.sent.as_nanos() as i64,
         // A request that never ends can be put after all others, which is the same as not executing it.

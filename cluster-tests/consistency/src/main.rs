@@ -32,14 +32,14 @@ use fastrand::Rng;
 use rondache_test_kit::{netns::Network, process::binary};
 
 use crate::{
-    cluster::{Cluster, Fault, MACHINES, Mode, Site},
-    report::Round,
+    cluster::{Cluster, ConsistencyMode, Fault, MACHINES, TestEnvironment},
+    report::RoundResult,
 };
 
 /// The number of clusters that run at the same time.
-const AT_ONCE: usize = 3;
+const CONCURRENT_CLUSTERS: usize = 3;
 /// The page's results begin after this line.
-const MARKER: &str = "<!-- The program writes the rest of this page. -->\n";
+const RESULTS_MARKER: &str = "<!-- The program writes the rest of this page. -->\n";
 
 /// Checks what each mode loses in each fault. Needs root, `ip` and libfaketime.
 #[derive(Parser)]
@@ -66,19 +66,28 @@ struct Options {
 
 fn main() -> io::Result<ExitCode> {
     let (options, began) = (Options::parse(), Instant::now());
-    let page = existing(options.docs.join("consistency.md"))?;
-    let program = existing(options.program.unwrap_or_else(binary))?;
-    let upgrade_to = existing(options.upgrade_to.unwrap_or_else(|| program.clone()))?;
-    let libfaketime = existing(options.libfaketime.into())?;
-    let site = &Site { network: Network::new(Mode::ALL.len() * MACHINES)?, program, upgrade_to, libfaketime };
+    let page = canonical_path(options.docs.join("consistency.md"))?;
+    let program = canonical_path(options.program.unwrap_or_else(binary))?;
+    let upgrade_to = canonical_path(options.upgrade_to.unwrap_or_else(|| program.clone()))?;
+    let libfaketime = canonical_path(options.libfaketime.into())?;
+    let site = &TestEnvironment {
+        network: Network::new(ConsistencyMode::ALL.len() * MACHINES)?,
+        program,
+        upgrade_to,
+        libfaketime,
+    };
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
-    eprintln!("seed {seed}: {:?} in {} modes", Fault::schedule(&mut Rng::with_seed(seed)), Mode::ALL.len());
+    eprintln!(
+        "seed {seed}: {:?} in {} modes",
+        Fault::random_order(&mut Rng::with_seed(seed)),
+        ConsistencyMode::ALL.len()
+    );
 
     let (mut modes, evidence) = (Vec::new(), &options.evidence);
-    for first in (0..Mode::ALL.len()).step_by(AT_ONCE) {
+    for first in (0..ConsistencyMode::ALL.len()).step_by(CONCURRENT_CLUSTERS) {
         thread::scope(|scope| {
-            let numbers = (first..Mode::ALL.len()).take(AT_ONCE);
-            let runs: Vec<_> = numbers.map(|at| scope.spawn(move || run(site, at, seed, evidence))).collect();
+            let numbers = (first..ConsistencyMode::ALL.len()).take(CONCURRENT_CLUSTERS);
+            let runs: Vec<_> = numbers.map(|at| scope.spawn(move || run_mode(site, at, seed, evidence))).collect();
             modes.extend(runs.into_iter().map(|run| run.join().expect("the run ends")));
         });
     }
@@ -95,32 +104,33 @@ fn main() -> io::Result<ExitCode> {
         delays.max().unwrap_or_default().as_millis(),
     );
     let old = fs::read_to_string(&page)?;
-    let (prose, _) = old.split_once(MARKER).ok_or_else(|| io::Error::other("the page has no place for results"))?;
+    let (prose, _) =
+        old.split_once(RESULTS_MARKER).ok_or_else(|| io::Error::other("the page has no place for results"))?;
     let picture = "![Latency, errors and anomalies of each mode over time](consistency/timeline.svg)";
-    fs::write(&page, format!("{prose}{MARKER}\n{summary}\n\n{picture}\n{}", report::tables(&modes)))?;
+    fs::write(&page, format!("{prose}{RESULTS_MARKER}\n{summary}\n\n{picture}\n{}", report::tables(&modes)))?;
     fs::create_dir_all(options.docs.join("consistency"))?;
     fs::write(options.docs.join("consistency/timeline.svg"), report::plot(&modes))?;
     eprintln!("{summary}\nThe report is {}. Histories and logs are in {}.", page.display(), evidence.display());
     Ok(if breaches == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn existing(path: PathBuf) -> io::Result<PathBuf> {
+fn canonical_path(path: PathBuf) -> io::Result<PathBuf> {
     path.canonicalize().map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }
 
 /// Runs all rounds of the mode with this number.
-fn run(site: &Site, number: usize, seed: u64, evidence: &Path) -> io::Result<Vec<Round>> {
-    let (mode, mut rng) = (Mode::ALL[number], Rng::with_seed(seed));
+fn run_mode(site: &TestEnvironment, number: usize, seed: u64, evidence: &Path) -> io::Result<Vec<RoundResult>> {
+    let (mode, mut rng) = (ConsistencyMode::ALL[number], Rng::with_seed(seed));
     let folder = evidence.join(mode.title().replace(", ", "-").replace(' ', "-"));
     fs::create_dir_all(&folder)?;
     let mut cluster = Cluster::start(site, mode, number * MACHINES)?;
     let mut rounds = Vec::new();
-    for fault in Fault::schedule(&mut rng) {
-        let (event, records) = cluster.round(fault, &mut rng)?;
-        let round = Round::judge(mode, event, records);
-        eprintln!("{:44} {}", mode.title(), round.row());
+    for fault in Fault::random_order(&mut rng) {
+        let (event, records) = cluster.run_round(fault, &mut rng)?;
+        let round = RoundResult::evaluate(mode, event, records);
+        eprintln!("{:44} {}", mode.title(), round.markdown_row());
         round.breaches.iter().for_each(|breach| eprintln!("  {breach}"));
-        fs::write(folder.join(format!("{}.txt", fault.name())), round.evidence())?;
+        fs::write(folder.join(format!("{}.txt", fault.name())), round.history_dump())?;
         for (machine, log) in cluster.logs() {
             fs::write(folder.join(format!("machine-{machine}.log")), log)?;
         }

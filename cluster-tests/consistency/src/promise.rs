@@ -5,16 +5,17 @@ use std::time::Duration;
 use porcupine_rs::CheckResult;
 
 use crate::{
-    cluster::{Event, Fault, Mode},
+    cluster::{ConsistencyMode, Fault, FaultTimeline},
     history::{self, Command, Outcome, Request},
     losses::{self, Loss},
-    workload::{LEASE, Record, Workload},
+    workload::{KeyHistory, LEASE, Workload},
 };
 
-/// The limit for "the last milliseconds" of row 1.
-const LAG_MAX: Duration = Duration::from_millis(200);
-/// The limit for the "2 s" of row 5, with a second for a busy machine.
-const REFUSAL_MAX: Duration = Duration::from_secs(3);
+/// With `write-acks 0`, writes acknowledged within this time before the owner fails may be lost (row 1).
+const REPLICATION_LAG_MAX: Duration = Duration::from_millis(200);
+/// A node without a quorum must refuse writes after this time: the documented 2 s (row 5), plus a second for a busy
+/// machine.
+const MINORITY_WRITE_WINDOW_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Promise {
@@ -27,7 +28,7 @@ pub(crate) enum Promise {
 }
 
 impl Promise {
-    pub(crate) fn of(mode: Mode, fault: Fault) -> Self {
+    pub(crate) fn of(mode: ConsistencyMode, fault: Fault) -> Self {
         match fault {
             Fault::Kill | Fault::Freeze if mode.write_acks == 0 => Self::LastMoment,
             Fault::Partition if mode.write_acks == 0 || mode.policy == "available" => Self::NoLie,
@@ -45,18 +46,18 @@ impl Promise {
 }
 
 /// Returns how a key breaks the promise of its mode, if it does.
-pub(crate) fn breach(mode: Mode, event: &Event, record: &Record) -> Option<&'static str> {
+pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: &KeyHistory) -> Option<&'static str> {
     let promise = Promise::of(mode, event.fault);
     let is_write_of_minority = |request: &Request| {
-        let is_late = request.sent > event.onset.end + REFUSAL_MAX && request.ended < event.repair;
+        let is_late = request.sent > event.onset.end + MINORITY_WRITE_WINDOW_MAX && request.ended < event.repair;
         request.machine == event.victim && request.command != Command::Get && request.is_acknowledged() && is_late
     };
     if event.fault == Fault::Partition && mode.policy == "majority" && record.history.iter().any(is_write_of_minority) {
         return Some("a node without a quorum acknowledged a write");
     }
-    // The death of an owner with `write-acks 0` is an exception to "no lie".
+    // If an owner dies with `write-acks 0`, its replica may keep an outdated value.
     let may_lie = promise == Promise::LastMoment && event.fault == Fault::Kill;
-    for (loss, time) in losses::of(record) {
+    for (loss, time) in losses::find_in(record) {
         match loss {
             Loss::UndoneWrite if !may_lie => return Some("an old value stays"),
             Loss::OldRead if !may_lie && time > event.calm && mode.read_from == "owner" => {
@@ -64,7 +65,7 @@ pub(crate) fn breach(mode: Mode, event: &Event, record: &Record) -> Option<&'sta
             }
             Loss::StaleCopy => return Some("a client-side cache was not invalidated"),
             Loss::StaleShielded
-                if promise != Promise::NoLie && event.fault != Fault::Clock && !is_slow_load(record) =>
+                if promise != Promise::NoLie && event.fault != Fault::Clock && !may_end_with_slow_load(record) =>
             {
                 return Some("an outdated value stays under a rule");
             }
@@ -76,7 +77,7 @@ pub(crate) fn breach(mode: Mode, event: &Event, record: &Record) -> Option<&'sta
     if record.workload.is_cache() || promise == Promise::NoLie || may_expire {
         return None;
     }
-    match history::check(&binding(mode, event, record)) {
+    match history::check_linearizable(&history_without_allowed_anomalies(mode, event, record)) {
         CheckResult::Ok => None,
         CheckResult::Illegal => Some("not linearizable"),
         CheckResult::Unknown => Some("undecided, because the checker timed out"),
@@ -84,22 +85,28 @@ pub(crate) fn breach(mode: Mode, event: &Event, record: &Record) -> Option<&'sta
 }
 
 /// Whether a cache's last value may come from a load that took longer than `LEASE`, from its `GET` to its `SET`.
-fn is_slow_load(Record { history, .. }: &Record) -> bool {
+fn may_end_with_slow_load(KeyHistory { history, .. }: &KeyHistory) -> bool {
     let Some(last) = history.last() else { return false };
-    history.iter().filter(|set| set.explains(last)).any(|set| {
+    history.iter().filter(|set| set.could_be_source_of(last)).any(|set| {
         let get = history.iter().rfind(|get| get.machine == set.machine && get.sent < set.sent);
         get.is_some_and(|get| set.ended - get.sent > LEASE)
     })
 }
 
 /// The part of the history that must be linearizable, after excusing the anomalies that the guarantees allow.
-fn binding(mode: Mode, event: &Event, record: &Record) -> Vec<Request> {
+fn history_without_allowed_anomalies(
+    mode: ConsistencyMode,
+    event: &FaultTimeline,
+    record: &KeyHistory,
+) -> Vec<Request> {
     let mut history = record.history.clone();
     let last = history.pop();
-    history.retain(|request| request.command != Command::Get || !may_be_wrong(mode, event, &record.history, request));
+    history.retain(|request| request.command != Command::Get || !is_read_exempt(mode, event, &record.history, request));
     if Promise::of(mode, event.fault) == Promise::LastMoment {
         let is_recent = |request: &&mut Request| {
-            request.is_acknowledged() && request.ended + LAG_MAX > event.onset.start && request.sent < event.onset.end
+            request.is_acknowledged()
+                && request.ended + REPLICATION_LAG_MAX > event.onset.start
+                && request.sent < event.onset.end
         };
         history.iter_mut().filter(is_recent).for_each(|request| request.outcome = Outcome::Unknown);
         // If a frozen node continues, the strings that its lost writes replaced are deleted.
@@ -112,13 +119,13 @@ fn binding(mode: Mode, event: &Event, record: &Record) -> Vec<Request> {
     history
 }
 
-fn may_be_wrong(mode: Mode, event: &Event, history: &[Request], read: &Request) -> bool {
+fn is_read_exempt(mode: ConsistencyMode, event: &FaultTimeline, history: &[Request], read: &Request) -> bool {
     let is_during_fault = read.ended > event.onset.start && read.sent < event.calm;
     // Until a partition heals, each side serves its own values.
     let is_cut_off = event.fault == Fault::Partition && read.machine == event.victim && is_during_fault;
     // A read may show a write that is not confirmed yet, and that a failover undoes.
     let is_unconfirmed = |write: &Request| {
-        write.explains(read) && (!write.is_acknowledged() || write.ended > read.sent.max(event.onset.start))
+        write.could_be_source_of(read) && (!write.is_acknowledged() || write.ended > read.sent.max(event.onset.start))
     };
     let may_be_undone = matches!(event.fault, Fault::Kill | Fault::Freeze | Fault::Partition)
         && read.sent < event.onset.end

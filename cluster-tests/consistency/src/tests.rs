@@ -5,7 +5,7 @@ use std::time::Duration;
 use porcupine_rs::CheckResult;
 
 use crate::{
-    cluster::{Event, Fault, Mode},
+    cluster::{ConsistencyMode, Fault, FaultTimeline},
     history::{
         self, Command,
         Command::*,
@@ -13,8 +13,8 @@ use crate::{
         Request,
     },
     losses::{self, Loss, Loss::*},
-    promise::breach,
-    workload::{Record, Workload},
+    promise::find_breach,
+    workload::{KeyHistory, Workload},
 };
 
 const NIL: Outcome = Outcome::Reply(None);
@@ -22,19 +22,19 @@ const ONE: Outcome = Outcome::Reply(Some(1));
 const TWO: Outcome = Outcome::Reply(Some(2));
 
 /// Request `n` is sent to machine 0 in second `n`, and takes a millisecond.
-fn record(workload: Workload, steps: &[(Command, Outcome)]) -> Record {
+fn record(workload: Workload, steps: &[(Command, Outcome)]) -> KeyHistory {
     let request = |(&(command, outcome), second)| {
         let sent = Duration::from_secs(second);
         Request { machine: 0, command, outcome, sent, ended: sent + Duration::from_millis(1) }
     };
     let history = steps.iter().zip(0..).map(request).collect();
-    Record { key: String::new(), workload, history, stale_copies: 0, delay: Duration::ZERO }
+    KeyHistory { key: String::new(), workload, history, stale_copies: 0, delay: Duration::ZERO }
 }
 
 /// A fault of machine 0 that lasts for a time.
-fn event(fault: Fault, from_ms: u64, to_ms: u64) -> Event {
+fn event(fault: Fault, from_ms: u64, to_ms: u64) -> FaultTimeline {
     let [from, to] = [from_ms, to_ms].map(Duration::from_millis);
-    Event { fault, victim: 0, onset: from..from, repair: to, calm: to }
+    FaultTimeline { fault, victim: 0, onset: from..from, repair: to, calm: to }
 }
 
 #[test]
@@ -52,9 +52,9 @@ fn each_anomaly_is_counted_and_is_not_linearizable() {
     ];
     for (workload, steps, expected) in cases {
         let record = record(workload, steps);
-        assert_eq!(losses::of(&record).iter().map(|(loss, _)| *loss).collect::<Vec<_>>(), expected);
-        assert_eq!(history::check(&record.history), CheckResult::Illegal, "{steps:?}");
-        assert!(breach(Mode::STRICT, &event(Fault::Kill, 500, 600), &record).is_some(), "{steps:?}");
+        assert_eq!(losses::find_in(&record).iter().map(|(loss, _)| *loss).collect::<Vec<_>>(), expected);
+        assert_eq!(history::check_linearizable(&record.history), CheckResult::Illegal, "{steps:?}");
+        assert!(find_breach(ConsistencyMode::STRICT, &event(Fault::Kill, 500, 600), &record).is_some(), "{steps:?}");
     }
 }
 
@@ -66,37 +66,41 @@ fn request_of_unknown_outcome_may_take_effect_late_or_never() {
         record(Workload::Queue, &[(Push(1), ONE), (Pop, Unknown), (Pop, NIL)]),
         record(Workload::Lock, &[(Lock(1), ONE), (Unlock(1), Unknown), (Lock(2), ONE)]),
     ] {
-        assert_eq!((history::check(&record.history), losses::of(&record)), (CheckResult::Ok, vec![]), "{record:?}");
+        assert_eq!(
+            (history::check_linearizable(&record.history), losses::find_in(&record)),
+            (CheckResult::Ok, vec![]),
+            "{record:?}"
+        );
     }
 }
 
 #[test]
 fn default_mode_may_lose_only_the_last_moment_before_a_kill() {
     let lost = record(Workload::Counter, &[(Incr, ONE), (Get, NIL)]);
-    assert_eq!(breach(Mode::DEFAULT, &event(Fault::Kill, 10, 900), &lost), None);
-    assert!(breach(Mode::DEFAULT, &event(Fault::Kill, 500, 900), &lost).is_some());
-    assert!(breach(Mode::STRICT, &event(Fault::Kill, 10, 900), &lost).is_some());
+    assert_eq!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Kill, 10, 900), &lost), None);
+    assert!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Kill, 500, 900), &lost).is_some());
+    assert!(find_breach(ConsistencyMode::STRICT, &event(Fault::Kill, 10, 900), &lost).is_some());
 }
 
 #[test]
 fn partition_may_forget_but_must_not_lie_afterwards() {
     let ending_with = |last| record(Workload::Register, &[(Set(1), ONE), (Set(2), ONE), (Get, ONE), (Get, last)]);
-    assert_eq!(breach(Mode::DEFAULT, &event(Fault::Partition, 500, 2500), &ending_with(NIL)), None);
-    assert!(breach(Mode::DEFAULT, &event(Fault::Partition, 500, 2500), &ending_with(ONE)).is_some());
-    assert!(breach(Mode::DEFAULT, &event(Fault::Partition, 500, 1500), &ending_with(NIL)).is_some());
+    assert_eq!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Partition, 500, 2500), &ending_with(NIL)), None);
+    assert!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Partition, 500, 2500), &ending_with(ONE)).is_some());
+    assert!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Partition, 500, 1500), &ending_with(NIL)).is_some());
 }
 
 #[test]
 fn node_that_is_cut_off_must_refuse_writes_under_majority() {
     let (writes, cut) = (record(Workload::Register, &[(Set(1), ONE); 5]), event(Fault::Partition, 0, 9000));
-    assert_eq!(breach(Mode::DEFAULT, &cut, &writes), None);
-    assert!(breach(Mode::STRICT, &cut, &writes).is_some());
+    assert_eq!(find_breach(ConsistencyMode::DEFAULT, &cut, &writes), None);
+    assert!(find_breach(ConsistencyMode::STRICT, &cut, &writes).is_some());
 }
 
 #[test]
 fn only_a_cache_without_a_rule_may_stay_stale() {
     for (workload, is_breach) in [(Workload::Aside, false), (Workload::Shielded, true), (Workload::Tracked, true)] {
-        let stale = Record { stale_copies: 1, ..record(workload, &[(Get, ONE)]) };
-        assert_eq!(breach(Mode::DEFAULT, &event(Fault::Join, 0, 0), &stale).is_some(), is_breach);
+        let stale = KeyHistory { stale_copies: 1, ..record(workload, &[(Get, ONE)]) };
+        assert_eq!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Join, 0, 0), &stale).is_some(), is_breach);
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The number of keys per workload in a round. It equals the number of whole databases.
-pub(crate) const KEYS: usize = 8;
+pub(crate) const KEYS_PER_WORKLOAD: usize = 8;
 const TICK: Duration = Duration::from_millis(250);
 /// The `LEASE` of the shield's rule.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
@@ -59,14 +59,14 @@ pub(crate) enum Phase {
 }
 
 /// The state that all clients of a round share.
-pub(crate) struct Stage {
+pub(crate) struct RoundContext {
     pub(crate) began: Instant,
     pub(crate) addrs: Vec<SocketAddr>,
     pub(crate) has_whole_databases: bool,
     pub(crate) phase: Mutex<Phase>,
 }
 
-impl Stage {
+impl RoundContext {
     pub(crate) fn enter(&self, phase: Phase) {
         *self.phase.lock().expect("no panic under the lock") = phase;
     }
@@ -78,7 +78,7 @@ impl Stage {
 
 /// The recorded history and results of one key.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct KeyHistory {
     pub(crate) key: String,
     pub(crate) workload: Workload,
     pub(crate) history: Vec<Request>,
@@ -88,8 +88,8 @@ pub(crate) struct Record {
     pub(crate) delay: Duration,
 }
 
-struct Key<'a> {
-    stage: &'a Stage,
+struct KeyUnderTest<'a> {
+    stage: &'a RoundContext,
     name: String,
     workload: Workload,
     number: usize,
@@ -101,7 +101,7 @@ struct Key<'a> {
 }
 
 struct Client<'a> {
-    key: &'a Key<'a>,
+    key: &'a KeyUnderTest<'a>,
     machine: usize,
     rng: Rng,
     connection: Option<Connection>,
@@ -112,25 +112,25 @@ struct Client<'a> {
 }
 
 /// Runs the clients of one key until the round is over, and then reads what is left.
-pub(crate) fn run(stage: &Stage, round: &str, workload: Workload, number: usize, mut rng: Rng) -> Record {
+pub(crate) fn run(stage: &RoundContext, round: &str, workload: Workload, number: usize, mut rng: Rng) -> KeyHistory {
     let name = format!("{workload:?}:{round}:{number}");
-    let key = &Key { stage, name, workload, number, version: 0.into(), deleted_version: 0.into() };
+    let key = &KeyUnderTest { stage, name, workload, number, version: 0.into(), deleted_version: 0.into() };
     let first_tick = Instant::now() + TICK.mul_f64(rng.f64());
     let mut clients: Vec<_> = (0..stage.addrs.len()).map(|machine| Client::new(key, machine, rng.fork())).collect();
     thread::scope(|scope| {
         for client in &mut clients {
-            scope.spawn(move || client.work(first_tick));
+            scope.spawn(move || client.run_until_round_ends(first_tick));
         }
     });
     let mut reader = (0..stage.addrs.len())
         .map(|machine| Client::new(key, machine, rng.fork()))
         .find_map(|mut client| client.connect().then_some(client))
         .expect("a node accepts connections");
-    let last = reader.read_to_end();
+    let last = reader.read_final_value();
     let stale_copies = match workload {
         Workload::Tracked => {
             let open = clients.iter_mut().filter_map(|client| client.connection.as_mut());
-            let copies = open.filter_map(|connection| connection.poll().then_some(connection.cached?));
+            let copies = open.filter_map(|connection| connection.poll_invalidations().then_some(connection.cached?));
             copies.filter(|copy| *copy != Outcome::Reply(last)).count()
         }
         Workload::Aside | Workload::Shielded => usize::from(last.is_some_and(|row| row != key.version.load(SeqCst))),
@@ -139,21 +139,21 @@ pub(crate) fn run(stage: &Stage, round: &str, workload: Workload, number: usize,
     let delay = clients.iter().map(|client| client.delay).max().unwrap_or_default();
     let mut history: Vec<_> = clients.into_iter().chain([reader]).flat_map(|client| client.history).collect();
     history.sort_by_key(|request| request.sent);
-    Record { key: key.name.clone(), workload, history, stale_copies, delay }
+    KeyHistory { key: key.name.clone(), workload, history, stale_copies, delay }
 }
 
 impl<'a> Client<'a> {
-    fn new(key: &'a Key<'a>, machine: usize, rng: Rng) -> Self {
+    fn new(key: &'a KeyUnderTest<'a>, machine: usize, rng: Rng) -> Self {
         Self { key, machine, rng, connection: None, token: None, history: Vec::new(), delay: Duration::ZERO }
     }
 
-    fn work(&mut self, first_tick: Instant) {
+    fn run_until_round_ends(&mut self, first_tick: Instant) {
         while self.key.stage.phase() != Phase::Over {
             let tick = first_tick + TICK * (first_tick.elapsed().div_duration_f64(TICK) as u32 + 1);
             thread::sleep(tick.saturating_duration_since(Instant::now()));
             self.delay = self.delay.max(tick.elapsed());
             if self.connect() {
-                self.act();
+                self.run_one_operation();
             } else {
                 // Back off: refused connections cost more processor time than requests.
                 thread::sleep(3 * TICK);
@@ -163,15 +163,15 @@ impl<'a> Client<'a> {
 
     /// Returns false while the machine has no node.
     fn connect(&mut self) -> bool {
-        let Key { stage, workload, number, .. } = *self.key;
-        if !self.connection.as_mut().is_some_and(Connection::poll) {
+        let KeyUnderTest { stage, workload, number, .. } = *self.key;
+        if !self.connection.as_mut().is_some_and(Connection::poll_invalidations) {
             let database = if stage.has_whole_databases { 8 + number } else { 0 };
             self.connection = Connection::open(stage.addrs[self.machine], database, workload == Workload::Tracked).ok();
         }
         self.connection.is_some()
     }
 
-    fn act(&mut self) {
+    fn run_one_operation(&mut self) {
         let key = self.key;
         let updates_end = if key.number.is_multiple_of(2) { Phase::Repair } else { Phase::Quiet };
         let is_update = self.rng.u8(..3) == 0 && key.stage.phase() < updates_end;
@@ -188,7 +188,7 @@ impl<'a> Client<'a> {
                 Some(token) if self.rng.bool() => self.unlock(token),
                 Some(_) => {}
             },
-            Workload::Tracked => self.fill_own_cache(),
+            Workload::Tracked => self.fill_client_side_cache(),
             Workload::Aside | Workload::Shielded if is_update => self.delete(unique()),
             Workload::Aside | Workload::Shielded => self.look_aside(),
         }
@@ -205,7 +205,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn fill_own_cache(&mut self) {
+    fn fill_client_side_cache(&mut self) {
         if self.connection.as_ref().is_some_and(|connection| connection.cached.is_none())
             && let reply @ Outcome::Reply(_) = self.send(Command::Get)
             && let Some(connection) = &mut self.connection
@@ -233,7 +233,7 @@ impl<'a> Client<'a> {
     }
 
     /// Returns the key's last value. A queue is emptied.
-    fn read_to_end(&mut self) -> Option<u64> {
+    fn read_final_value(&mut self) -> Option<u64> {
         let command = if self.key.workload == Workload::Queue { Command::Pop } else { Command::Get };
         for _ in 0..=2 * self.key.version.load(SeqCst) {
             match self.send(command) {
@@ -246,7 +246,7 @@ impl<'a> Client<'a> {
     }
 
     fn send(&mut self, command: Command) -> Outcome {
-        let Key { stage, name, workload, .. } = self.key;
+        let KeyUnderTest { stage, name, workload, .. } = self.key;
         // The TTL is longer than a round, but shorter than the clock fault's jump.
         let ttl_s = matches!(workload, Workload::Lock | Workload::Aside | Workload::Shielded).then_some("600");
         let sent = stage.began.elapsed();

@@ -19,4 +19,4 @@ pub mod wire;
 use std::time::Duration;
 
 /// The timeout for anything that should happen at once. It is long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use redis::{Cmd, Connection, FromRedisValue, RedisResult, Value};
 
-use crate::{PATIENCE, process::NodeProcess};
+use crate::{TEST_TIMEOUT, process::NodeProcess};
 
 fn parse(line: &str) -> Cmd {
     let mut words = line.split(' ');
@@ -29,7 +29,7 @@ pub fn try_call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> R
 }
 
 /// The error that a command returns.
-pub fn refusal(connection: &mut Connection, line: &str) -> String {
+pub fn expect_error(connection: &mut Connection, line: &str) -> String {
     parse(line).query::<Value>(connection).expect_err(line).to_string()
 }
 
@@ -51,14 +51,14 @@ pub fn receive_as<T: FromRedisValue>(connection: &mut Connection) -> T {
 
 /// Sends a blocking command, and returns when it is blocked. `already` is the number of clients that were blocked
 /// before.
-pub fn send_waiting(node: &NodeProcess, connection: &mut Connection, line: &str, already: usize) {
+pub fn send_and_wait_until_blocked(node: &NodeProcess, connection: &mut Connection, line: &str, already: usize) {
     send(connection, line);
     wait_until_blocked(&mut node.connect(), already + 1);
 }
 
 /// Returns when `count` clients are blocked.
 pub fn wait_until_blocked(connection: &mut Connection, count: usize) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let clients: String = call(connection, "CLIENT LIST");
         if clients.matches("flags=b").count() == count {

@@ -19,9 +19,9 @@ pub struct Network {
 }
 
 /// Files in this folder replace those in `/etc` for a namespace.
-const ETC: &str = "/etc/netns";
+const NETNS_ETC_DIR: &str = "/etc/netns";
 
-fn ip(arguments: &str) -> io::Result<()> {
+fn run_ip(arguments: &str) -> io::Result<()> {
     let output = Command::new("ip").args(arguments.split_whitespace()).stdin(Stdio::null()).output()?;
     if output.status.success() {
         return Ok(());
@@ -39,24 +39,25 @@ impl Network {
         // Take the first subnet whose bridge name is free. Bridge names are unique, so concurrent tests get different
         // subnets, even across processes.
         let mut subnet = 2;
-        while let Err(error) = ip(&format!("link add rd{subnet}br type bridge")) {
+        while let Err(error) = run_ip(&format!("link add rd{subnet}br type bridge")) {
             subnet = u8::checked_add(subnet, 1).filter(|_| error.to_string().contains("exists")).ok_or(error)?;
         }
         let mut network = Self { subnet, tag: format!("rd{subnet}"), addrs: Vec::new() };
-        network.addrs = (0..machines).map(|at| network.host(10 + at as u8)).collect();
-        let (bridge, own) = (network.bridge(), network.own_addr());
-        ip(&format!("addr add {own}/24 dev {bridge}"))?;
-        ip(&format!("link set {bridge} up"))?;
+        network.addrs = (0..machines).map(|at| network.host_addr(10 + at as u8)).collect();
+        let (bridge, own) = (network.bridge_name(), network.own_addr());
+        run_ip(&format!("addr add {own}/24 dev {bridge}"))?;
+        run_ip(&format!("link set {bridge} up"))?;
         for at in 0..machines {
-            let (name, cable, plug) = (network.machine(at), network.cable(at), network.plug(at));
-            ip(&format!("netns add {name}"))?;
-            ip(&format!("link add {cable} type veth peer name {plug}"))?;
-            ip(&format!("link set {plug} netns {name}"))?;
-            ip(&format!("link set {cable} master {bridge}"))?;
-            ip(&format!("link set {cable} up"))?;
-            ip(&format!("-n {name} addr add {}/24 dev {plug}", network.addr(at)))?;
-            ip(&format!("-n {name} link set {plug} up"))?;
-            ip(&format!("-n {name} link set lo up"))?;
+            let (name, cable, plug) =
+                (network.namespace_name(at), network.bridge_veth_name(at), network.machine_veth_name(at));
+            run_ip(&format!("netns add {name}"))?;
+            run_ip(&format!("link add {cable} type veth peer name {plug}"))?;
+            run_ip(&format!("link set {plug} netns {name}"))?;
+            run_ip(&format!("link set {cable} master {bridge}"))?;
+            run_ip(&format!("link set {cable} up"))?;
+            run_ip(&format!("-n {name} addr add {}/24 dev {plug}", network.addr(at)))?;
+            run_ip(&format!("-n {name} link set {plug} up"))?;
+            run_ip(&format!("-n {name} link set lo up"))?;
         }
         Ok(network)
     }
@@ -70,23 +71,24 @@ impl Network {
     /// The address at which the machines reach this process.
     #[must_use]
     pub fn own_addr(&self) -> IpAddr {
-        self.host(1)
+        self.host_addr(1)
     }
 
     /// An address of this network that no machine has.
     #[must_use]
     pub fn unused_addr(&self) -> IpAddr {
-        self.host(250)
+        self.host_addr(250)
     }
 
     /// Replaces a machine's address. The machine must not have a node.
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn renumber(&mut self, machine: usize) -> io::Result<()> {
-        let (name, plug, addr) = (self.machine(machine), self.plug(machine), self.host(100 + machine as u8));
-        ip(&format!("-n {name} addr del {}/24 dev {plug}", self.addrs[machine]))?;
-        ip(&format!("-n {name} addr add {addr}/24 dev {plug}"))?;
+    pub fn change_address(&mut self, machine: usize) -> io::Result<()> {
+        let (name, plug, addr) =
+            (self.namespace_name(machine), self.machine_veth_name(machine), self.host_addr(100 + machine as u8));
+        run_ip(&format!("-n {name} addr del {}/24 dev {plug}", self.addrs[machine]))?;
+        run_ip(&format!("-n {name} addr add {addr}/24 dev {plug}"))?;
         self.addrs[machine] = addr;
         Ok(())
     }
@@ -96,16 +98,16 @@ impl Network {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn set_name(&self, machine: usize, name: &str, addrs: &[IpAddr]) -> io::Result<()> {
-        self.set_file(machine, "hosts", &addrs.iter().map(|addr| format!("{addr} {name}\n")).collect::<String>())
+    pub fn set_hosts_entry(&self, machine: usize, name: &str, addrs: &[IpAddr]) -> io::Result<()> {
+        self.write_etc_file(machine, "hosts", &addrs.iter().map(|addr| format!("{addr} {name}\n")).collect::<String>())
     }
 
     /// Replaces a file of `/etc` on one machine.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn set_file(&self, machine: usize, name: &str, text: &str) -> io::Result<()> {
-        let etc = self.etc(machine);
+    pub fn write_etc_file(&self, machine: usize, name: &str, text: &str) -> io::Result<()> {
+        let etc = self.etc_dir(machine);
         fs::create_dir_all(&etc)?;
         // Write to the existing file, because the namespace is bound to it.
         fs::write(etc.join(name), text)
@@ -116,14 +118,18 @@ impl Network {
     /// # Errors
     /// The command fails.
     pub fn run(&self, machine: usize, line: &str) -> io::Result<()> {
-        ip(&format!("netns exec {} {}", self.machine(machine), line.replace("DEV", &self.plug(machine))))
+        run_ip(&format!(
+            "netns exec {} {}",
+            self.namespace_name(machine),
+            line.replace("DEV", &self.machine_veth_name(machine))
+        ))
     }
 
     /// Drops the packets that arrive at a machine and match a condition of `nft`.
     ///
     /// # Errors
     /// `nft` fails.
-    pub fn drop_arriving(&self, machine: usize, condition: &str) -> io::Result<()> {
+    pub fn drop_incoming_packets(&self, machine: usize, condition: &str) -> io::Result<()> {
         let chain = "add table inet test; add chain inet test in { type filter hook input priority 0; };";
         self.run(machine, &format!("nft {chain} add rule inet test in {condition} drop"))
     }
@@ -133,7 +139,7 @@ impl Network {
     #[must_use]
     pub fn command(&self, machine: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.machine(machine)]).arg(program);
+        command.args(["netns", "exec", &self.namespace_name(machine)]).arg(program);
         command
     }
 
@@ -142,7 +148,7 @@ impl Network {
     /// # Errors
     /// `ip` fails.
     pub fn pull_cable(&self, machine: usize) -> io::Result<()> {
-        ip(&format!("link set {} down", self.cable(machine)))
+        run_ip(&format!("link set {} down", self.bridge_veth_name(machine)))
     }
 
     /// Connects a machine again.
@@ -150,7 +156,7 @@ impl Network {
     /// # Errors
     /// `ip` fails.
     pub fn plug_cable(&self, machine: usize) -> io::Result<()> {
-        ip(&format!("link set {} up", self.cable(machine)))
+        run_ip(&format!("link set {} up", self.bridge_veth_name(machine)))
     }
 
     /// Disconnects two machines from each other, but not from the others. Their packets are lost, and connections are
@@ -158,8 +164,8 @@ impl Network {
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn part(&self, left: usize, right: usize) -> io::Result<()> {
-        self.for_both(left, right, |machine, plug, other| {
+    pub fn cut_link(&self, left: usize, right: usize) -> io::Result<()> {
+        self.run_ip_on_both_ends(left, right, |machine, plug, other| {
             // An Ethernet address that no machine has.
             format!("-n {machine} neigh replace {other} lladdr 02:00:00:00:00:01 dev {plug} nud permanent")
         })
@@ -169,40 +175,47 @@ impl Network {
     ///
     /// # Errors
     /// `ip` fails.
-    pub fn rejoin(&self, left: usize, right: usize) -> io::Result<()> {
-        self.for_both(left, right, |machine, plug, other| format!("-n {machine} neigh del {other} dev {plug}"))
+    pub fn restore_link(&self, left: usize, right: usize) -> io::Result<()> {
+        self.run_ip_on_both_ends(left, right, |machine, plug, other| {
+            format!("-n {machine} neigh del {other} dev {plug}")
+        })
     }
 
-    fn for_both(&self, left: usize, right: usize, line: impl Fn(&str, &str, IpAddr) -> String) -> io::Result<()> {
+    fn run_ip_on_both_ends(
+        &self,
+        left: usize,
+        right: usize,
+        line: impl Fn(&str, &str, IpAddr) -> String,
+    ) -> io::Result<()> {
         for (from, to) in [(left, right), (right, left)] {
-            ip(&line(&self.machine(from), &self.plug(from), self.addr(to)))?;
+            run_ip(&line(&self.namespace_name(from), &self.machine_veth_name(from), self.addr(to)))?;
         }
         Ok(())
     }
 
-    fn host(&self, number: u8) -> IpAddr {
+    fn host_addr(&self, number: u8) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 199, self.subnet, number))
     }
 
-    fn bridge(&self) -> String {
+    fn bridge_name(&self) -> String {
         format!("{}br", self.tag)
     }
 
-    fn machine(&self, at: usize) -> String {
+    fn namespace_name(&self, at: usize) -> String {
         format!("{}m{at}", self.tag)
     }
 
-    fn cable(&self, at: usize) -> String {
+    fn bridge_veth_name(&self, at: usize) -> String {
         format!("{}c{at}", self.tag)
     }
 
     /// The name of the machine's end of its veth pair.
-    fn plug(&self, at: usize) -> String {
+    fn machine_veth_name(&self, at: usize) -> String {
         format!("{}p{at}", self.tag)
     }
 
-    fn etc(&self, at: usize) -> PathBuf {
-        Path::new(ETC).join(self.machine(at))
+    fn etc_dir(&self, at: usize) -> PathBuf {
+        Path::new(NETNS_ETC_DIR).join(self.namespace_name(at))
     }
 }
 
@@ -210,10 +223,10 @@ impl Drop for Network {
     fn drop(&mut self) {
         for at in 0..self.addrs.len() {
             // Ignore errors: some of these may never have been created.
-            let _ = ip(&format!("link del {}", self.cable(at)));
-            let _ = ip(&format!("netns del {}", self.machine(at)));
-            let _ = fs::remove_dir_all(self.etc(at));
+            let _ = run_ip(&format!("link del {}", self.bridge_veth_name(at)));
+            let _ = run_ip(&format!("netns del {}", self.namespace_name(at)));
+            let _ = fs::remove_dir_all(self.etc_dir(at));
         }
-        let _ = ip(&format!("link del {}", self.bridge()));
+        let _ = run_ip(&format!("link del {}", self.bridge_name()));
     }
 }

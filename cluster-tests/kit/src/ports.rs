@@ -15,9 +15,9 @@ pub const REPLICA_OFFSET: u16 = 3000;
 pub const BUS_OFFSET: u16 = 10_000;
 
 /// The first client port to try. All ports of a node are below the system's ephemeral ports.
-const FIRST: u16 = 20_500;
+const FIRST_CLIENT_PORT: u16 = 20_500;
 /// The number of client ports to try. More would overlap with the other ports.
-const TRIED_MAX: u16 = 480;
+const CANDIDATE_PORTS: u16 = 480;
 
 /// A client port whose other ports are free, too. Another process may take one before it is used. Then the node reports
 /// an error.
@@ -25,12 +25,12 @@ const TRIED_MAX: u16 = 480;
 /// # Panics
 /// If no port is free.
 #[must_use]
-pub fn free() -> u16 {
+pub fn find_free() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Simultaneous test processes start at different ports.
-    let offset = (std::process::id() * 37 % u32::from(TRIED_MAX)) as u16;
-    for _ in 0..TRIED_MAX {
-        let port = FIRST + (offset + NEXT.fetch_add(1, Ordering::Relaxed)) % TRIED_MAX;
+    let offset = (std::process::id() * 37 % u32::from(CANDIDATE_PORTS)) as u16;
+    for _ in 0..CANDIDATE_PORTS {
+        let port = FIRST_CLIENT_PORT + (offset + NEXT.fetch_add(1, Ordering::Relaxed)) % CANDIDATE_PORTS;
         let is_free = |offset| TcpListener::bind((Ipv4Addr::LOCALHOST, port + offset)).is_ok();
         if [0, REDIRECT_OFFSET, ADMIN_OFFSET, REPLICA_OFFSET, BUS_OFFSET].into_iter().all(is_free)
             && UdpSocket::bind((Ipv4Addr::LOCALHOST, port + BUS_OFFSET)).is_ok()
@@ -38,5 +38,5 @@ pub fn free() -> u16 {
             return port;
         }
     }
-    panic!("no free ports from {FIRST} on")
+    panic!("no free ports from {FIRST_CLIENT_PORT} on")
 }

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::TempDir;
 
 use crate::{
-    PATIENCE, lines,
+    TEST_TIMEOUT, lines,
     ports::{self, ADMIN_OFFSET, BUS_OFFSET, REDIRECT_OFFSET},
     wire::Wire,
 };
@@ -23,7 +23,7 @@ use crate::{
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The name of a node's log in its directory.
-const LOG: &str = "log";
+const LOG_FILE_NAME: &str = "log";
 
 /// A node in a separate process, which is killed when the value is dropped.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl NodeProcess {
     ///
     /// The system chooses its ports, so they have no fixed distances. `CONFIG GET` returns the others.
     #[must_use]
-    pub fn alone(arguments: &[&str]) -> Self {
+    pub fn start_standalone(arguments: &[&str]) -> Self {
         let mut node = Self::start_on(0, &arguments.iter().map(ToString::to_string).collect::<Vec<_>>());
         let mut port = None;
         node.wait_until("listens", |node| {
@@ -68,18 +68,18 @@ impl NodeProcess {
         node
     }
 
-    /// A new connection with redis-rs. A missing reply is an error after [`PATIENCE`].
+    /// Opens a connection with redis-rs. A missing reply is an error after `TEST_TIMEOUT`.
     #[must_use]
     pub fn connect(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://{}/", self.addr)).expect("a well-formed address");
         let connection = client.get_connection().expect("the node accepts connections");
-        connection.set_read_timeout(Some(PATIENCE)).expect("a socket option");
+        connection.set_read_timeout(Some(TEST_TIMEOUT)).expect("a socket option");
         connection
     }
 
     /// A new connection without a client library.
     #[must_use]
-    pub fn wire(&self) -> Wire {
+    pub fn connect_raw(&self) -> Wire {
         Wire::connect(self.addr)
     }
 
@@ -90,7 +90,7 @@ impl NodeProcess {
     /// If the process cannot be started.
     #[must_use]
     pub fn start(arguments: &[String]) -> Self {
-        Self::start_on(ports::free(), arguments)
+        Self::start_on(ports::find_free(), arguments)
     }
 
     /// As [`NodeProcess::start`], with a given port.
@@ -135,14 +135,14 @@ impl NodeProcess {
 
     /// The file in which the node saves its cluster.
     #[must_use]
-    pub fn saved_cluster(&self) -> PathBuf {
+    pub fn cluster_file(&self) -> PathBuf {
         self.dir.path().join(format!("rondache-{}.cluster", self.port() + BUS_OFFSET))
     }
 
     /// The cluster's status as the node knows it. `Null` if it does not respond.
     #[must_use]
     pub fn status(&self) -> serde_json::Value {
-        self.admin("/cluster").ok().and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default()
+        self.admin_get("/cluster").ok().and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default()
     }
 
     /// The id of the node's cluster. `None`: it is in none yet.
@@ -165,7 +165,7 @@ impl NodeProcess {
 
     /// The address that a parameter such as `redirect-listen` names.
     #[must_use]
-    pub fn listening(&self, parameter: &str) -> SocketAddr {
+    pub fn configured_addr(&self, parameter: &str) -> SocketAddr {
         let (_, addr): (String, String) = lines::call(&mut self.connect(), &format!("CONFIG GET {parameter}"));
         addr.parse().expect("one address")
     }
@@ -214,7 +214,7 @@ impl NodeProcess {
     }
 
     /// Sends SIGHUP, and waits until the node has read its configuration again. Returns the lines of the log since.
-    pub fn reload(&mut self) -> String {
+    pub fn reload_config(&mut self) -> String {
         let len = self.log().len();
         self.signal(Signal::HUP);
         self.wait_until("has reloaded", |node| node.log()[len..].contains("SIGHUP received"));
@@ -237,7 +237,7 @@ impl NodeProcess {
                 return status;
             }
             assert!(Instant::now() < deadline, "the node does not end; its log ends so:\n{}", self.log_tail());
-            pause();
+            sleep_between_polls();
         }
     }
 
@@ -245,7 +245,7 @@ impl NodeProcess {
     ///
     /// # Errors
     /// There is no response.
-    pub fn admin(&self, path: &str) -> io::Result<(u16, String)> {
+    pub fn admin_get(&self, path: &str) -> io::Result<(u16, String)> {
         let addr = SocketAddr::new(self.addr.ip(), self.addr.port() + ADMIN_OFFSET);
         let mut stream = TcpStream::connect_timeout(&addr, Duration::from_secs(2))?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
@@ -263,7 +263,7 @@ impl NodeProcess {
     /// # Panics
     /// If the node does not become ready, or has ended.
     pub fn wait_ready(&mut self) {
-        self.wait_until("is ready", |node| matches!(node.admin("/readyz"), Ok((200, _))));
+        self.wait_until("is ready", |node| matches!(node.admin_get("/readyz"), Ok((200, _))));
     }
 
     /// Waits until `holds` returns true, by polling.
@@ -277,7 +277,7 @@ impl NodeProcess {
                 panic!("the node ended ({status}) before it {what}; its log ends so:\n{}", self.log_tail());
             }
             assert!(Instant::now() < deadline, "no node that {what}; its log ends so:\n{}", self.log_tail());
-            pause();
+            sleep_between_polls();
         }
     }
 
@@ -291,10 +291,10 @@ impl NodeProcess {
 
     /// The holders of all slots as this node knows them, if it has settled. See [`NodeProcess::wait_settled`].
     fn settled_slots(&self, live: usize) -> Option<serde_json::Value> {
-        let Ok((200, body)) = self.admin("/cluster") else { return None };
+        let Ok((200, body)) = self.admin_get("/cluster") else { return None };
         let mut status: serde_json::Value = serde_json::from_str(&body).ok()?;
         let is_settled = status["settled"] == true && status["live_members"] == live;
-        (is_settled && matches!(self.admin("/readyz"), Ok((200, _)))).then(|| status["ranges"].take())
+        (is_settled && matches!(self.admin_get("/readyz"), Ok((200, _)))).then(|| status["ranges"].take())
     }
 
     /// Whether the process is still running.
@@ -308,7 +308,7 @@ impl NodeProcess {
     /// The node's log so far.
     #[must_use]
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.dir.path().join(LOG)).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&std::fs::read(self.dir.path().join(LOG_FILE_NAME)).unwrap_or_default()).into_owned()
     }
 
     /// The last lines of the node's log.
@@ -340,7 +340,7 @@ impl Drop for NodeProcess {
 ///
 /// # Panics
 /// If the nodes do not agree in time, or if a node has ended.
-pub fn wait_agreed(nodes: &mut [NodeProcess]) {
+pub fn wait_until_slot_tables_agree(nodes: &mut [NodeProcess]) {
     let live = nodes.len();
     let Some((first, others)) = nodes.split_first_mut() else { return };
     first.wait_until("agrees with the others", |first| {
@@ -356,8 +356,11 @@ fn logged_port(log: &str) -> Option<u16> {
 }
 
 fn spawn(mut command: Command, addr: SocketAddr, arguments: &[String], dir: &Path) -> Child {
-    let file =
-        File::options().create(true).append(true).open(dir.join(LOG)).expect("the temporary directory is writable");
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join(LOG_FILE_NAME))
+        .expect("the temporary directory is writable");
     if !arguments.iter().any(|argument| argument == "--dir") {
         command.arg("--dir").arg(dir);
     }
@@ -384,7 +387,7 @@ pub fn cpu_time_of(pid: u32) -> Duration {
 }
 
 /// The pause between two checks of another process, for which there is no event to wait for.
-fn pause() {
+fn sleep_between_polls() {
     std::thread::park_timeout(Duration::from_millis(10));
 }
 
@@ -426,7 +429,7 @@ impl ClusterProcess {
 
     /// As [`ClusterProcess::add`], with additional arguments.
     pub fn add_with(&mut self, own: &[&str]) -> &mut NodeProcess {
-        let mut arguments = self.joining(self.nodes.len());
+        let mut arguments = self.join_arguments(self.nodes.len());
         arguments.extend(own.iter().map(|&argument| argument.to_owned()));
         let at = self.nodes.len();
         self.nodes.push(NodeProcess::start(&arguments));
@@ -452,13 +455,13 @@ impl ClusterProcess {
     /// # Panics
     /// If the process cannot be started.
     pub fn restart(&mut self, at: usize) {
-        let arguments = self.joining(at);
+        let arguments = self.join_arguments(at);
         self.nodes[at].start_again(&arguments);
     }
 
     /// The arguments of the node at this position, which joins the first eight others. Each seed costs some handshakes,
     /// and dozens of nodes on one machine would starve each other with them.
-    fn joining(&self, at: usize) -> Vec<String> {
+    fn join_arguments(&self, at: usize) -> Vec<String> {
         let mut arguments = self.arguments.clone();
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != at);
         let seeds: Vec<_> = others.take(8).map(|(_, node)| node.addr().to_string()).collect();

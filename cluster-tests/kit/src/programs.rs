@@ -16,28 +16,32 @@ pub fn find(name: &str) -> Option<PathBuf> {
     let on_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
         .map(|folder| folder.join(name))
         .find(|candidate| candidate.is_file());
-    on_path.or_else(|| skip(name))
+    on_path.or_else(|| skip_for_missing(name))
 }
 
 /// Finds a Python interpreter that has a module, such as `redis` or `glide`.
 pub fn python_with(module: &str) -> Option<PathBuf> {
     let python = env::var_os("TEST_PYTHON").map_or_else(|| PathBuf::from("python3"), PathBuf::from);
     let probe = Command::new(&python).args(["-c", &format!("import {module}")]).stderr(Stdio::null()).status();
-    if probe.is_ok_and(|status| status.success()) { Some(python) } else { skip(&format!("Python's {module}")) }
+    if probe.is_ok_and(|status| status.success()) {
+        Some(python)
+    } else {
+        skip_for_missing(&format!("Python's {module}"))
+    }
 }
 
 /// Prints that something is missing, so that the test is skipped.
 ///
 /// # Panics
 /// If `TEST_REQUIRE_CLIENTS=1` forbids skipping.
-pub fn skip(what: &str) -> Option<PathBuf> {
+pub fn skip_for_missing(what: &str) -> Option<PathBuf> {
     assert!(env::var_os("TEST_REQUIRE_CLIENTS").is_none_or(|value| value != "1"), "{what} is required, and missing");
-    say_skipped(format_args!("{what} is not on this machine"));
+    print_skip_reason(format_args!("{what} is not on this machine"));
     None
 }
 
 /// Prints why the running test is skipped. It bypasses the test harness, which hides the output of tests that pass.
-pub fn say_skipped(reason: impl Display) {
+pub fn print_skip_reason(reason: impl Display) {
     let test = std::thread::current();
     // A closed output must not fail the test. One write keeps the line whole, for .ci/run to find.
     let _ = io::stderr().write_all(format!("SKIPPED {}: {reason}\n", test.name().unwrap_or_default()).as_bytes());

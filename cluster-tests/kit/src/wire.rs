@@ -8,10 +8,10 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-pub use rondache_protocol::resp::client::request;
+pub use rondache_protocol::resp::client::encode_request;
 use rondache_protocol::resp::{client::ReplyReader, decoder::DecodeError, value::Value};
 
-use crate::PATIENCE;
+use crate::TEST_TIMEOUT;
 
 /// One connection: over TCP, TLS or a Unix socket.
 pub struct Wire<S = TcpStream> {
@@ -20,10 +20,10 @@ pub struct Wire<S = TcpStream> {
 }
 
 /// Opens a socket with timeouts, so that a node that hangs fails the test.
-pub fn socket(addr: SocketAddr) -> TcpStream {
+pub fn connect_with_timeouts(addr: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(addr).expect("the node accepts connections");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a socket option");
-    stream.set_write_timeout(Some(PATIENCE)).expect("a socket option");
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a socket option");
+    stream.set_write_timeout(Some(TEST_TIMEOUT)).expect("a socket option");
     stream.set_nodelay(true).expect("a socket option");
     stream
 }
@@ -31,19 +31,19 @@ pub fn socket(addr: SocketAddr) -> TcpStream {
 impl Wire {
     /// Connects over TCP.
     pub fn connect(addr: SocketAddr) -> Self {
-        Self::new(socket(addr))
+        Self::new(connect_with_timeouts(addr))
     }
 
     /// Connects with RESP3. Returns the client's id, too.
     pub fn connect_resp3(addr: SocketAddr) -> (Self, u64) {
         let mut wire = Self::connect(addr);
-        wire.text("HELLO 3");
-        let id = wire.text("CLIENT ID").parse().expect("an id");
+        wire.query_text("HELLO 3");
+        let id = wire.query_text("CLIENT ID").parse().expect("an id");
         (wire, id)
     }
 
     /// A second handle of the socket, for another thread.
-    pub fn stream(&self) -> TcpStream {
+    pub fn clone_stream(&self) -> TcpStream {
         self.stream.get_ref().try_clone().expect("a second handle of the socket")
     }
 }
@@ -73,7 +73,7 @@ impl<S: Read + Write> Wire<S> {
     pub fn send_all(&mut self, lines: &[&str]) {
         let encode = |line: &&str| match line.contains('"') {
             true => format!("{line}\r\n").into_bytes(),
-            false => request(&line.trim_end_matches(' ').split(' ').collect::<Vec<_>>()),
+            false => encode_request(&line.trim_end_matches(' ').split(' ').collect::<Vec<_>>()),
         };
         self.send_bytes(&lines.iter().map(encode).collect::<Vec<_>>().concat());
     }
@@ -94,7 +94,7 @@ impl<S: Read + Write> Wire<S> {
 
     /// Sends commands, and reads exactly the expected bytes.
     #[track_caller]
-    pub fn call(&mut self, commands: &str, expected: &str) {
+    pub fn assert_reply(&mut self, commands: &str, expected: &str) {
         self.send(commands);
         self.expect(expected);
     }
@@ -110,7 +110,7 @@ impl<S: Read + Write> Wire<S> {
         String::from_utf8_lossy(&read).replace("\r\n", "|")
     }
 
-    fn try_line(&mut self) -> io::Result<String> {
+    fn try_read_line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             if self.stream.read_until(b'\n', &mut line)? == 0 {
@@ -122,23 +122,23 @@ impl<S: Read + Write> Wire<S> {
 
     /// Reads a line.
     #[track_caller]
-    pub fn line(&mut self) -> String {
-        self.try_line().expect("a line")
+    pub fn read_line(&mut self) -> String {
+        self.try_read_line().expect("a line")
     }
 
     /// Sends a command, and returns the first line of the reply.
     ///
     /// # Errors
     /// The connection is closed.
-    pub fn try_ask(&mut self, line: &str) -> io::Result<String> {
+    pub fn try_query_line(&mut self, line: &str) -> io::Result<String> {
         self.send_all(&[line]);
-        self.try_line()
+        self.try_read_line()
     }
 
     /// Sends a command, and returns the first line of the reply.
     #[track_caller]
-    pub fn ask(&mut self, line: &str) -> String {
-        self.try_ask(line).expect("a reply")
+    pub fn query_line(&mut self, line: &str) -> String {
+        self.try_query_line(line).expect("a reply")
     }
 
     /// The next reply, without push messages. `None`: the node has closed the connection.
@@ -148,7 +148,7 @@ impl<S: Read + Write> Wire<S> {
                 Ok(Value::Push(_)) => {}
                 Ok(reply) => return Some(reply),
                 Err(error) => {
-                    len_or_end(Err(error));
+                    len_or_zero_if_closed(Err(error));
                     return None;
                 }
             }
@@ -167,13 +167,13 @@ impl<S: Read + Write> Wire<S> {
 
     /// Sends a request, and returns its reply. `None`: the node has closed the connection.
     pub fn query(&mut self, args: &[impl AsRef<[u8]>]) -> Option<Value> {
-        self.send_bytes(&request(args));
+        self.send_bytes(&encode_request(args));
         self.reply()
     }
 
     /// Sends a command, and returns its reply as [`text_of`] shows it.
     #[track_caller]
-    pub fn text(&mut self, line: &str) -> String {
+    pub fn query_text(&mut self, line: &str) -> String {
         self.send_all(&[line]);
         text_of(&self.reply().unwrap_or_else(|| panic!("{line} closed the connection")))
     }
@@ -186,19 +186,19 @@ impl<S: Read + Write> Wire<S> {
     /// Reads until the node closes the connection.
     #[track_caller]
     pub fn skip_to_end(&mut self) {
-        len_or_end(self.stream.read_to_end(&mut Vec::new()));
+        len_or_zero_if_closed(self.stream.read_to_end(&mut Vec::new()));
     }
 
     /// The node must close the connection without a further byte.
     #[track_caller]
-    pub fn expect_end(&mut self) {
-        assert_eq!(len_or_end(self.stream.read(&mut [0])), 0, "the connection goes on");
+    pub fn expect_closed(&mut self) {
+        assert_eq!(len_or_zero_if_closed(self.stream.read(&mut [0])), 0, "the connection goes on");
     }
 }
 
 /// The length of a read. A reset counts as the end of the stream.
 #[track_caller]
-fn len_or_end(read: io::Result<usize>) -> usize {
+fn len_or_zero_if_closed(read: io::Result<usize>) -> usize {
     let is_late = read.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut));
     assert!(!is_late, "the node neither replies nor closes the connection");
     read.unwrap_or(0)

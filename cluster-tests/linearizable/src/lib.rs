@@ -61,19 +61,19 @@ pub struct Operation {
 }
 
 /// The largest number of open operations on one key. An operation without a reply stays open.
-pub const OPEN_MAX: usize = u64::BITS as usize;
+pub const PENDING_OPERATIONS_MAX: usize = u64::BITS as usize;
 
 /// The first operation that is impossible in every order.
 #[derive(Clone, Copy, Debug)]
 pub struct Violation(pub Operation);
 
 /// A possible state: one bit for each open operation that has taken effect, and the key's value.
-type State = (u64, Option<i64>);
+type SearchState = (u64, Option<i64>);
 
 /// An operation that was called and has not returned yet.
-struct Open<'h> {
+struct PendingOperation<'h> {
     operation: &'h Operation,
-    /// The operation's bit in a `State`.
+    /// The operation's bit in a `SearchState`.
     bit: u64,
     /// The bits of earlier writes of the same client that have not returned either.
     behind: u64,
@@ -85,7 +85,7 @@ struct Open<'h> {
 /// The history is not linearizable.
 ///
 /// # Panics
-/// If more than [`OPEN_MAX`] operations are open at the same time.
+/// If more than `PENDING_OPERATIONS_MAX` operations are open at the same time.
 pub fn check(history: &[Operation]) -> Result<(), Violation> {
     let mut events: Vec<(Duration, bool, usize, &Operation)> = Vec::new();
     for (index, operation) in history.iter().enumerate() {
@@ -94,17 +94,17 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
     }
     // An operation that is called at the same moment at which another returns overlaps with it.
     events.sort_by_key(|(at, is_return, index, _)| (*at, *is_return, *index));
-    let mut states: HashSet<State> = HashSet::from([(0, None)]);
-    let mut open: BTreeMap<usize, Open<'_>> = BTreeMap::new();
+    let mut states: HashSet<SearchState> = HashSet::from([(0, None)]);
+    let mut open: BTreeMap<usize, PendingOperation<'_>> = BTreeMap::new();
     for (_, is_return, index, operation) in events {
         if !is_return {
-            let opened = Open::new(operation, open.values());
+            let opened = PendingOperation::new(operation, open.values());
             open.insert(index, opened);
             continue;
         }
-        let Some(Open { bit, .. }) = open.get(&index) else { continue };
+        let Some(PendingOperation { bit, .. }) = open.get(&index) else { continue };
         let bit = *bit;
-        states = let_take_effect(states, &open).into_iter().filter(|(done, _)| done & bit != 0).collect();
+        states = reachable_states(states, &open).into_iter().filter(|(done, _)| done & bit != 0).collect();
         states = states.into_iter().map(|(done, value)| (done & !bit, value)).collect();
         open.remove(&index);
         open.values_mut().for_each(|other| other.behind &= !bit);
@@ -115,8 +115,8 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
     Ok(())
 }
 
-impl<'h> Open<'h> {
-    fn new<'o>(operation: &'h Operation, open: impl Iterator<Item = &'o Open<'h>>) -> Self
+impl<'h> PendingOperation<'h> {
+    fn new<'o>(operation: &'h Operation, open: impl Iterator<Item = &'o PendingOperation<'h>>) -> Self
     where
         'h: 'o,
     {
@@ -128,7 +128,7 @@ impl<'h> Open<'h> {
                 behind |= other.bit;
             }
         }
-        assert!(used != u64::MAX, "more than {OPEN_MAX} operations of one key are open");
+        assert!(used != u64::MAX, "more than {PENDING_OPERATIONS_MAX} operations of one key are open");
         Self { operation, bit: 1 << used.trailing_ones(), behind }
     }
 
@@ -138,8 +138,8 @@ impl<'h> Open<'h> {
 }
 
 /// Lets all open reads of the current value take effect. Delaying such a read never allows more orders.
-fn let_read((mut done, value): State, open: &BTreeMap<usize, Open<'_>>) -> State {
-    let sees = |open: &Open<'_>| open.operation.action == Action::Read(value);
+fn apply_matching_reads((mut done, value): SearchState, open: &BTreeMap<usize, PendingOperation<'_>>) -> SearchState {
+    let sees = |open: &PendingOperation<'_>| open.operation.action == Action::Read(value);
     while let Some(read) = open.values().find(|open| open.may_take_effect(done) && sees(open)) {
         done |= read.bit;
     }
@@ -147,13 +147,16 @@ fn let_read((mut done, value): State, open: &BTreeMap<usize, Open<'_>>) -> State
 }
 
 /// All states that can result from these states through open operations, in any order.
-fn let_take_effect(states: HashSet<State>, open: &BTreeMap<usize, Open<'_>>) -> HashSet<State> {
-    let mut reached: HashSet<State> = states.into_iter().map(|state| let_read(state, open)).collect();
-    let mut unseen: Vec<State> = reached.iter().copied().collect();
+fn reachable_states(
+    states: HashSet<SearchState>,
+    open: &BTreeMap<usize, PendingOperation<'_>>,
+) -> HashSet<SearchState> {
+    let mut reached: HashSet<SearchState> = states.into_iter().map(|state| apply_matching_reads(state, open)).collect();
+    let mut unseen: Vec<SearchState> = reached.iter().copied().collect();
     while let Some((done, value)) = unseen.pop() {
-        for Open { operation, bit, .. } in open.values().filter(|open| open.may_take_effect(done)) {
+        for PendingOperation { operation, bit, .. } in open.values().filter(|open| open.may_take_effect(done)) {
             if let Some(value) = operation.action.apply(value) {
-                let state = let_read((done | bit, value), open);
+                let state = apply_matching_reads((done | bit, value), open);
                 if reached.insert(state) {
                     unseen.push(state);
                 }
@@ -167,24 +170,24 @@ fn let_take_effect(states: HashSet<State>, open: &BTreeMap<usize, Open<'_>>) -> 
 mod tests {
     use super::*;
 
-    fn at(client: usize, called_ms: u64, returned_ms: u64, action: Action) -> Operation {
+    fn completed(client: usize, called_ms: u64, returned_ms: u64, action: Action) -> Operation {
         let (called, returned) = (Duration::from_millis(called_ms), Duration::from_millis(returned_ms));
         Operation { client, action, called, returned: Some(returned) }
     }
 
-    fn unseen(client: usize, called_ms: u64, action: Action) -> Operation {
+    fn unanswered(client: usize, called_ms: u64, action: Action) -> Operation {
         Operation { client, action, called: Duration::from_millis(called_ms), returned: None }
     }
 
     #[test]
     fn overlapping_operations_may_take_effect_in_any_order() {
         let history = [
-            at(0, 0, 10, Action::Write(1)),
-            at(1, 0, 10, Action::Write(2)),
-            at(2, 11, 12, Action::Read(Some(1))),
-            at(0, 13, 20, Action::Increment(2)),
-            at(1, 14, 15, Action::Read(Some(1))),
-            at(2, 16, 17, Action::Read(Some(2))),
+            completed(0, 0, 10, Action::Write(1)),
+            completed(1, 0, 10, Action::Write(2)),
+            completed(2, 11, 12, Action::Read(Some(1))),
+            completed(0, 13, 20, Action::Increment(2)),
+            completed(1, 14, 15, Action::Read(Some(1))),
+            completed(2, 16, 17, Action::Read(Some(2))),
         ];
         assert!(check(&history).is_ok());
     }
@@ -192,70 +195,77 @@ mod tests {
     #[test]
     fn read_of_an_older_value_is_detected() {
         let history = [
-            at(0, 0, 1, Action::Write(1)),
-            at(0, 2, 20, Action::Write(2)),
-            at(1, 3, 4, Action::Read(Some(2))),
-            at(1, 5, 6, Action::Read(Some(1))),
+            completed(0, 0, 1, Action::Write(1)),
+            completed(0, 2, 20, Action::Write(2)),
+            completed(1, 3, 4, Action::Read(Some(2))),
+            completed(1, 5, 6, Action::Read(Some(1))),
         ];
         assert!(matches!(check(&history), Err(Violation(Operation { action: Action::Read(Some(1)), .. }))));
     }
 
     #[test]
     fn lost_acknowledged_write_is_detected() {
-        assert!(check(&[at(0, 0, 1, Action::Write(1)), at(1, 2, 3, Action::Read(None))]).is_err());
-        assert!(check(&[at(0, 0, 1, Action::Write(1)), at(1, 2, 3, Action::Delete(false))]).is_err());
+        assert!(check(&[completed(0, 0, 1, Action::Write(1)), completed(1, 2, 3, Action::Read(None))]).is_err());
+        assert!(check(&[completed(0, 0, 1, Action::Write(1)), completed(1, 2, 3, Action::Delete(false))]).is_err());
     }
 
     #[test]
     fn increment_that_was_executed_twice_is_detected() {
-        assert!(check(&[at(0, 0, 1, Action::Increment(1)), at(1, 2, 3, Action::Increment(3))]).is_err());
+        assert!(check(&[completed(0, 0, 1, Action::Increment(1)), completed(1, 2, 3, Action::Increment(3))]).is_err());
     }
 
     #[test]
     fn write_may_take_effect_long_before_its_reply() {
-        let history = [at(0, 0, 100, Action::Write(1)), at(1, 1, 2, Action::Read(Some(1)))];
+        let history = [completed(0, 0, 100, Action::Write(1)), completed(1, 1, 2, Action::Read(Some(1)))];
         assert!(check(&history).is_ok());
     }
 
     #[test]
     fn write_without_a_reply_may_take_effect_once_at_any_time() {
-        let read = |called_ms, value| at(1, called_ms, called_ms + 1, Action::Read(value));
+        let read = |called_ms, value| completed(1, called_ms, called_ms + 1, Action::Read(value));
         for reads in [[None, None], [None, Some(1)], [Some(1), Some(1)]] {
             for action in [Action::Write(1), Action::IncrementUnseen] {
-                assert!(check(&[unseen(0, 0, action), read(2, reads[0]), read(4, reads[1])]).is_ok());
+                assert!(check(&[unanswered(0, 0, action), read(2, reads[0]), read(4, reads[1])]).is_ok());
             }
         }
         for action in [Action::Write(1), Action::IncrementUnseen] {
-            assert!(check(&[unseen(0, 0, action), read(2, Some(1)), read(4, None)]).is_err());
+            assert!(check(&[unanswered(0, 0, action), read(2, Some(1)), read(4, None)]).is_err());
         }
-        assert!(check(&[unseen(0, 0, Action::IncrementUnseen), read(2, Some(2))]).is_err());
+        assert!(check(&[unanswered(0, 0, Action::IncrementUnseen), read(2, Some(2))]).is_err());
     }
 
     #[test]
     fn pipelined_operations_take_effect_in_order() {
         let pipeline = |seen| {
-            [at(0, 0, 10, Action::Write(5)), at(0, 0, 10, Action::Increment(6)), at(0, 0, 10, Action::Read(seen))]
+            [
+                completed(0, 0, 10, Action::Write(5)),
+                completed(0, 0, 10, Action::Increment(6)),
+                completed(0, 0, 10, Action::Read(seen)),
+            ]
         };
         assert!(check(&pipeline(Some(6))).is_ok());
         assert!(check(&pipeline(Some(5))).is_err());
-        let other = at(1, 3, 4, Action::Write(8));
+        let other = completed(1, 3, 4, Action::Write(8));
         assert!(check(&[pipeline(Some(8)).as_slice(), &[other]].concat()).is_ok());
-        let asked_again = [at(0, 0, 10, Action::Read(Some(5))), at(0, 0, 10, Action::Write(5))];
+        let asked_again = [completed(0, 0, 10, Action::Read(Some(5))), completed(0, 0, 10, Action::Write(5))];
         assert!(check(&asked_again).is_ok());
     }
 
     #[test]
     fn operation_without_a_reply_does_not_delay_later_ones() {
-        let history =
-            [unseen(0, 0, Action::Write(5)), at(0, 0, 10, Action::Read(None)), at(1, 11, 12, Action::Read(Some(5)))];
+        let history = [
+            unanswered(0, 0, Action::Write(5)),
+            completed(0, 0, 10, Action::Read(None)),
+            completed(1, 11, 12, Action::Read(Some(5))),
+        ];
         assert!(check(&history).is_ok());
     }
 
     #[test]
     fn deletion_without_a_reply_may_have_found_a_key_or_not() {
         for before in [None, Some(1)] {
-            let write = before.map(|value| at(0, 0, 1, Action::Write(value)));
-            let rest = [at(0, 2, 3, Action::DeleteUnseen), at(0, 4, 5, Action::Read(None))];
+            let write = before.map(|value| completed(0, 0, 1, Action::Write(value)));
+            let rest = [completed(0, 2, 3, Action::DeleteUnseen), completed(0, 4, 5, Action::Read(None))];
             let history: Vec<Operation> = write.into_iter().chain(rest).collect();
             assert!(check(&history).is_ok());
         }

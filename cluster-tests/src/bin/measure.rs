@@ -85,8 +85,8 @@ async fn run(scenario: Scenario) -> Result<String, WireError> {
             }
             reports
         }
-        Scenario::Kill { write_acks } => death::run(&died(death::End::Killed, write_acks)).await?.to_string(),
-        Scenario::Freeze { write_acks } => death::run(&died(death::End::Frozen, write_acks)).await?.to_string(),
+        Scenario::Kill { write_acks } => death::run(&died(death::FailureKind::Killed, write_acks)).await?.to_string(),
+        Scenario::Freeze { write_acks } => death::run(&died(death::FailureKind::Frozen, write_acks)).await?.to_string(),
         Scenario::Join { keys, rate } => {
             change::run(&change::Plan::new(change::Change::Join, keys, rate)).await?.to_string()
         }

@@ -6,14 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_test_kit::process::{NodeProcess, wait_agreed};
+use rondache_test_kit::process::{NodeProcess, wait_until_slot_tables_agree};
 
 /// The orders of the starts. Each is used twice: one node after the other, and all at once.
-const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+const START_ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 /// The result of one restart.
 #[derive(Clone, Debug)]
-pub struct Restart {
+pub struct RestartResult {
     /// The order of the starts.
     pub order: [usize; 3],
     /// Whether each node served before the next was started.
@@ -26,11 +26,11 @@ pub struct Restart {
 
 /// The results of all restarts.
 #[derive(Clone, Debug, Default)]
-pub struct Report(pub Vec<Restart>);
+pub struct Report(pub Vec<RestartResult>);
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Restart { order, is_one_by_one, agreed_after, is_same } in &self.0 {
+        for RestartResult { order, is_one_by_one, agreed_after, is_same } in &self.0 {
             let how = if *is_one_by_one { "one by one" } else { "at once" };
             let which = if *is_same { "the same cluster" } else { "ANOTHER CLUSTER" };
             writeln!(f, "{order:?} {how:<10}  {which} after {agreed_after:?}")?;
@@ -49,10 +49,10 @@ pub fn run() -> Report {
     let join = ["--join".to_owned(), first.addr().to_string()];
     let arguments = [&[][..], &join, &join];
     let mut nodes = vec![first, NodeProcess::start(&join), NodeProcess::start(&join)];
-    wait_agreed(&mut nodes);
+    wait_until_slot_tables_agree(&mut nodes);
     let id = nodes[0].cluster_id();
     let mut report = Report::default();
-    for order in ORDERS {
+    for order in START_ORDERS {
         for is_one_by_one in [true, false] {
             nodes.iter_mut().for_each(NodeProcess::kill);
             for node in order {
@@ -62,9 +62,9 @@ pub fn run() -> Report {
                 }
             }
             let began = Instant::now();
-            wait_agreed(&mut nodes);
+            wait_until_slot_tables_agree(&mut nodes);
             let is_same = id.is_some() && nodes.iter().all(|node| node.cluster_id() == id);
-            report.0.push(Restart { order, is_one_by_one, agreed_after: began.elapsed(), is_same });
+            report.0.push(RestartResult { order, is_one_by_one, agreed_after: began.elapsed(), is_same });
         }
     }
     report

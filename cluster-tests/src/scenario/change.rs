@@ -9,7 +9,7 @@ use rondache_test_kit::process::ClusterProcess;
 
 use crate::{
     load,
-    open_loop::{OpenLoop, Schedule, Window},
+    open_loop::{OpenLoop, Schedule, WindowStats},
     wire::WireError,
 };
 
@@ -53,11 +53,11 @@ impl Plan {
 #[derive(Debug)]
 pub struct Report {
     /// The clients' results before the change.
-    pub before: Window,
+    pub before: WindowStats,
     /// The clients' results during the change.
-    pub during: Window,
+    pub during: WindowStats,
     /// The clients' results after the change.
-    pub after: Window,
+    pub after: WindowStats,
     /// The duration of the change, until no slots were moving.
     pub took: Duration,
     /// How long after SIGTERM the leaving process has ended.
@@ -106,9 +106,9 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     load::fill(addrs[0], "still", keys / 10, value_len).await?;
     let clients = OpenLoop::start(&addrs, &plan.schedule).await?;
     // Do not measure the first connections and the first use of buffers.
-    clients.work(plan.before / 4).await;
+    clients.wait_for_replies(plan.before / 4).await;
     let _ = clients.take_window();
-    clients.work(plan.before).await;
+    clients.wait_for_replies(plan.before).await;
     let before = clients.take_window();
     let (began, sent) = (Instant::now(), clients.sent());
     let left_after = tokio::task::block_in_place(|| match plan.change {
@@ -133,8 +133,8 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let took = began.elapsed();
     let during = clients.take_window();
     let rate = ((clients.sent() - sent) as f64 / took.as_secs_f64()) as u64;
-    clients.work(plan.before / 2).await;
+    clients.wait_for_replies(plan.before / 2).await;
     let after = clients.finish().await;
-    let keys_lost = load::count_wrong(addrs[1], "still", keys / 10, value_len).await?;
+    let keys_lost = load::count_missing_or_changed(addrs[1], "still", keys / 10, value_len).await?;
     Ok(Report { before, during, after, took, left_after, rate, keys_lost })
 }

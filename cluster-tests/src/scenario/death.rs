@@ -2,17 +2,17 @@
 
 use std::{fmt, time::Duration};
 
-use rondache_test_kit::process::{ClusterProcess, wait_agreed};
+use rondache_test_kit::process::{ClusterProcess, wait_until_slot_tables_agree};
 
-use super::let_pass;
+use super::let_time_pass;
 use crate::{
-    load::{self, Load, Seen},
+    load::{self, ClientResults, Load},
     wire::WireError,
 };
 
 /// How the node fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum FailureKind {
     /// The node's process is killed.
     Killed,
     /// The node's process is stopped, with all sockets open.
@@ -23,10 +23,10 @@ pub enum End {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// How the node fails.
-    pub end: End,
-    /// `write-acks`
+    pub end: FailureKind,
+    /// The nodes' `write-acks` setting: how many replicas must acknowledge a write.
     pub write_acks: u32,
-    /// The number of keys that are written and replicated before.
+    /// The number of keys that are written and replicated before the failure.
     pub keys: u64,
     /// The number of clients per surviving node.
     pub clients: usize,
@@ -36,7 +36,7 @@ pub struct Plan {
 
 impl Default for Plan {
     fn default() -> Self {
-        Self { end: End::Killed, write_acks: 0, keys: 100_000, clients: 20, answers: 20_000 }
+        Self { end: FailureKind::Killed, write_acks: 0, keys: 100_000, clients: 20, answers: 20_000 }
     }
 }
 
@@ -44,7 +44,7 @@ impl Default for Plan {
 #[derive(Debug)]
 pub struct Report {
     /// The results of the survivors' clients.
-    pub seen: Seen,
+    pub seen: ClientResults,
     /// Keys that were written more than a second before, and are missing or changed.
     pub keys_lost: u64,
     /// Writes that were acknowledged during the event, and then lost. There must be none with `write-acks 1`.
@@ -70,22 +70,22 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let survivors = cluster.addrs(&[0, 1]);
     load::fill(survivors[0], "old", plan.keys, 64).await?;
     // Writes of the last second may be lost by design. Older ones must not be.
-    let_pass(Duration::from_millis(1100)).await;
+    let_time_pass(Duration::from_millis(1100)).await;
     let clients = Load::start(&survivors, plan.clients);
-    clients.work(plan.answers).await;
+    clients.wait_for_replies(plan.answers).await;
     match plan.end {
-        End::Killed => cluster.nodes[2].kill(),
-        End::Frozen => cluster.nodes[2].freeze(),
+        FailureKind::Killed => cluster.nodes[2].kill(),
+        FailureKind::Frozen => cluster.nodes[2].freeze(),
     }
     tokio::task::block_in_place(|| cluster.nodes[..2].iter_mut().for_each(|node| node.wait_settled(2)));
-    clients.work(plan.answers).await;
-    if plan.end == End::Frozen {
+    clients.wait_for_replies(plan.answers).await;
+    if plan.end == FailureKind::Frozen {
         cluster.nodes[2].thaw();
-        tokio::task::block_in_place(|| wait_agreed(&mut cluster.nodes));
-        clients.work(plan.answers).await;
+        tokio::task::block_in_place(|| wait_until_slot_tables_agree(&mut cluster.nodes));
+        clients.wait_for_replies(plan.answers).await;
     }
     let seen = clients.finish().await;
-    let keys_lost = load::count_wrong(survivors[1], "old", plan.keys, 64).await?;
-    let differences = load::differences(survivors[0], &seen).await?;
+    let keys_lost = load::count_missing_or_changed(survivors[1], "old", plan.keys, 64).await?;
+    let differences = load::mismatches_with_acknowledged(survivors[0], &seen).await?;
     Ok(Report { seen, keys_lost, differences })
 }

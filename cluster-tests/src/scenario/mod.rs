@@ -22,7 +22,7 @@ use crate::wire::{Conn, WireError};
 
 /// Waits for a duration, where the duration itself matters: the age of a write, or the length of a cut. To wait for an
 /// event, use that event.
-async fn let_pass(time: Duration) {
+async fn let_time_pass(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
@@ -31,7 +31,7 @@ fn key(index: u64) -> String {
 }
 
 /// Finds a key that the node owns, by trying keys at its redirect port.
-async fn a_key_of(node: &NodeProcess) -> Result<String, WireError> {
+async fn find_key_owned_by(node: &NodeProcess) -> Result<String, WireError> {
     let mut conn = Conn::open(node.redirect_addr()).await?;
     for key in (0..200).map(key) {
         match conn.call(&[b"GET", key.as_bytes()]).await {

@@ -46,7 +46,7 @@ impl fmt::Display for Report {
 }
 
 /// One client's operations with their keys, and the error that ended it, if any.
-type Seen = (Vec<(usize, Operation)>, Option<String>);
+type ClientHistory = (Vec<(usize, Operation)>, Option<String>);
 
 /// Runs the scenario with three nodes. A fourth node joins and then leaves.
 ///
@@ -56,14 +56,14 @@ pub async fn run(seed: u64) -> Result<Report, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &[]));
     let addrs = cluster.addrs(&[0, 1, 2]);
     let (began, is_over) = (Instant::now(), Arc::new(AtomicBool::new(false)));
-    let mut clients: Vec<JoinHandle<Seen>> = Vec::new();
+    let mut clients: Vec<JoinHandle<ClientHistory>> = Vec::new();
     for number in 0..CLIENTS {
         let mut conns = Vec::new();
         for addr in &addrs {
             conns.push(Conn::open(*addr).await?);
         }
         let client = Client { number, rng: fastrand::Rng::with_seed(seed + number as u64), conns, began };
-        clients.push(tokio::spawn(client.work(is_over.clone())));
+        clients.push(tokio::spawn(client.run_until_stopped(is_over.clone())));
     }
     tokio::task::block_in_place(|| cluster.join_and_leave());
     is_over.store(true, Ordering::Relaxed);
@@ -88,12 +88,12 @@ struct Client {
 }
 
 impl Client {
-    async fn work(mut self, is_over: Arc<AtomicBool>) -> Seen {
+    async fn run_until_stopped(mut self, is_over: Arc<AtomicBool>) -> ClientHistory {
         let mut seen = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
             let key = self.rng.usize(..KEYS);
             let called = self.began.elapsed();
-            match self.ask(&format!("register:{key}")).await {
+            match self.send_random_command(&format!("register:{key}")).await {
                 Ok(action) => {
                     let returned = self.began.elapsed();
                     seen.push((key, Operation { client: self.number, action, called, returned: Some(returned) }));
@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Sends one command through one of the nodes.
-    async fn ask(&mut self, key: &str) -> Result<Action, WireError> {
+    async fn send_random_command(&mut self, key: &str) -> Result<Action, WireError> {
         let node = self.rng.usize(..self.conns.len());
         let (conn, key) = (&mut self.conns[node], key.as_bytes());
         let wrong = |reply: &Value| WireError::Refused(format!("{reply:?}"));

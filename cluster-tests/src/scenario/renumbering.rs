@@ -2,30 +2,30 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use rondache_test_kit::process::{NodeProcess, wait_agreed};
+use rondache_test_kit::process::{NodeProcess, wait_until_slot_tables_agree};
 
 use super::{
-    let_pass,
+    let_time_pass,
     machines::{PORT, start, start_one},
 };
 use crate::{
-    load::{self, Load, Seen},
+    load::{self, ClientResults, Load},
     netns::Network,
     wire::WireError,
 };
 
 const KEYS: u64 = 5_000;
-const ANSWERS: u64 = 2_000;
+const REPLIES_PER_PHASE: u64 = 2_000;
 /// The machine that gets another address.
-const MOVED: usize = 2;
-/// Short enough for a test.
+const READDRESSED_MACHINE: usize = 2;
+/// The time after which the nodes forget a dead member, shortened for the test.
 const FORGET_AFTER: &str = "5s";
 
 /// The result.
 #[derive(Debug)]
 pub struct Report {
     /// The results of the other nodes' clients, from beginning to end.
-    pub seen: Seen,
+    pub seen: ClientResults,
     /// The number of slots that the node owns at its new address, as another node sees it.
     pub slots_owned: u64,
     /// Keys from before that are missing or changed, read through the node at its new address.
@@ -46,35 +46,35 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     let addrs: Vec<SocketAddr> = nodes.iter().map(NodeProcess::addr).collect();
     load::fill(addrs[0], "old", KEYS, 64).await?;
     // Writes of the last second may be lost by design. Older ones must not be.
-    let_pass(Duration::from_millis(1100)).await;
-    let clients = Load::start(&addrs[..MOVED], clients);
-    clients.work(ANSWERS).await;
-    nodes[MOVED].kill();
-    network.renumber(MOVED)?;
-    let moved = SocketAddr::new(network.addr(MOVED), PORT);
+    let_time_pass(Duration::from_millis(1100)).await;
+    let clients = Load::start(&addrs[..READDRESSED_MACHINE], clients);
+    clients.wait_for_replies(REPLIES_PER_PHASE).await;
+    nodes[READDRESSED_MACHINE].kill();
+    network.change_address(READDRESSED_MACHINE)?;
+    let moved = SocketAddr::new(network.addr(READDRESSED_MACHINE), PORT);
     tokio::task::block_in_place(|| {
         // The other nodes must detect the death themselves, because connections to the old address are not refused.
-        nodes[..MOVED].iter_mut().for_each(|node| node.wait_settled(2));
-        nodes[MOVED] = start_one(&network, MOVED, Some(&addrs[0].to_string()), &further);
-        wait_agreed(&mut nodes);
-        let old = addrs[MOVED].ip().to_string();
+        nodes[..READDRESSED_MACHINE].iter_mut().for_each(|node| node.wait_settled(2));
+        nodes[READDRESSED_MACHINE] = start_one(&network, READDRESSED_MACHINE, Some(&addrs[0].to_string()), &further);
+        wait_until_slot_tables_agree(&mut nodes);
+        let old = addrs[READDRESSED_MACHINE].ip().to_string();
         for node in &mut nodes {
             node.wait_until(
                 "has forgotten the old address",
-                |node| matches!(node.admin("/cluster"), Ok((200, body)) if !body.contains(&old)),
+                |node| matches!(node.admin_get("/cluster"), Ok((200, body)) if !body.contains(&old)),
             );
         }
     });
-    clients.work(ANSWERS).await;
+    clients.wait_for_replies(REPLIES_PER_PHASE).await;
     let seen = clients.finish().await;
     let slots_owned = slots_owned(&nodes[0], moved)?;
-    let keys_lost = load::count_wrong(moved, "old", KEYS, 64).await?;
+    let keys_lost = load::count_missing_or_changed(moved, "old", KEYS, 64).await?;
     Ok(Report { seen, slots_owned, keys_lost })
 }
 
 /// The number of slots that the node at `of` owns, as another node sees it.
 fn slots_owned(node: &NodeProcess, of: SocketAddr) -> io::Result<u64> {
-    let (_, body) = node.admin("/cluster")?;
+    let (_, body) = node.admin_get("/cluster")?;
     let status: serde_json::Value = serde_json::from_str(&body)?;
     let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
     let member = members.iter().find(|member| member["addrs"]["client"] == of.to_string());

@@ -8,7 +8,7 @@ use std::{
 use rondache_test_kit::process::ClusterProcess;
 
 use crate::{
-    load::{self, Load, Seen},
+    load::{self, ClientResults, Load},
     wire::WireError,
 };
 
@@ -18,7 +18,7 @@ const VALUE_LEN: usize = 64;
 /// The parameters of the scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// The number of keys that are written before.
+    /// The number of keys that are written before the first restart.
     pub keys: u64,
     /// The number of clients at each of the two other nodes.
     pub clients: usize,
@@ -36,7 +36,7 @@ impl Default for Plan {
 #[derive(Debug, Default)]
 pub struct Report {
     /// The clients' results during all restarts.
-    pub seen: Seen,
+    pub seen: ClientResults,
     /// For each node, how long it took to leave.
     pub left_after: Vec<Duration>,
     /// For each node, how long after SIGTERM it had returned and owned its share.
@@ -68,8 +68,8 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let mut report = Report::default();
     for restarted in 0..NODES {
         let staying: Vec<usize> = (0..NODES).filter(|node| *node != restarted).collect();
-        let clients = Load::start_on(&format!("{restarted}-"), &cluster.addrs(&staying), plan.clients);
-        clients.work(plan.answers).await;
+        let clients = Load::start_named(&format!("{restarted}-"), &cluster.addrs(&staying), plan.clients);
+        clients.wait_for_replies(plan.answers).await;
         let began = Instant::now();
         tokio::task::block_in_place(|| {
             cluster.nodes[restarted].terminate();
@@ -79,12 +79,12 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
             cluster.wait_settled(NODES);
         });
         report.back_after.push(began.elapsed());
-        clients.work(plan.answers).await;
+        clients.wait_for_replies(plan.answers).await;
         report.seen.add(clients.finish().await);
     }
     // Read through a node that was restarted, because it must know the slots' owners by now.
     let addr = cluster.nodes[NODES - 1].addr();
-    report.keys_lost = load::count_wrong(addr, "old", plan.keys, VALUE_LEN).await?;
-    report.differences = load::differences(addr, &report.seen).await?;
+    report.keys_lost = load::count_missing_or_changed(addr, "old", plan.keys, VALUE_LEN).await?;
+    report.differences = load::mismatches_with_acknowledged(addr, &report.seen).await?;
     Ok(report)
 }

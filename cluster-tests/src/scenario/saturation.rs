@@ -9,9 +9,9 @@ use std::{
 
 use rondache_test_kit::process::{ClusterProcess, NodeProcess};
 
-use super::let_pass;
+use super::let_time_pass;
 use crate::{
-    flood::{Flood, Flooded},
+    flood::{Flood, FloodStats},
     wire::WireError,
 };
 
@@ -21,7 +21,7 @@ const CLIENTS_PER_PROCESSOR: usize = 4;
 
 /// Counters that grow when nodes suspect each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Doubts {
+pub struct SuspicionCounters {
     /// Changes in the nodes' views of each other. A suspicion is one, and its end another.
     pub view_changes: u64,
     /// Failovers of slots.
@@ -30,12 +30,12 @@ pub struct Doubts {
     pub epochs: u64,
 }
 
-impl Doubts {
-    /// The sum over all nodes since their start.
-    fn of(nodes: &[NodeProcess]) -> io::Result<Self> {
+impl SuspicionCounters {
+    /// Reads the counters of all nodes. View changes and failovers are summed, and the highest epoch is kept.
+    fn read_from(nodes: &[NodeProcess]) -> io::Result<Self> {
         let mut all = Self::default();
         for node in nodes {
-            let (_, body) = node.admin("/cluster")?;
+            let (_, body) = node.admin_get("/cluster")?;
             let status: serde_json::Value = serde_json::from_str(&body)?;
             let number = |value: &serde_json::Value| {
                 value.as_u64().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no such figure in /cluster"))
@@ -65,9 +65,9 @@ pub struct Report {
     /// The percentage of processor time that was used.
     pub busy_percent: f64,
     /// The clients' results.
-    pub clients: Flooded,
+    pub clients: FloodStats,
     /// The increase of the counters.
-    pub doubts: Doubts,
+    pub doubts: SuspicionCounters,
 }
 
 impl fmt::Display for Report {
@@ -90,15 +90,15 @@ impl fmt::Display for Report {
 pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     let cluster = tokio::task::block_in_place(|| ClusterProcess::start(NODES, &[]));
     let processors = available_parallelism().map_or(1, NonZero::get);
-    let before = Doubts::of(&cluster.nodes)?;
+    let before = SuspicionCounters::read_from(&cluster.nodes)?;
     let (began, used) = (Instant::now(), ProcessorTime::now()?);
     let clients = Flood::start(&cluster.addrs(&[0, 1, 2]), CLIENTS_PER_PROCESSOR * processors);
-    let_pass(lasting).await;
+    let_time_pass(lasting).await;
     let busy_percent = ProcessorTime::now()?.busy_percent_since(&used);
     let (clients, lasted) = (clients.finish().await, began.elapsed());
     // A false suspicion takes seconds to have an effect, so wait for those that started under the load.
-    let_pass(Duration::from_secs(3)).await;
-    let doubts = Doubts::of(&cluster.nodes)?.since(before);
+    let_time_pass(Duration::from_secs(3)).await;
+    let doubts = SuspicionCounters::read_from(&cluster.nodes)?.since(before);
     Ok(Report { lasted, busy_percent, clients, doubts })
 }
 

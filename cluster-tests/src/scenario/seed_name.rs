@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use super::machines::{PORT, start_one};
 use crate::{netns::Network, wire::WireError};
 
-const NAME: &str = "cache.test";
+const SEED_HOST_NAME: &str = "cache.test";
 
 /// The result.
 #[derive(Debug)]
 pub struct Report {
-    /// The node's log while there was no reply.
+    /// The log line in which the joining node reports that it is not in a cluster yet.
     pub told: String,
     /// How long after the change of the name both nodes had their shares.
     pub joined_after: Duration,
@@ -27,15 +27,15 @@ pub fn run() -> Result<Report, WireError> {
     let network = Network::new(2)?;
     let mut first = start_one(&network, 0, None, &[]);
     first.wait_ready();
-    network.set_name(1, NAME, &[network.unused_addr()])?;
-    let mut second = start_one(&network, 1, Some(&format!("{NAME}:{PORT}")), &[]);
+    network.set_hosts_entry(1, SEED_HOST_NAME, &[network.unused_addr()])?;
+    let mut second = start_one(&network, 1, Some(&format!("{SEED_HOST_NAME}:{PORT}")), &[]);
     let mut told = String::new();
     second.wait_until("tells that it is in no cluster", |node| {
         let log = node.log_tail();
         told = log.lines().find(|line| line.contains("not in a cluster yet")).unwrap_or_default().to_owned();
         !told.is_empty()
     });
-    network.set_name(1, NAME, &[network.addr(0)])?;
+    network.set_hosts_entry(1, SEED_HOST_NAME, &[network.addr(0)])?;
     let changed = Instant::now();
     first.wait_settled(2);
     second.wait_settled(2);

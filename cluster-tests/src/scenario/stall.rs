@@ -1,5 +1,5 @@
-//! One of three nodes runs a command that does not end and has locked every shard. Without a special check, its gossip
-//! would continue.
+//! One of three nodes hangs in a command that has locked every shard. Its slots must fail over, although its gossip
+//! thread is still running.
 
 use std::{
     fmt,
@@ -24,7 +24,7 @@ const SLEEP_S: &str = "25";
 pub struct Report {
     /// How long after the start of the command every key was readable through the other nodes.
     pub reachable_after: Duration,
-    /// Keys that were missing or changed then.
+    /// Keys that were missing or changed after the failover.
     pub keys_lost: u64,
     /// The status code and the body of the stalled node's `/livez`.
     pub livez: (u16, String),
@@ -54,19 +54,19 @@ pub async fn run() -> Result<Report, WireError> {
     stalled.send(|out| transaction.iter().for_each(|words| push_request(out, words))).await?;
     let mut report = Report::default();
     for node in 1..NODES {
-        report.keys_lost += reached(cluster.nodes[node].addr()).await?;
+        report.keys_lost += count_lost_once_readable(cluster.nodes[node].addr()).await?;
     }
     report.reachable_after = began.elapsed();
-    report.livez = tokio::task::block_in_place(|| cluster.nodes[0].admin("/livez"))?;
+    report.livez = tokio::task::block_in_place(|| cluster.nodes[0].admin_get("/livez"))?;
     tokio::task::block_in_place(|| cluster.wait_settled(NODES));
     report.back_after = began.elapsed();
     Ok(report)
 }
 
 /// Reads all keys until there is a reply for each. Returns the number of lost ones.
-async fn reached(addr: std::net::SocketAddr) -> Result<u64, WireError> {
+async fn count_lost_once_readable(addr: std::net::SocketAddr) -> Result<u64, WireError> {
     loop {
-        match load::count_wrong(addr, "k", KEYS, VALUE_LEN).await {
+        match load::count_missing_or_changed(addr, "k", KEYS, VALUE_LEN).await {
             // Until the failover, requests fail at their deadline.
             Err(WireError::Refused(_)) => {}
             counted => return counted,

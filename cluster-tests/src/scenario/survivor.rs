@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rondache_test_kit::process::ClusterProcess;
 
-use super::{a_key_of, key};
+use super::{find_key_owned_by, key};
 use crate::wire::{Conn, WireError};
 
 const KEYS: u64 = 200;
@@ -38,7 +38,7 @@ pub async fn run() -> Result<Report, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &arguments));
     let mut keys = Vec::new();
     for node in &cluster.nodes {
-        keys.push(a_key_of(node).await?);
+        keys.push(find_key_owned_by(node).await?);
     }
     let (own, of_others) = (keys[0].as_str(), &keys[1..]);
     let mut conn = Conn::open(cluster.nodes[0].addr()).await?;
@@ -47,7 +47,7 @@ pub async fn run() -> Result<Report, WireError> {
     let mut report = Report::default();
     let mut dead = Vec::new();
     for key in of_others {
-        let reply = ask(&mut conn, &format!("GET {key}")).await?;
+        let reply = query_text(&mut conn, &format!("GET {key}")).await?;
         if reply != "Null" {
             dead.push(key.as_str());
         }
@@ -55,39 +55,39 @@ pub async fn run() -> Result<Report, WireError> {
     }
     tokio::task::block_in_place(|| {
         cluster.nodes[0].wait_until("sees no majority", |node| {
-            node.admin("/cluster").is_ok_and(|(_, status)| status.contains("\"has_majority\":false"))
+            node.admin_get("/cluster").is_ok_and(|(_, status)| status.contains("\"has_majority\":false"))
         });
     });
     let Some(first) = dead.first() else { return Ok(report) };
-    report.own_read = ask(&mut conn, &format!("GET {own}")).await?;
+    report.own_read = query_text(&mut conn, &format!("GET {own}")).await?;
     let of_one = dead.iter().flat_map(|key| [format!("GET {key}"), format!("SET {key} v"), format!("BLPOP {key} 0")]);
     let mut commands: Vec<String> = of_one.collect();
     commands.push(format!("SET {own} v"));
     let mut at_redirect_port = Conn::open(cluster.nodes[0].redirect_addr()).await?;
     for command in &commands {
-        refuse(&mut at_redirect_port, command, &mut report).await?;
+        record_refusal(&mut at_redirect_port, command, &mut report).await?;
     }
     for key in [own, first] {
-        refuse_transaction(&mut at_redirect_port, key, &mut report).await?;
-        refuse_transaction(&mut conn, key, &mut report).await?;
+        record_transaction_refusal(&mut at_redirect_port, key, &mut report).await?;
+        record_transaction_refusal(&mut conn, key, &mut report).await?;
     }
     commands.push(format!("MGET {own} {}", dead.join(" ")));
     commands.push(format!("MSET {own} v {} v", dead.join(" v ")));
     commands.push(format!("DEL {first} {own}"));
     for command in &commands {
-        refuse(&mut conn, command, &mut report).await?;
+        record_refusal(&mut conn, command, &mut report).await?;
     }
     tokio::task::block_in_place(|| {
         cluster.restart(1);
         // The slots that only the two dead nodes held wait for the second one.
         let forget = format!("RONDACHE FORGET {}", cluster.nodes[2].addr());
-        cluster.nodes[0].wait_until("forgets the other", |node| node.wire().text(&forget) == "1");
+        cluster.nodes[0].wait_until("forgets the other", |node| node.connect_raw().query_text(&forget) == "1");
         cluster.wait_settled(2);
     });
     for node in &cluster.nodes[..2] {
         let mut conn = Conn::open(node.addr()).await?;
         for key in (0..KEYS).map(key) {
-            let reply = ask(&mut conn, &format!("SET {key} v")).await?;
+            let reply = query_text(&mut conn, &format!("SET {key} v")).await?;
             if reply != "OK" {
                 report.refused_afterwards.push(format!("{key} at {}: {reply}", node.addr()));
             }
@@ -97,28 +97,28 @@ pub async fn run() -> Result<Report, WireError> {
 }
 
 /// Sends a command that must be refused.
-async fn refuse(conn: &mut Conn, command: &str, report: &mut Report) -> Result<(), WireError> {
+async fn record_refusal(conn: &mut Conn, command: &str, report: &mut Report) -> Result<(), WireError> {
     let began = Instant::now();
-    let reply = ask(conn, command).await?;
+    let reply = query_text(conn, command).await?;
     report.slowest = report.slowest.max(began.elapsed());
     report.refused.push((command.to_owned(), reply));
     Ok(())
 }
 
 /// Sends a transaction that must be refused, either its command or EXEC.
-async fn refuse_transaction(conn: &mut Conn, key: &str, report: &mut Report) -> Result<(), WireError> {
-    ask(conn, "MULTI").await?;
+async fn record_transaction_refusal(conn: &mut Conn, key: &str, report: &mut Report) -> Result<(), WireError> {
+    query_text(conn, "MULTI").await?;
     let command = format!("SET {key} v");
-    let reply = ask(conn, &command).await?;
+    let reply = query_text(conn, &command).await?;
     if reply == "QUEUED" {
-        return refuse(conn, "EXEC", report).await;
+        return record_refusal(conn, "EXEC", report).await;
     }
     report.refused.push((format!("MULTI, {command}"), reply));
-    ask(conn, "DISCARD").await.map(drop)
+    query_text(conn, "DISCARD").await.map(drop)
 }
 
 /// The reply as text, also for errors.
-async fn ask(conn: &mut Conn, command: &str) -> Result<String, WireError> {
+async fn query_text(conn: &mut Conn, command: &str) -> Result<String, WireError> {
     let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
     match conn.call(&words).await {
         Ok(value) => {

@@ -16,11 +16,11 @@ use crate::wire::{Conn, WireError, push_request};
 
 const KEYS: usize = 24;
 /// The nodes that the clients are connected to.
-const ENTRIES: [usize; 3] = [0, 1, 2];
+const ENTRY_NODES: [usize; 3] = [0, 1, 2];
 /// The node that is frozen or killed.
-const VICTIM: usize = 2;
+const FAILING_NODE: usize = 2;
 /// The pause between two elements that are pushed while slots move.
-const PACE: Duration = Duration::from_millis(100);
+const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The event during the wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Change {
     }
 
     /// Executes the event, and waits until no slots are moving.
-    fn happen(self, cluster: &mut ClusterProcess) {
+    fn apply_to(self, cluster: &mut ClusterProcess) {
         match self {
             Self::Join => {
                 cluster.add();
@@ -54,13 +54,13 @@ impl Change {
                 cluster.wait_settled(3);
             }
             Self::Freeze => {
-                cluster.nodes[VICTIM].freeze();
-                cluster.nodes[..VICTIM].iter_mut().for_each(|node| node.wait_settled(2));
-                cluster.nodes[VICTIM].thaw();
+                cluster.nodes[FAILING_NODE].freeze();
+                cluster.nodes[..FAILING_NODE].iter_mut().for_each(|node| node.wait_settled(2));
+                cluster.nodes[FAILING_NODE].thaw();
                 cluster.wait_settled(3);
             }
             Self::Kill => {
-                cluster.nodes[VICTIM].kill();
+                cluster.nodes[FAILING_NODE].kill();
                 cluster.wait_settled(2);
             }
         }
@@ -89,7 +89,7 @@ pub struct Report {
 impl Report {
     /// Whether every client got exactly one element.
     #[must_use]
-    pub fn is_right(&self) -> bool {
+    pub fn each_client_served_once(&self) -> bool {
         self.served == self.waited && self.twice.is_empty() && self.errors.is_empty() && self.left.is_empty()
     }
 }
@@ -103,8 +103,8 @@ pub async fn run(changes: &[Change]) -> Result<Vec<Report>, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &[]));
     let mut reports = Vec::new();
     for change in changes {
-        let report = wait_through(&mut cluster, *change).await?;
-        let is_right = report.is_right();
+        let report = block_clients_during(&mut cluster, *change).await?;
+        let is_right = report.each_client_served_once();
         reports.push(report);
         if !is_right {
             break;
@@ -116,23 +116,24 @@ pub async fn run(changes: &[Change]) -> Result<Vec<Report>, WireError> {
 /// A blocked client: the node that it is connected to, and its result.
 type Waiter = (usize, Conn, Result<String, WireError>);
 
-async fn wait_through(cluster: &mut ClusterProcess, change: Change) -> Result<Report, WireError> {
+async fn block_clients_during(cluster: &mut ClusterProcess, change: Change) -> Result<Report, WireError> {
     let mut waiters: JoinSet<Waiter> = JoinSet::new();
-    for entry in ENTRIES {
+    for entry in ENTRY_NODES {
         for key in keys() {
             let mut conn = Conn::open(cluster.nodes[entry].addr()).await?;
             // Test both no timeout and a timeout that never expires during the test.
             let timeout = if entry == 0 { "0" } else { "3600" };
             conn.send(|out| push_request(out, &[b"BLPOP", key.as_bytes(), timeout.as_bytes()])).await?;
             waiters.spawn(async move {
-                let element = element(&mut conn).await;
+                let element = read_popped_element(&mut conn).await;
                 (entry, conn, element)
             });
         }
     }
     await_blocked(cluster, &mut waiters).await?;
     let owners_before = owners(cluster).await?;
-    let living: Vec<usize> = ENTRIES.into_iter().filter(|at| change != Change::Kill || *at != VICTIM).collect();
+    let living: Vec<usize> =
+        ENTRY_NODES.into_iter().filter(|at| change != Change::Kill || *at != FAILING_NODE).collect();
     let addrs = cluster.addrs(&living);
     let mut conns = Vec::new();
     for addr in addrs {
@@ -141,21 +142,21 @@ async fn wait_through(cluster: &mut ClusterProcess, change: Change) -> Result<Re
     let last = living.len() - 1;
     let meanwhile = if change.is_orderly() { last } else { 0 };
     let pushing = tokio::spawn(async move {
-        push(&mut conns, 0..meanwhile).await?;
+        push_to_all_keys(&mut conns, 0..meanwhile).await?;
         Ok::<_, WireError>(conns)
     });
-    tokio::task::block_in_place(|| change.happen(cluster));
+    tokio::task::block_in_place(|| change.apply_to(cluster));
     let mut conns = pushing.await.map_err(std::io::Error::other)??;
     let owners_after = owners(cluster).await?;
     // A frozen node may have its slots back by now.
-    let was_taken_over = |before| change == Change::Freeze && before == Some(VICTIM);
+    let was_taken_over = |before| change == Change::Freeze && before == Some(FAILING_NODE);
     let pairs = owners_before.into_iter().zip(owners_after);
     let moved = pairs.filter(|&(before, after)| before != after || was_taken_over(before)).count();
-    push(&mut conns, meanwhile..living.len()).await?;
+    push_to_all_keys(&mut conns, meanwhile..living.len()).await?;
     let waited = living.len() * KEYS;
     let mut report =
         Report { change, moved, waited, served: 0, twice: Vec::new(), errors: Vec::new(), left: Vec::new() };
-    collect(waiters, &living, &mut report).await;
+    collect_waiter_results(waiters, &living, &mut report).await;
     for key in keys() {
         if conns[0].call(&[b"LLEN", key.as_bytes()]).await? != Value::Integer(0) {
             report.left.push(key);
@@ -169,7 +170,7 @@ fn keys() -> impl Iterator<Item = String> {
 }
 
 /// Waits for the element without a timeout.
-async fn element(conn: &mut Conn) -> Result<String, WireError> {
+async fn read_popped_element(conn: &mut Conn) -> Result<String, WireError> {
     loop {
         match conn.read().await {
             Err(WireError::Silence) => {}
@@ -198,14 +199,14 @@ async fn await_blocked(cluster: &mut ClusterProcess, waiters: &mut JoinSet<Waite
             let blocked = info.lines().find_map(|line| line.strip_prefix("blocked_clients:")?.trim().parse().ok());
             waiting += blocked.unwrap_or(0);
         }
-        if waiting == ENTRIES.len() * KEYS {
+        if waiting == ENTRY_NODES.len() * KEYS {
             return Ok(());
         }
         if let Some(Ok((entry, _, got))) = waiters.try_join_next() {
             return Err(WireError::Refused(format!("a client of node {entry} was not to wait: {got:?}")));
         }
         if began.elapsed() > SETTLE_TIMEOUT {
-            return Err(WireError::Refused(format!("{waiting} clients wait, of {}", ENTRIES.len() * KEYS)));
+            return Err(WireError::Refused(format!("{waiting} clients wait, of {}", ENTRY_NODES.len() * KEYS)));
         }
         looks.tick().await;
     }
@@ -231,8 +232,8 @@ async fn owners(cluster: &mut ClusterProcess) -> Result<Vec<Option<usize>>, Wire
 }
 
 /// Pushes one element with each number to each key, through one node after the other.
-async fn push(conns: &mut [Conn], numbers: std::ops::Range<usize>) -> Result<(), WireError> {
-    let mut pace = interval(PACE);
+async fn push_to_all_keys(conns: &mut [Conn], numbers: std::ops::Range<usize>) -> Result<(), WireError> {
+    let mut pace = interval(PUSH_INTERVAL);
     for (turn, (number, key)) in numbers.flat_map(|number| keys().map(move |key| (number, key))).enumerate() {
         pace.tick().await;
         let conn = turn % conns.len();
@@ -242,7 +243,7 @@ async fn push(conns: &mut [Conn], numbers: std::ops::Range<usize>) -> Result<(),
 }
 
 /// Collects the results of the surviving nodes' clients, until each has one or no more arrive.
-async fn collect(mut waiters: JoinSet<Waiter>, living: &[usize], report: &mut Report) {
+async fn collect_waiter_results(mut waiters: JoinSet<Waiter>, living: &[usize], report: &mut Report) {
     let mut seen = BTreeSet::new();
     let mut missing = report.waited;
     while missing > 0

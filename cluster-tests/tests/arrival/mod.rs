@@ -20,7 +20,7 @@ use rondache_test_kit::{
 };
 use tempfile::TempDir;
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "never: {what}");
@@ -37,14 +37,15 @@ fn fill(wire: &mut Wire, keys: Range<u32>) {
 }
 
 /// Runs a tool of `rondache`. Returns whether it has succeeded, and all its output.
-fn tool(line: &str) -> (bool, String) {
+fn run_cli(line: &str) -> (bool, String) {
     let output = programs::run(Command::new(binary()).args(line.split(' ')), b"");
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 /// Redis 8.8 and Valkey 9.1, each with its `--format`.
-fn peers() -> Vec<(PathBuf, &'static str)> {
-    let redis = std::env::var_os("TEST_REDIS_SERVER").map(PathBuf::from).or_else(|| programs::skip("Redis 8"));
+fn reference_servers() -> Vec<(PathBuf, &'static str)> {
+    let redis =
+        std::env::var_os("TEST_REDIS_SERVER").map(PathBuf::from).or_else(|| programs::skip_for_missing("Redis 8"));
     [(redis, "redis"), (programs::find("valkey-server"), "valkey")]
         .into_iter()
         .filter_map(|(path, name)| Some((path?, name)))
@@ -52,17 +53,17 @@ fn peers() -> Vec<(PathBuf, &'static str)> {
 }
 
 /// A program that takes Redis's flags. It is killed when the value is dropped.
-struct Server {
+struct ServerProcess {
     child: Child,
     addr: SocketAddr,
     dir: TempDir,
 }
 
-impl Server {
+impl ServerProcess {
     /// Starts the server. `dump` is the content of the RDB file that it finds in its directory.
     fn spawn(program: &Path, dump: Option<&[u8]>, flags: &[&str]) -> Self {
         let (dir, addr) =
-            (TempDir::new().expect("a directory"), SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free())));
+            (TempDir::new().expect("a directory"), SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free())));
         dump.iter().for_each(|dump| std::fs::write(dir.path().join("dump.rdb"), dump).expect("a file"));
         let log = std::fs::File::create(dir.path().join("log")).expect("a file");
         let mut command = Command::new(program);
@@ -72,11 +73,11 @@ impl Server {
     }
 
     /// Waits until the server serves requests. `false`: its process has ended.
-    fn comes_up(&mut self) -> bool {
+    fn wait_until_serving(&mut self) -> bool {
         let mut has_ended = false;
-        until("it serves or ends", || {
+        wait_until("it serves or ends", || {
             has_ended = self.child.try_wait().expect("a child").is_some();
-            let reply = TcpStream::connect(self.addr).and_then(|stream| Wire::new(stream).try_ask("PING"));
+            let reply = TcpStream::connect(self.addr).and_then(|stream| Wire::new(stream).try_query_line("PING"));
             has_ended || reply.is_ok_and(|reply| reply.starts_with("+PONG") || reply.starts_with("-NOAUTH"))
         });
         !has_ended
@@ -84,11 +85,11 @@ impl Server {
 
     fn start(program: &Path, dump: Option<&[u8]>, flags: &[&str]) -> Self {
         let mut server = Self::spawn(program, dump, flags);
-        assert!(server.comes_up(), "{}", server.log());
+        assert!(server.wait_until_serving(), "{}", server.log());
         server
     }
 
-    fn wire(&self) -> Wire {
+    fn connect_raw(&self) -> Wire {
         Wire::connect(self.addr)
     }
 
@@ -96,12 +97,12 @@ impl Server {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
-    fn dump(&self) -> Vec<u8> {
+    fn read_dump_file(&self) -> Vec<u8> {
         std::fs::read(self.dir.path().join("dump.rdb")).expect("a snapshot")
     }
 }
 
-impl Drop for Server {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // The process may have ended already.
         let _ = self.child.kill();
@@ -110,13 +111,13 @@ impl Drop for Server {
 }
 
 /// Rondache under the name `redis-server`, and the directory of that link.
-fn as_redis() -> (PathBuf, TempDir) {
+fn symlink_as_redis_server() -> (PathBuf, TempDir) {
     let dir = TempDir::new().expect("a directory");
     std::os::unix::fs::symlink(binary(), dir.path().join("redis-server")).expect("a link");
     (dir.path().join("redis-server"), dir)
 }
 
-const LIBRARY: &str = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
+const FUNCTION_LIBRARY: &str = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)";
 
 /// One random write of any type. Many have keys of several slots, or TTLs that end in a moment.
 fn random_write(rng: &mut fastrand::Rng) -> String {
@@ -165,20 +166,20 @@ fn fill_with_every_type(wire: &mut Wire) {
     for write in
         (0..3000).map(|_| random_write(&mut rng)).filter(|write| !write.contains(" PX ") && !write.starts_with("HP"))
     {
-        wire.text(&write);
+        wire.query_text(&write);
     }
-    wire.query(&["FUNCTION", "LOAD", LIBRARY]);
+    wire.query(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
 }
 
 /// Checks that a node has exactly the keys of a server.
 #[track_caller]
-fn assert_same(node: SocketAddr, server: SocketAddr) {
-    let (is_same, output) = tool(&format!("import redis://{server} --node {node} --scan"));
+fn assert_same_data(node: SocketAddr, server: SocketAddr) {
+    let (is_same, output) = run_cli(&format!("import redis://{server} --node {node} --scan"));
     assert!(is_same && output.contains("Copied: 0 keys"), "{output}");
     assert_eq!(key_counts(node), key_counts(server));
 }
 
 fn key_counts(addr: SocketAddr) -> Vec<String> {
-    let info = Wire::connect(addr).text("INFO keyspace");
+    let info = Wire::connect(addr).query_text("INFO keyspace");
     info.lines().filter_map(|line| Some(line.split_once(',')?.0.to_owned())).collect()
 }

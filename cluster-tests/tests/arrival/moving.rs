@@ -15,19 +15,22 @@ use rondache_test_kit::{
 };
 use tempfile::{NamedTempFile, TempDir};
 
-use super::{LIBRARY, Server, assert_same, fill, fill_with_every_type, key_counts, peers, random_write, tool, until};
+use super::{
+    FUNCTION_LIBRARY, ServerProcess, assert_same_data, fill, fill_with_every_type, key_counts, random_write,
+    reference_servers, run_cli, wait_until,
+};
 
 /// A tool that runs with `--follow`.
-struct Following(Child, NamedTempFile);
+struct FollowProcess(Child, NamedTempFile);
 
-impl Following {
+impl FollowProcess {
     fn start(line: &str) -> Self {
         let log = NamedTempFile::new().unwrap();
         let output = || fs::File::options().append(true).open(&log).unwrap();
         let mut command = Command::new(binary());
         command.args(line.split(' ')).arg("--follow").stdout(output()).stderr(output());
         let mut following = Self(command.spawn().unwrap(), log);
-        following.wait_for("All keys are copied");
+        following.wait_for_log("All keys are copied");
         following
     }
 
@@ -35,27 +38,27 @@ impl Following {
         fs::read_to_string(&self.1).unwrap()
     }
 
-    fn wait_for(&mut self, text: &str) {
-        until(text, || {
+    fn wait_for_log(&mut self, text: &str) {
+        wait_until(text, || {
             assert!(self.0.try_wait().unwrap().is_none(), "{}", self.log());
             self.log().contains(text)
         });
     }
 
     #[track_caller]
-    fn end(self) -> String {
-        self.end_with(true, "no difference")
+    fn stop_and_assert_verified(self) -> String {
+        self.stop_and_expect(true, "no difference")
     }
 
     #[track_caller]
-    fn end_with(mut self, is_ok: bool, text: &str) -> String {
+    fn stop_and_expect(mut self, is_ok: bool, text: &str) -> String {
         assert!(Command::new("kill").arg(self.0.id().to_string()).status().unwrap().success());
         assert!(self.0.wait().unwrap().success() == is_ok && self.log().contains(text), "{}", self.log());
         self.log()
     }
 }
 
-impl Drop for Following {
+impl Drop for FollowProcess {
     fn drop(&mut self) {
         // The process has usually ended.
         let _ = self.0.kill();
@@ -64,20 +67,20 @@ impl Drop for Following {
 }
 
 /// Writes at random while `act` runs. `act` gets a function that waits for further writes.
-fn under_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R) -> R {
+fn with_concurrent_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R) -> R {
     let (seed, writes, is_over) = (fastrand::u64(..), AtomicU32::new(0), AtomicBool::new(false));
     eprintln!("seed {seed}");
     thread::scope(|scope| {
         scope.spawn(|| {
             let (mut rng, mut wire) = (fastrand::Rng::with_seed(seed), Wire::connect(addr));
             while !is_over.load(Relaxed) {
-                wire.text(&random_write(&mut rng));
+                wire.query_text(&random_write(&mut rng));
                 writes.fetch_add(1, Relaxed);
             }
         });
         let more = || {
             let wanted = writes.load(Relaxed) + 3000;
-            until("more writes", || writes.load(Relaxed) >= wanted);
+            wait_until("more writes", || writes.load(Relaxed) >= wanted);
         };
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(&more)));
         is_over.store(true, Relaxed);
@@ -87,163 +90,175 @@ fn under_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R) -> R {
 
 /// Waits until the short TTLs of [`random_write`] have passed, so that two reads of a hash give the same.
 fn let_short_ttls_pass(wire: &mut Wire) {
-    wire.call("SET marker v PX 300", "+OK|");
-    until("it has expired", || wire.text("EXISTS marker") == "0");
+    wire.assert_reply("SET marker v PX 300", "+OK|");
+    wait_until("it has expired", || wire.query_text("EXISTS marker") == "0");
 }
 
-const AT_ONCE: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"];
+const IMMEDIATE_SYNC_FLAGS: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"];
 
 #[test]
 fn import_follows_writes_of_every_type_over_a_broken_link_and_the_export_is_the_same() {
     let cluster = ClusterProcess::start(3, &[]);
     let node = cluster.nodes[0].addr();
-    for (peer, format) in peers() {
-        let old = Server::start(&peer, None, &AT_ONCE);
-        fill_with_every_type(&mut old.wire());
-        let import = under_writes(old.addr, |more| {
-            let mut import = Following::start(&format!("import redis://{} --node {node}", old.addr));
+    for (peer, format) in reference_servers() {
+        let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
+        fill_with_every_type(&mut old.connect_raw());
+        let import = with_concurrent_writes(old.addr, |more| {
+            let mut import = FollowProcess::start(&format!("import redis://{} --node {node}", old.addr));
             more();
-            old.wire().call("CLIENT KILL TYPE replica|SELECT 3|FLUSHDB", ":1|+OK|+OK|");
-            import.wait_for("is made again");
+            old.connect_raw().assert_reply("CLIENT KILL TYPE replica|SELECT 3|FLUSHDB", ":1|+OK|+OK|");
+            import.wait_for_log("is made again");
             more();
             import
         });
-        let_short_ttls_pass(&mut old.wire());
-        let log = import.end();
+        let_short_ttls_pass(&mut old.connect_raw());
+        let log = import.stop_and_assert_verified();
         assert!(!log.contains("SCAN") && !log.contains("copied again"), "{log}");
-        assert_eq!(cluster.nodes[1].wire().text("FCALL answer 0"), "42");
+        assert_eq!(cluster.nodes[1].connect_raw().query_text("FCALL answer 0"), "42");
 
         let file = old.dir.path().join("export.rdb");
         let export = format!("export {} --node {node} --verify", file.display());
-        let (is_ok, output) = tool(&export);
+        let (is_ok, output) = run_cli(&export);
         assert!(!is_ok && output.contains("choose --format") && !file.exists(), "{output}");
-        let (is_ok, output) = tool(&format!("{export} --format {format}"));
+        let (is_ok, output) = run_cli(&format!("{export} --format {format}"));
         assert!(is_ok, "{output}");
-        let (is_ok, output) = tool(&format!("{export} --format {format}"));
+        let (is_ok, output) = run_cli(&format!("{export} --format {format}"));
         assert!(!is_ok && output.contains("exists already"), "{output}");
-        let (is_ok, output) = tool(&format!("import redis://{node} --node {}", old.addr));
+        let (is_ok, output) = run_cli(&format!("import redis://{node} --node {}", old.addr));
         assert!(!is_ok && output.contains("is no Rondache node"), "{output}");
-        assert_same(node, Server::start(&peer, Some(&fs::read(file).unwrap()), &[]).addr);
-        cluster.nodes[0].wire().call("FLUSHALL|FUNCTION FLUSH", "+OK|+OK|");
+        assert_same_data(node, ServerProcess::start(&peer, Some(&fs::read(file).unwrap()), &[]).addr);
+        cluster.nodes[0].connect_raw().assert_reply("FLUSHALL|FUNCTION FLUSH", "+OK|+OK|");
     }
 }
 
 #[test]
 fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
-    let Some((peer, _)) = peers().pop() else { return };
+    let Some((peer, _)) = reference_servers().pop() else { return };
     let (old, node) = (
-        Server::start(&peer, None, &["--repl-diskless-sync", "no", "--repl-backlog-size", "16kb"]),
-        NodeProcess::alone(&[]),
+        ServerProcess::start(&peer, None, &["--repl-diskless-sync", "no", "--repl-backlog-size", "16kb"]),
+        NodeProcess::start_standalone(&[]),
     );
-    let mut wire = old.wire();
+    let mut wire = old.connect_raw();
     fill(&mut wire, 0..10);
-    let mut import = Following::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
-    wire.call("ACL SETUSER default -psync|CLIENT KILL TYPE replica|DEL key:1", "+OK|:1|:1|");
-    import.wait_for("is made again");
+    let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    wire.assert_reply("ACL SETUSER default -psync|CLIENT KILL TYPE replica|DEL key:1", "+OK|:1|:1|");
+    import.wait_for_log("is made again");
     fill(&mut wire, 10..20_000);
-    wire.call("ACL SETUSER default +psync", "+OK|");
-    import.wait_for("copied again");
-    until("all is copied", || key_counts(node.addr()) == key_counts(old.addr));
-    import.end();
+    wire.assert_reply("ACL SETUSER default +psync", "+OK|");
+    import.wait_for_log("copied again");
+    wait_until("all is copied", || key_counts(node.addr()) == key_counts(old.addr));
+    import.stop_and_assert_verified();
 }
 
 #[test]
 fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
-    let Some((peer, _)) = peers().pop() else { return };
-    let (old, cluster) = (Server::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let (old, cluster) = (ServerProcess::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
     let node = cluster.nodes[0].addr();
-    old.wire().call("ACL SETUSER mover on >p@ss ~* +@all -psync", "+OK|");
-    fill_with_every_type(&mut old.wire());
+    old.connect_raw().assert_reply("ACL SETUSER mover on >p@ss ~* +@all -psync", "+OK|");
+    fill_with_every_type(&mut old.connect_raw());
     for (source, command) in [(old.addr, "import"), (node, "export")] {
         let line = format!("{command} redis://mover:p%40ss@{} --node {node}", old.addr);
-        let following = under_writes(source, |more| (Following::start(&line), more()).0);
+        let following = with_concurrent_writes(source, |more| (FollowProcess::start(&line), more()).0);
         let_short_ttls_pass(&mut Wire::connect(source));
-        assert_eq!(following.end().contains("refuses PSYNC"), command == "import");
-        let (is_ok, output) = tool(&format!("{line} --follow"));
+        assert_eq!(following.stop_and_assert_verified().contains("refuses PSYNC"), command == "import");
+        let (is_ok, output) = run_cli(&format!("{line} --follow"));
         assert!(!is_ok && output.contains("FLUSHALL first"), "{output}");
-        old.wire().call("FLUSHALL", "+OK|");
+        old.connect_raw().assert_reply("FLUSHALL", "+OK|");
     }
 }
 
 #[test]
 fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_back_empty() {
-    let Some((peer, _)) = peers().pop() else { return };
-    let (old, mut cluster) = (Server::start(&peer, None, &AT_ONCE), ClusterProcess::start(2, &[]));
-    let mut import = Following::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
-    old.wire().call("SET first v", "+OK|");
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let (old, mut cluster) = (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), ClusterProcess::start(2, &[]));
+    let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
+    old.connect_raw().assert_reply("SET first v", "+OK|");
     cluster.nodes[0].terminate();
     cluster.nodes[0].wait();
-    old.wire().call("SET second v", "+OK|");
-    let mut wire = cluster.nodes[1].wire();
-    until("the write arrives", || wire.text("DBSIZE") == "2");
+    old.connect_raw().assert_reply("SET second v", "+OK|");
+    let mut wire = cluster.nodes[1].connect_raw();
+    wait_until("the write arrives", || wire.query_text("DBSIZE") == "2");
     let port = old.addr.port().to_string();
     drop(old);
     let dir = TempDir::new().unwrap();
     let mut empty = Command::new(peer)
-        .args(AT_ONCE)
+        .args(IMMEDIATE_SYNC_FLAGS)
         .args(["--port", &port, "--bind", "127.0.0.1", "--logfile", "log"])
         .current_dir(&dir)
         .spawn()
         .unwrap();
-    until("it has seen the source", || ["without any key", "copied again"].iter().any(|it| import.log().contains(it)));
+    wait_until("it has seen the source", || {
+        ["without any key", "copied again"].iter().any(|it| import.log().contains(it))
+    });
     empty.kill().and_then(|()| empty.wait()).unwrap();
     assert!(import.log().contains("without any key") && !import.0.wait().unwrap().success(), "{}", import.log());
-    wire.call("DBSIZE", ":2|");
+    wire.assert_reply("DBSIZE", ":2|");
 }
 
 #[test]
 fn import_from_a_replica_continues_in_the_database_of_its_master() {
-    let Some((peer, _)) = peers().pop() else { return };
-    let [master, replica] = [(); 2].map(|()| Server::start(&peer, None, &AT_ONCE));
-    let (node, mut wire) = (NodeProcess::alone(&[]), master.wire());
-    replica.wire().call(&format!("REPLICAOF 127.0.0.1 {}", master.addr.port()), "+OK|");
-    until("the replica is up", || replica.wire().text("INFO replication").contains("master_link_status:up"));
-    wire.call("SELECT 3|SET before v|WAIT 1 0", "+OK|+OK|:1|");
-    let import = Following::start(&format!("import redis://{} --node {}", replica.addr, node.addr()));
-    wire.call("SET after v|WAIT 1 0", "+OK|:1|");
-    until("the write arrives", || key_counts(node.addr()) != ["db3:keys=1"]);
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let [master, replica] = [(); 2].map(|()| ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS));
+    let (node, mut wire) = (NodeProcess::start_standalone(&[]), master.connect_raw());
+    replica.connect_raw().assert_reply(&format!("REPLICAOF 127.0.0.1 {}", master.addr.port()), "+OK|");
+    wait_until("the replica is up", || {
+        replica.connect_raw().query_text("INFO replication").contains("master_link_status:up")
+    });
+    wire.assert_reply("SELECT 3|SET before v|WAIT 1 0", "+OK|+OK|:1|");
+    let import = FollowProcess::start(&format!("import redis://{} --node {}", replica.addr, node.addr()));
+    wire.assert_reply("SET after v|WAIT 1 0", "+OK|:1|");
+    wait_until("the write arrives", || key_counts(node.addr()) != ["db3:keys=1"]);
     assert_eq!(key_counts(node.addr()), ["db3:keys=2"]);
-    import.end();
+    import.stop_and_assert_verified();
 }
 
 #[test]
 fn import_fails_if_the_destination_has_evicted_what_it_got() {
-    let Some((peer, _)) = peers().pop() else { return };
-    let (old, node) = (Server::start(&peer, None, &AT_ONCE), NodeProcess::alone(&["--maxmemory", "14mb"]));
-    let import = Following::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let (old, node) = (
+        ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS),
+        NodeProcess::start_standalone(&["--maxmemory", "14mb"]),
+    );
+    let import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
     // Such a value cannot be compressed to less than two thirds.
     let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
-    let mut wire = old.wire();
+    let mut wire = old.connect_raw();
     for key in 0..600 {
         wire.query(&["SET", &key.to_string(), &text[key * 1500..][..50_000]]);
     }
-    import.end_with(false, "the destination lacks them");
-    let (is_ok, output) = tool(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    import.stop_and_expect(false, "the destination lacks them");
+    let (is_ok, output) = run_cli(&format!("import redis://{} --node {}", old.addr, node.addr()));
     assert!(!is_ok && output.contains("the destination lacks them"), "{output}");
 }
 
 #[test]
 fn import_names_the_keys_that_a_renamed_flush_has_deleted() {
-    let Some((peer, _)) = peers().pop() else { return };
-    let old = Server::start(&peer, None, &[&AT_ONCE[..], &["--rename-command", "FLUSHDB", "wipe"]].concat());
-    let node = NodeProcess::alone(&[]);
-    old.wire().call("SET gone v", "+OK|");
-    let import = Following::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
-    old.wire().call("wipe", "+OK|");
-    import.end_with(false, "the source lacks them (such as 'gone')");
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let old = ServerProcess::start(
+        &peer,
+        None,
+        &[&IMMEDIATE_SYNC_FLAGS[..], &["--rename-command", "FLUSHDB", "wipe"]].concat(),
+    );
+    let node = NodeProcess::start_standalone(&[]);
+    old.connect_raw().assert_reply("SET gone v", "+OK|");
+    let import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    old.connect_raw().assert_reply("wipe", "+OK|");
+    import.stop_and_expect(false, "the source lacks them (such as 'gone')");
 }
 
 #[test]
 fn import_deletes_only_what_it_has_written() {
-    let Some((peer, _)) = peers().pop() else { return };
+    let Some((peer, _)) = reference_servers().pop() else { return };
     for flags in ["", " --scan"] {
-        let (old, node) = (Server::start(&peer, None, &AT_ONCE), NodeProcess::alone(&[]));
-        let (mut source, mut wire) = (old.wire(), node.wire());
-        source.call("SET k0 v", "+OK|");
-        source.query(&["FUNCTION", "LOAD", &LIBRARY.replace("answer", "copied")]);
-        let import = Following::start(&format!("import redis://{} --node {}{flags}", old.addr, node.addr()));
-        wire.call("SET foreign v", "+OK|");
-        wire.query(&["FUNCTION", "LOAD", LIBRARY]);
+        let (old, node) =
+            (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), NodeProcess::start_standalone(&[]));
+        let (mut source, mut wire) = (old.connect_raw(), node.connect_raw());
+        source.assert_reply("SET k0 v", "+OK|");
+        source.query(&["FUNCTION", "LOAD", &FUNCTION_LIBRARY.replace("answer", "copied")]);
+        let import = FollowProcess::start(&format!("import redis://{} --node {}{flags}", old.addr, node.addr()));
+        wire.assert_reply("SET foreign v", "+OK|");
+        wire.query(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
         // After SWAPDB the import needs a new snapshot.
         let steps = [
             "SWAPDB 1 2|DEL k0",
@@ -254,56 +269,66 @@ fn import_deletes_only_what_it_has_written() {
         ];
         for (at, step) in steps.into_iter().enumerate() {
             let next = at + 1;
-            format!("MULTI|{step}|SET k{next} v|EXEC").split('|').for_each(|line| drop(source.text(line)));
-            until(step, || wire.text(&format!("EXISTS k{next}")) == "1" && wire.text(&format!("EXISTS k{at}")) == "0");
-            assert_eq!(wire.text("EXISTS foreign"), "1", "{step}{flags}");
+            format!("MULTI|{step}|SET k{next} v|EXEC").split('|').for_each(|line| drop(source.query_text(line)));
+            wait_until(step, || {
+                wire.query_text(&format!("EXISTS k{next}")) == "1" && wire.query_text(&format!("EXISTS k{at}")) == "0"
+            });
+            assert_eq!(wire.query_text("EXISTS foreign"), "1", "{step}{flags}");
         }
-        import.end_with(false, "another client has written them (such as 'foreign')");
-        wire.call("DBSIZE|FCALL answer 0", ":2|:42|");
-        assert!(wire.text("FCALL copied 0").contains("not found"));
+        import.stop_and_expect(false, "another client has written them (such as 'foreign')");
+        wire.assert_reply("DBSIZE|FCALL answer 0", ":2|:42|");
+        assert!(wire.query_text("FCALL copied 0").contains("not found"));
     }
 }
 
 #[test]
 fn export_to_a_file_succeeds_while_clients_write() {
-    let (node, file) = (NodeProcess::alone(&[]), NamedTempFile::new().unwrap());
+    let (node, file) = (NodeProcess::start_standalone(&[]), NamedTempFile::new().unwrap());
     let export = format!("export {} --node {} --format redis --replace", file.path().display(), node.addr());
-    let (is_ok, output) = under_writes(node.addr(), |more| (more(), tool(&export)).1);
+    let (is_ok, output) = with_concurrent_writes(node.addr(), |more| (more(), run_cli(&export)).1);
     assert!(is_ok && output.contains("no difference"), "{output}");
 }
 
 #[test]
 fn import_reads_all_masters_of_a_redis_cluster() {
-    let Some((peer, _)) = peers().into_iter().next() else { return };
+    let Some((peer, _)) = reference_servers().into_iter().next() else { return };
     let masters = ["0 9000", "9001 16383"].map(|slots| {
-        let master = Server::start(&peer, None, &[&AT_ONCE[..], &["--cluster-enabled", "yes"]].concat());
-        master.wire().call(&format!("CLUSTER ADDSLOTSRANGE {slots}"), "+OK|");
+        let master =
+            ServerProcess::start(&peer, None, &[&IMMEDIATE_SYNC_FLAGS[..], &["--cluster-enabled", "yes"]].concat());
+        master.connect_raw().assert_reply(&format!("CLUSTER ADDSLOTSRANGE {slots}"), "+OK|");
         master
     });
-    masters[0].wire().call(&format!("CLUSTER MEET 127.0.0.1 {}", masters[1].addr.port()), "+OK|");
-    until("the cluster is up", || masters.iter().all(|master| master.wire().text("CLUSTER INFO").contains("state:ok")));
+    masters[0].connect_raw().assert_reply(&format!("CLUSTER MEET 127.0.0.1 {}", masters[1].addr.port()), "+OK|");
+    wait_until("the cluster is up", || {
+        masters.iter().all(|master| master.connect_raw().query_text("CLUSTER INFO").contains("state:ok"))
+    });
     // Send each key to both masters. The master that does not own it refuses it.
     let write = |keys: std::ops::Range<u32>| {
         masters
             .iter()
-            .map(Server::wire)
-            .for_each(|mut wire| keys.clone().for_each(|key| drop(wire.text(&format!("INCR k{key}")))));
+            .map(ServerProcess::connect_raw)
+            .for_each(|mut wire| keys.clone().for_each(|key| drop(wire.query_text(&format!("INCR k{key}")))));
     };
     write(0..500);
-    let node = NodeProcess::alone(&[]);
-    let import = Following::start(&format!("import redis://{} --node {}", masters[1].addr, node.addr()));
-    masters[0].wire().call("FLUSHALL", "+OK|");
+    let node = NodeProcess::start_standalone(&[]);
+    let import = FollowProcess::start(&format!("import redis://{} --node {}", masters[1].addr, node.addr()));
+    masters[0].connect_raw().assert_reply("FLUSHALL", "+OK|");
     write(0..1000);
-    import.end();
-    node.wire().call("DBSIZE", ":1000|");
+    import.stop_and_assert_verified();
+    node.connect_raw().assert_reply("DBSIZE", ":1000|");
 }
 
 #[test]
 fn commands_of_the_guide_work() {
-    let (Some(_), Some((peer, _))) = (programs::find("redis-cli"), peers().into_iter().next()) else { return };
-    let (old, cluster, dir) =
-        (Server::start(&peer, None, &AT_ONCE), ClusterProcess::start(2, &[]), TempDir::new().unwrap());
-    fill_with_every_type(&mut old.wire());
+    let (Some(_), Some((peer, _))) = (programs::find("redis-cli"), reference_servers().into_iter().next()) else {
+        return;
+    };
+    let (old, cluster, dir) = (
+        ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS),
+        ClusterProcess::start(2, &[]),
+        TempDir::new().unwrap(),
+    );
+    fill_with_every_type(&mut old.connect_raw());
     let blocks = include_str!("../../../docs/from-redis.md").split("```sh\n").skip(1);
     let script: String = blocks.filter_map(|block| block.split("```").next()).collect();
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -315,5 +340,5 @@ fn commands_of_the_guide_work() {
     );
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && text.matches("no difference").count() == 4, "{text}");
-    assert_same(cluster.nodes[0].addr(), old.addr);
+    assert_same_data(cluster.nodes[0].addr(), old.addr);
 }

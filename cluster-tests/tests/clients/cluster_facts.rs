@@ -11,13 +11,13 @@ use super::shared;
 const SLOTS: u32 = 16384;
 
 /// Connections to the redirect port of every node.
-fn connections(cluster: &shared::Lent) -> Vec<Connection> {
+fn connect_to_redirect_ports(cluster: &shared::SharedClusterGuard) -> Vec<Connection> {
     let addrs = cluster.nodes.iter().map(|node| node.redirect_addr());
     addrs.map(|addr| shared::connect_to(&addr.to_string(), "resp2")).collect()
 }
 
 /// The ranges of CLUSTER SLOTS: first, last, and the port of the owner.
-fn slots(connection: &mut Connection) -> Vec<(u32, u32, u16)> {
+fn slot_ranges_with_owner_port(connection: &mut Connection) -> Vec<(u32, u32, u16)> {
     let ranges: Vec<Vec<Value>> = call(connection, "CLUSTER SLOTS");
     let range = |range: &Vec<Value>| {
         let number = |at: usize| from_redis_value::<u32>(range[at].clone()).expect("a number");
@@ -29,12 +29,12 @@ fn slots(connection: &mut Connection) -> Vec<(u32, u32, u16)> {
 
 #[test]
 fn every_node_names_the_same_owner_of_every_slot() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     let ports: BTreeSet<u16> = cluster.nodes.iter().map(|node| node.redirect_addr().port()).collect();
     let mut seen = BTreeSet::new();
-    for mut connection in connections(&cluster) {
+    for mut connection in connect_to_redirect_ports(&cluster) {
         let mut owners = BTreeMap::new();
-        for (first, last, port) in slots(&mut connection) {
+        for (first, last, port) in slot_ranges_with_owner_port(&mut connection) {
             (first..=last).for_each(|slot| assert_eq!(owners.insert(slot, port), None, "slot {slot} is named twice"));
         }
         assert_eq!(owners.len() as u32, SLOTS);
@@ -46,9 +46,9 @@ fn every_node_names_the_same_owner_of_every_slot() {
 
 #[test]
 fn nodes_shards_and_ids_agree_with_each_other() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     let mut ids = BTreeSet::new();
-    for mut connection in connections(&cluster) {
+    for mut connection in connect_to_redirect_ports(&cluster) {
         let nodes: String = call(&mut connection, "CLUSTER NODES");
         let me: String = call(&mut connection, "CLUSTER MYID");
         let mine = nodes.lines().find(|line| line.contains("myself,master")).expect("a line about itself");
@@ -72,8 +72,8 @@ fn nodes_shards_and_ids_agree_with_each_other() {
 
 #[test]
 fn info_reports_a_healthy_cluster() {
-    let cluster = shared::cluster();
-    for mut connection in connections(&cluster) {
+    let cluster = shared::lock_empty_cluster();
+    for mut connection in connect_to_redirect_ports(&cluster) {
         let info: String = call(&mut connection, "CLUSTER INFO");
         for line in ["cluster_state:ok", "cluster_slots_ok:16384", "cluster_known_nodes:3", "cluster_size:3"] {
             assert!(info.lines().any(|found| found == line), "no {line} in {info}");
@@ -87,16 +87,17 @@ fn info_reports_a_healthy_cluster() {
 
 #[test]
 fn keys_of_a_slot_are_counted_at_its_owner() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     let mut through = cluster.nodes[0].connect();
     let slot = slot_of(b"{t}");
     for number in 0..10 {
         call::<()>(&mut through, &format!("SET {{t}}{number} v"));
     }
-    let (_, _, owner) = *slots(&mut shared::connect_to(&cluster.nodes[0].redirect_addr().to_string(), "resp2"))
-        .iter()
-        .find(|(first, last, _)| (*first..=*last).contains(&u32::from(slot)))
-        .expect("an owner");
+    let (_, _, owner) =
+        *slot_ranges_with_owner_port(&mut shared::connect_to(&cluster.nodes[0].redirect_addr().to_string(), "resp2"))
+            .iter()
+            .find(|(first, last, _)| (*first..=*last).contains(&u32::from(slot)))
+            .expect("an owner");
     let mut connection = shared::connect_to(&format!("127.0.0.1:{owner}"), "resp2");
     assert_eq!(call::<u32>(&mut connection, &format!("CLUSTER COUNTKEYSINSLOT {slot}")), 10);
     let keys: BTreeSet<String> = call(&mut connection, &format!("CLUSTER GETKEYSINSLOT {slot} 100"));
@@ -113,8 +114,8 @@ fn keys_of_a_slot_are_counted_at_its_owner() {
 
 #[test]
 fn manual_slot_commands_name_the_alternative() {
-    let cluster = shared::cluster();
-    for mut connection in connections(&cluster) {
+    let cluster = shared::lock_empty_cluster();
+    for mut connection in connect_to_redirect_ports(&cluster) {
         let me: String = call(&mut connection, "CLUSTER MYID");
         for (line, instead) in [
             ("CLUSTER ADDSLOTS 1".to_owned(), "rondache weight"),

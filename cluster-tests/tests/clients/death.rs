@@ -11,7 +11,7 @@ use rondache_test_kit::{process::ClusterProcess, programs};
 use super::{
     redis_rs::{connect, runtime, set_and_get},
     shared,
-    tracking::{Tracking, keys, write},
+    tracking::{TrackingClient, keys, write},
 };
 
 const SCRIPT: &str = include_str!("redis_py_death.py");
@@ -20,12 +20,12 @@ const SCRIPT: &str = include_str!("redis_py_death.py");
 const KEYS: u32 = 300;
 
 /// redis-py clients of the surviving nodes.
-struct Users {
+struct RedisPyClients {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Users {
+impl RedisPyClients {
     /// `None`: redis-py is not installed.
     fn start(cluster: &ClusterProcess) -> Option<Self> {
         let mut child = Command::new(programs::python_with("redis")?)
@@ -37,19 +37,19 @@ impl Users {
             .expect("it starts");
         let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
         let mut users = Self { child, lines };
-        assert_eq!(users.line(), "running");
+        assert_eq!(users.read_line(), "running");
         Some(users)
     }
 
-    fn line(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         self.lines.next().and_then(Result::ok).unwrap_or_default()
     }
 
     /// Stops the clients, and checks their results.
-    fn end(mut self) {
+    fn stop_and_check(mut self) {
         let mut input = self.child.stdin.take().expect("its input is a pipe");
         writeln!(input, "settled").expect("it reads");
-        let report = self.line();
+        let report = self.read_line();
         eprintln!("redis-py: {report}");
         assert!(self.child.wait().expect("it ends").success(), "{report}");
     }
@@ -58,28 +58,28 @@ impl Users {
 #[test]
 fn clients_of_survivors_see_no_error_and_no_missing_key() {
     // Exclusive, so that no other test runs at the same time.
-    let _turn = shared::cluster();
-    let mut cluster = shared::start();
+    let _turn = shared::lock_empty_cluster();
+    let mut cluster = shared::start_new_cluster();
     let runtime = runtime();
     let mut following = runtime.block_on(connect(cluster.nodes[0].redirect_addr(), "resp2"));
     runtime.block_on(set_and_get(&mut following, "before", KEYS));
-    let mut reader = Tracking::start(&cluster.nodes[0], &[]);
+    let mut reader = TrackingClient::start(&cluster.nodes[0], &[]);
     let tracked = keys("tracked");
     write(&cluster.nodes[1], &tracked, "before");
     for key in &tracked {
-        reader.ask::<String>(&["GET", key]);
+        reader.query::<String>(&["GET", key]);
     }
-    let users = Users::start(&cluster);
+    let users = RedisPyClients::start(&cluster);
 
     cluster.nodes[2].kill();
-    reader.wait_for(tracked.clone());
+    reader.wait_for_invalidations(tracked.clone());
     cluster.nodes[..2].iter_mut().for_each(|node| node.wait_settled(2));
 
     for key in &tracked {
-        assert_eq!(reader.ask::<String>(&["GET", key]), "before");
+        assert_eq!(reader.query::<String>(&["GET", key]), "before");
     }
     write(&cluster.nodes[1], &tracked, "after");
-    reader.wait_for(tracked);
+    reader.wait_for_invalidations(tracked);
     runtime.block_on(async {
         set_and_get(&mut following, "after", KEYS).await;
         for number in 0..KEYS {
@@ -88,6 +88,6 @@ fn clients_of_survivors_see_no_error_and_no_missing_key() {
         }
     });
     if let Some(users) = users {
-        users.end();
+        users.stop_and_check();
     }
 }

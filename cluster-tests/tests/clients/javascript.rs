@@ -11,15 +11,15 @@ use rondache_test_kit::{process::ClusterProcess, programs};
 
 use super::shared;
 
-const IOREDIS: &str = include_str!("ioredis.js");
-const NODE_REDIS: &str = include_str!("node_redis.js");
-const IOREDIS_SCRIPTS: &str = include_str!("ioredis_scripts.js");
+const IOREDIS_READER_JS: &str = include_str!("ioredis.js");
+const NODE_REDIS_READER_JS: &str = include_str!("node_redis.js");
+const IOREDIS_LUA_TEST_JS: &str = include_str!("ioredis_scripts.js");
 
 /// Node.js with a package from the folder in `TEST_NODE_MODULES`.
 pub(crate) fn node_js_with(package: &str) -> Option<Command> {
     let modules = env::var_os("TEST_NODE_MODULES").map(PathBuf::from).filter(|modules| modules.join(package).is_dir());
     let Some(modules) = modules else {
-        return programs::skip(&format!("the package {package} for Node.js")).map(Command::new);
+        return programs::skip_for_missing(&format!("the package {package} for Node.js")).map(Command::new);
     };
     let mut command = Command::new(programs::find("node")?);
     command.env("NODE_PATH", modules);
@@ -27,12 +27,12 @@ pub(crate) fn node_js_with(package: &str) -> Option<Command> {
 }
 
 /// A script that reads every key on request.
-struct Reader {
+struct ReaderProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Reader {
+impl ReaderProcess {
     /// Starts a script with the nodes' main ports as its arguments. `None`: the client is not installed.
     fn start(package: &str, script: &str, cluster: &ClusterProcess) -> Option<Self> {
         let mut child = node_js_with(package)?
@@ -58,16 +58,16 @@ impl Reader {
         self.wait_ready();
     }
 
-    fn end(mut self) {
+    fn stop_and_check(mut self) {
         drop(self.child.stdin.take());
         assert!(self.child.wait().expect("it ends").success());
     }
 }
 
 /// Reads from replicas, first with the initial owners and replicas, then with others.
-fn reads_from_replicas(package: &str, script: &str) {
-    let mut cluster = shared::start();
-    let Some(mut reader) = Reader::start(package, script, &cluster) else { return };
+fn check_replica_reads(package: &str, script: &str) {
+    let mut cluster = shared::start_new_cluster();
+    let Some(mut reader) = ReaderProcess::start(package, script, &cluster) else { return };
     reader.wait_ready();
     cluster.add();
     cluster.wait_settled(4);
@@ -77,24 +77,24 @@ fn reads_from_replicas(package: &str, script: &str) {
         cluster.nodes[node].wait_settled(3);
     }
     reader.read_all();
-    reader.end();
+    reader.stop_and_check();
 }
 
 #[test]
 fn ioredis_reads_from_replicas_after_a_join_and_a_death() {
-    reads_from_replicas("ioredis", IOREDIS);
+    check_replica_reads("ioredis", IOREDIS_READER_JS);
 }
 
 #[test]
 fn node_redis_reads_from_replicas_after_a_join_and_a_death() {
-    reads_from_replicas("redis", NODE_REDIS);
+    check_replica_reads("redis", NODE_REDIS_READER_JS);
 }
 
 #[test]
 fn scripts_that_ioredis_defines_run_through_any_node() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     let Some(mut node_js) = node_js_with("ioredis") else { return };
     let ports = cluster.nodes.iter().map(|node| node.port().to_string());
-    let output = node_js.args(["-e", IOREDIS_SCRIPTS, "--"]).args(ports).output().expect("it starts");
+    let output = node_js.args(["-e", IOREDIS_LUA_TEST_JS, "--"]).args(ports).output().expect("it starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -20,7 +20,7 @@ fn run(port: u16, options: &[&str], expected: &[&str]) {
 
 #[test]
 fn it_runs_its_tests_through_any_node_as_with_a_single_server() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     let tests = "ping,set,get,incr,lpush,lpop,sadd,hset,spop,zadd,zpopmin,lrange,mset";
     for node in &cluster.nodes {
         run(node.port(), &["-t", tests], &["PING_INLINE", "SET", "ZPOPMIN", "LRANGE_300", "MSET"]);
@@ -30,7 +30,7 @@ fn it_runs_its_tests_through_any_node_as_with_a_single_server() {
 
 #[test]
 fn its_cluster_mode_asks_the_owners() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     for node in &cluster.nodes {
         let options = ["--cluster", "-t", "set,get,incr,lpush,sadd,hset", "-r", "1000"];
         run(node.redirect_addr().port(), &options, &["Cluster has 3 master nodes", "SET", "GET", "HSET"]);

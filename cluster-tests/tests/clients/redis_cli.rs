@@ -7,18 +7,18 @@ use std::{
 
 use rondache_test_kit::programs;
 
-use super::shared::{self, Lent};
+use super::shared::{self, SharedClusterGuard};
 
 /// redis-cli, and nodes for it.
-struct Cli {
+struct RedisCli {
     program: PathBuf,
-    cluster: Lent,
+    cluster: SharedClusterGuard,
 }
 
-impl Cli {
+impl RedisCli {
     /// `None` means that the test is skipped.
     fn start() -> Option<Self> {
-        programs::find("redis-cli").map(|program| Self { program, cluster: shared::cluster() })
+        programs::find("redis-cli").map(|program| Self { program, cluster: shared::lock_empty_cluster() })
     }
 
     fn run(&self, port: u16, args: &[&str], input: &str) -> Output {
@@ -53,7 +53,7 @@ impl Cli {
 
 #[test]
 fn it_reads_and_writes_every_key_through_any_main_port_without_redirects() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     cli.fill(100);
     let gets: String = (0..100).map(|number| format!("GET key:{number}\n")).collect();
     let values: String = (0..100).map(|number| format!("{number}\n")).collect();
@@ -65,7 +65,7 @@ fn it_reads_and_writes_every_key_through_any_main_port_without_redirects() {
 
 #[test]
 fn it_follows_redirects_with_the_option_for_clusters() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     cli.fill(30);
     let gets: String = (0..30).map(|number| format!("GET key:{number}\n")).collect();
     for port in cli.redirect_ports() {
@@ -80,7 +80,7 @@ fn it_follows_redirects_with_the_option_for_clusters() {
 
 #[test]
 fn cluster_check_succeeds_at_every_redirect_port() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     cli.fill(50);
     for port in cli.redirect_ports() {
         let mut command = Command::new(&cli.program);
@@ -100,7 +100,7 @@ fn cluster_check_succeeds_at_every_redirect_port() {
 
 #[test]
 fn it_scans_every_key_and_finds_the_biggest_through_any_node() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     cli.fill(300);
     cli.output(cli.main_ports()[0], &["RPUSH", "list", "a", "b", "c"], "");
     for port in cli.main_ports() {
@@ -116,7 +116,7 @@ fn it_scans_every_key_and_finds_the_biggest_through_any_node() {
 
 #[test]
 fn pipe_mode_works_through_any_node() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     for port in cli.main_ports() {
         let sets: String = (0..3000)
             .map(|number| {

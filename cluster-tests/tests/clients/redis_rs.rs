@@ -35,7 +35,7 @@ pub(crate) async fn set_and_get(connection: &mut ClusterConnection, prefix: &str
 
 #[test]
 fn its_cluster_client_finds_every_key_from_any_seed() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     block_on(async {
         for (number, node) in cluster.nodes.iter().enumerate() {
             for (seed, protocol) in [(node.redirect_addr(), "resp2"), (node.redirect_addr(), "resp3")] {
@@ -48,7 +48,7 @@ fn its_cluster_client_finds_every_key_from_any_seed() {
 
 #[test]
 fn its_cluster_client_splits_commands_over_slots() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     block_on(async {
         let mut connection = connect(cluster.nodes[1].redirect_addr(), "resp3").await;
         set_and_get(&mut connection, "k", 1000).await;

@@ -21,7 +21,7 @@ fn libraries_use_tls_and_have_the_permissions_of_their_user() {
     ];
     let cluster = ClusterProcess::start(2, arguments.as_flattened());
     let [port, redirect_port] =
-        ["tls-listen", "tls-redirect-listen"].map(|name| cluster.nodes[0].listening(name).port().to_string());
+        ["tls-listen", "tls-redirect-listen"].map(|name| cluster.nodes[0].configured_addr(name).port().to_string());
     let python = programs::python_with("redis").map(Command::new);
     for (command, script) in
         [(python, include_str!("secured.py")), (node_js_with("ioredis"), include_str!("secured.js"))]

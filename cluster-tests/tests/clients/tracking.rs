@@ -11,12 +11,12 @@ use rondache_test_kit::process::{NodeProcess, SETTLE_TIMEOUT};
 use super::shared;
 
 /// A tracking connection, and its invalidations.
-pub(crate) struct Tracking {
+pub(crate) struct TrackingClient {
     connection: Connection,
     told: Receiver<PushInfo>,
 }
 
-impl Tracking {
+impl TrackingClient {
     pub(crate) fn start(node: &NodeProcess, options: &[&str]) -> Self {
         let client = Client::open(format!("redis://{}/?protocol=resp3", node.addr())).expect("a well-formed address");
         let mut connection = client.get_connection().expect("a connection");
@@ -26,18 +26,18 @@ impl Tracking {
         Self { connection, told }
     }
 
-    pub(crate) fn ask<T: redis::FromRedisValue>(&mut self, words: &[&str]) -> T {
+    pub(crate) fn query<T: redis::FromRedisValue>(&mut self, words: &[&str]) -> T {
         cmd(words[0]).arg(&words[1..]).query(&mut self.connection).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
     /// Waits for an invalidation of each of `keys`. A null invalidates all keys: the client gets it when its node has
     /// just started to follow the others.
-    pub(crate) fn wait_for(&mut self, mut keys: Vec<String>) {
+    pub(crate) fn wait_for_invalidations(&mut self, mut keys: Vec<String>) {
         let began = Instant::now();
         while !keys.is_empty() {
             assert!(began.elapsed() < SETTLE_TIMEOUT, "not told of {keys:?}");
             // Messages are read together with the reply.
-            self.ask::<Value>(&["PING"]);
+            self.query::<Value>(&["PING"]);
             for info in self.told.try_iter().filter(|info| info.kind == PushKind::Invalidate) {
                 match info.data.first() {
                     Some(Value::Array(stale)) => {
@@ -66,18 +66,18 @@ pub(crate) fn write(node: &NodeProcess, keys: &[String], value: &str) {
 
 #[test]
 fn reader_at_any_node_gets_invalidations_of_changes_through_any_other() {
-    let cluster = shared::cluster();
+    let cluster = shared::lock_empty_cluster();
     for (at, node) in cluster.nodes.iter().enumerate() {
-        let mut reader = Tracking::start(node, &[]);
+        let mut reader = TrackingClient::start(node, &[]);
         for (by, writer) in cluster.nodes.iter().enumerate() {
             let keys = keys(&format!("{at}:{by}:"));
             for value in ["one", "two"] {
                 for key in &keys {
-                    reader.ask::<Option<String>>(&["GET", key]);
+                    reader.query::<Option<String>>(&["GET", key]);
                 }
                 write(writer, &keys, value);
-                reader.wait_for(keys.clone());
-                assert_eq!(reader.ask::<String>(&["GET", &keys[0]]), value);
+                reader.wait_for_invalidations(keys.clone());
+                assert_eq!(reader.query::<String>(&["GET", &keys[0]]), value);
             }
         }
     }
@@ -85,45 +85,45 @@ fn reader_at_any_node_gets_invalidations_of_changes_through_any_other() {
 
 #[test]
 fn keys_read_by_one_command_over_many_slots_or_in_a_transaction_are_tracked() {
-    let cluster = shared::cluster();
-    let mut reader = Tracking::start(&cluster.nodes[0], &[]);
+    let cluster = shared::lock_empty_cluster();
+    let mut reader = TrackingClient::start(&cluster.nodes[0], &[]);
     let keys = keys("m");
     let mut words = vec!["MGET"];
     words.extend(keys.iter().map(String::as_str));
-    let values: Vec<Option<String>> = reader.ask(&words);
+    let values: Vec<Option<String>> = reader.query(&words);
     assert_eq!(values, vec![None; keys.len()]);
     write(&cluster.nodes[1], &keys, "v");
-    reader.wait_for(keys);
+    reader.wait_for_invalidations(keys);
     for number in 0..10 {
         let key = format!("t{number}");
-        reader.ask::<()>(&["MULTI"]);
-        reader.ask::<Value>(&["GET", &key]);
-        reader.ask::<Vec<Option<String>>>(&["EXEC"]);
+        reader.query::<()>(&["MULTI"]);
+        reader.query::<Value>(&["GET", &key]);
+        reader.query::<Vec<Option<String>>>(&["EXEC"]);
         write(&cluster.nodes[2], std::slice::from_ref(&key), "v");
-        reader.wait_for(vec![key]);
+        reader.wait_for_invalidations(vec![key]);
     }
 }
 
 #[test]
 fn client_in_broadcast_mode_gets_every_key_with_its_prefix() {
-    let cluster = shared::cluster();
-    let mut listener = Tracking::start(&cluster.nodes[2], &["BCAST", "PREFIX", "b:"]);
+    let cluster = shared::lock_empty_cluster();
+    let mut listener = TrackingClient::start(&cluster.nodes[2], &["BCAST", "PREFIX", "b:"]);
     let keys = keys("b:");
     for writer in &cluster.nodes {
         write(writer, &keys, "v");
-        listener.wait_for(keys.clone());
+        listener.wait_for_invalidations(keys.clone());
     }
 }
 
 #[test]
 fn flush_through_another_node_invalidates_all_keys() {
-    let cluster = shared::cluster();
-    let mut reader = Tracking::start(&cluster.nodes[0], &[]);
+    let cluster = shared::lock_empty_cluster();
+    let mut reader = TrackingClient::start(&cluster.nodes[0], &[]);
     write(&cluster.nodes[0], &keys("f"), "v");
     for key in keys("f") {
-        reader.ask::<String>(&["GET", &key]);
+        reader.query::<String>(&["GET", &key]);
     }
     cmd("FLUSHALL").exec(&mut cluster.nodes[1].connect()).expect("FLUSHALL");
-    reader.wait_for(vec!["everything".to_owned()]);
-    assert_eq!(reader.ask::<Option<String>>(&["GET", "f1"]), None);
+    reader.wait_for_invalidations(vec!["everything".to_owned()]);
+    assert_eq!(reader.query::<Option<String>>(&["GET", "f1"]), None);
 }

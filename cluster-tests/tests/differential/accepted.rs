@@ -3,7 +3,7 @@
 use rondache_protocol::resp::value::Value;
 
 /// The accepted differences in Lua. Each entry has substrings of the call, of Valkey's result and of Rondache's result.
-const LUA: &[(&str, &str, &str)] = &[
+const ACCEPTED_LUA_DIFFERENCES: &[(&str, &str, &str)] = &[
     // Valkey's `pcall` returns a third value after an error that is a table, and calls `true` if it has no argument.
     ("pcall(", "}, nil", "returns false, {"),
     ("pcall()", "attempt to call a boolean value", "value expected"),
@@ -31,7 +31,9 @@ const LUA: &[(&str, &str, &str)] = &[
 ];
 
 pub(crate) fn is_accepted_in_lua(call: &str, expected: &str, found: &str) -> bool {
-    LUA.iter().any(|parts| call.contains(parts.0) && expected.contains(parts.1) && found.contains(parts.2))
+    ACCEPTED_LUA_DIFFERENCES
+        .iter()
+        .any(|parts| call.contains(parts.0) && expected.contains(parts.1) && found.contains(parts.2))
 }
 
 /// Rondache names the script or the function that failed, as Redis does. Valkey 9.1.0 leaves the name out.
@@ -42,7 +44,7 @@ pub(crate) fn without_script_name(error: &str) -> String {
 
 /// A transaction's `PUBLISH` runs with its keys at their owner, and counts the subscribers there. This removes the
 /// counts from the reply to `EXEC`.
-pub(crate) fn forget_subscribers(commands: &[String], replies: &mut [Value]) {
+pub(crate) fn zero_publish_counts(commands: &[String], replies: &mut [Value]) {
     if let ([multi, queued @ ..], Some(Value::Array(executed))) = (commands, replies.last_mut())
         && multi == "MULTI"
     {

@@ -27,7 +27,7 @@ fn number_from_env(name: &str) -> Option<u64> {
 }
 
 /// One seed for each case, until the time is over. So a run that begins with a case's seed repeats that case first.
-fn seeds(test: &str) -> impl Iterator<Item = u64> {
+fn seeds_until_deadline(test: &str) -> impl Iterator<Item = u64> {
     let first = number_from_env("TEST_SEED").unwrap_or(1);
     let end = Instant::now() + Duration::from_secs(number_from_env("TEST_SECONDS").unwrap_or(5));
     // The test harness would hide `eprintln!` unless the test fails.
@@ -36,7 +36,7 @@ fn seeds(test: &str) -> impl Iterator<Item = u64> {
 }
 
 /// One of the choices, which are separated by commas with a blank on each side, or by line ends.
-fn pick<'a>(rng: &mut fastrand::Rng, choices: &'a str) -> &'a str {
+fn pick_from_list<'a>(rng: &mut fastrand::Rng, choices: &'a str) -> &'a str {
     let choices: Vec<&str> = choices.trim().lines().flat_map(|line| line.trim().split(" , ")).collect();
     choices[rng.usize(..choices.len())]
 }

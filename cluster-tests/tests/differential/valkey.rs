@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use rondache_test_kit::{PATIENCE, ports, programs};
+use rondache_test_kit::{TEST_TIMEOUT, ports, programs};
 
 /// A server without persistence, which is killed when the value is dropped.
 pub(crate) struct Valkey {
@@ -18,13 +18,13 @@ impl Valkey {
     /// Returns when the server accepts connections. `None`: it is not installed, and the test must be skipped.
     pub(crate) fn start() -> Option<Self> {
         let program = programs::find("valkey-server")?;
-        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
         let child = Command::new(program)
             .args(["--bind", "127.0.0.1", "--port", &addr.port().to_string(), "--save", ""])
             .stdout(Stdio::null())
             .spawn()
             .expect("Valkey starts");
-        let (mut valkey, deadline) = (Self { child, addr }, Instant::now() + PATIENCE);
+        let (mut valkey, deadline) = (Self { child, addr }, Instant::now() + TEST_TIMEOUT);
         while TcpStream::connect(addr).is_err() {
             assert!(matches!(valkey.child.try_wait(), Ok(None)), "Valkey has ended");
             assert!(Instant::now() < deadline, "Valkey does not listen");

@@ -39,20 +39,20 @@ const APPLICATIONS: &[Application] = &[
     Application::new("python/aiocache_app.py"),
     Application::new("python/cashews_app.py"),
     Application::new("python/revoked_tokens_app.py"),
-    Application::new("python/celery_app.py").queue("celery").whole(),
-    Application::new("python/rq_app.py").queue("rq:queue:default").whole(),
-    Application::new("python/arq_app.py").queue("arq:queue"),
-    Application::new("python/huey_app.py").queue("huey.redis.jobs"),
-    Application::new("python/dramatiq_app.py").queue("dramatiq:default").whole(),
+    Application::new("python/celery_app.py").with_queue_key("celery").needing_whole_db(),
+    Application::new("python/rq_app.py").with_queue_key("rq:queue:default").needing_whole_db(),
+    Application::new("python/arq_app.py").with_queue_key("arq:queue"),
+    Application::new("python/huey_app.py").with_queue_key("huey.redis.jobs"),
+    Application::new("python/dramatiq_app.py").with_queue_key("dramatiq:default").needing_whole_db(),
     Application::new("node/clients.js"),
     Application::new("node/keyv.js"),
     Application::new("node/rate_limiter.js"),
     Application::new("node/redlock.js"),
     Application::new("node/connect_redis.js"),
     Application::new("node/socket_io.js"),
-    Application::new("node/bullmq.js").queue("bull:jobs:wait").whole(),
-    Application::new("node/bee_queue.js").queue("bq:jobs:waiting").whole(),
-    Application::new("sidekiq_app.rb").queue("queue:default"),
+    Application::new("node/bullmq.js").with_queue_key("bull:jobs:wait").needing_whole_db(),
+    Application::new("node/bee_queue.js").with_queue_key("bq:jobs:waiting").needing_whole_db(),
+    Application::new("sidekiq_app.rb").with_queue_key("queue:default"),
     Application::new("sessions.php"),
     Application::new("symfony_cache.php"),
 ];
@@ -62,18 +62,18 @@ impl Application {
         Self { path, queue_key: None, needs_whole_db: false }
     }
 
-    const fn queue(self, key: &'static str) -> Self {
+    const fn with_queue_key(self, key: &'static str) -> Self {
         Self { queue_key: Some(key), ..self }
     }
 
-    const fn whole(self) -> Self {
+    const fn needing_whole_db(self) -> Self {
         Self { needs_whole_db: true, ..self }
     }
 
     /// The command that runs the application. `None`: its language or its packages are not installed.
     fn command(&self) -> Option<Command> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frameworks").join(self.path);
-        let variable = |name| env::var_os(name).map(Into::into).or_else(|| programs::skip(name));
+        let variable = |name| env::var_os(name).map(Into::into).or_else(|| programs::skip_for_missing(name));
         let mut command = Command::new("timeout");
         command.args(["--signal=KILL", TIMEOUT]).current_dir(path.parent().expect("a folder"));
         match path.extension().and_then(|extension| extension.to_str()) {
@@ -125,7 +125,7 @@ fn check_all(check: impl FnMut(&'static Application) -> Option<Result<(), String
 /// Returns the position of the node that owns a key. The cluster must be empty.
 fn owner_of(cluster: &ClusterProcess, db: u8, key: &str) -> usize {
     send(&url(&cluster.nodes[0], db), &redis::Cmd::set(key, ""));
-    let has_key = |node: &NodeProcess| node.admin("/metrics").expect("metrics").1.contains("\nrondache_keys 1\n");
+    let has_key = |node: &NodeProcess| node.admin_get("/metrics").expect("metrics").1.contains("\nrondache_keys 1\n");
     cluster.nodes.iter().position(has_key).expect("a node owns the key")
 }
 
@@ -163,7 +163,7 @@ fn frameworks_work_on_one_node() {
     }
 }
 
-fn kill_owners_of_queues(db: u8) {
+fn check_queues_survive_owner_death(db: u8) {
     check_all(|application| {
         let key = application.queue_key.filter(|_| db == WHOLE_DB || !application.needs_whole_db)?;
         let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
@@ -177,13 +177,13 @@ fn kill_owners_of_queues(db: u8) {
 #[test]
 #[ignore = ".ci/ignored long"]
 fn spread_queues_lose_no_job_when_their_owner_is_killed() {
-    kill_owners_of_queues(SPREAD_DB);
+    check_queues_survive_owner_death(SPREAD_DB);
 }
 
 #[test]
 #[ignore = ".ci/ignored long"]
 fn queues_in_a_whole_database_lose_no_job_when_its_owner_is_killed() {
-    kill_owners_of_queues(WHOLE_DB);
+    check_queues_survive_owner_death(WHOLE_DB);
 }
 
 #[test]
@@ -198,15 +198,15 @@ fn celery_on_one_node_is_told_what_to_do_and_goes_on_with_three() {
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     node.wait_until("names the remedy", |node| doctor(node).contains("--whole-databases 0,8-15"));
-    let keys = node.wire().text("DBSIZE");
-    node.wire().query(&["SHUTDOWN", "SAVE"]);
+    let keys = node.connect_raw().query_text("DBSIZE");
+    node.connect_raw().query(&["SHUTDOWN", "SAVE"]);
     node.wait();
     node.start_again(&["--whole-databases=0,8-15".to_owned()]);
     node.wait_ready();
     assert!(doctor(node).contains("Can I add a node? Yes"));
     (0..2).for_each(|_| _ = cluster.add());
     cluster.wait_settled(3);
-    let results = cluster.nodes[2].wire().text("EVAL return(#redis.call('KEYS','celery-task-meta-*')) 0");
+    let results = cluster.nodes[2].connect_raw().query_text("EVAL return(#redis.call('KEYS','celery-task-meta-*')) 0");
     assert!(results.parse::<u32>().is_ok_and(|results| results > 40), "{results} of {keys} keys");
     assert_eq!(celery.run(&url(&cluster.nodes[2], SPREAD_DB), &[], || ()), Some(Ok(())));
 }

@@ -6,22 +6,22 @@ mod runaway_scripts;
 mod sandbox;
 
 use rondache_test_kit::{
-    process::{ClusterProcess, NodeProcess, wait_agreed},
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
     wire::{Wire, text_of},
 };
 
 /// Three nodes whose slots have stopped moving.
 fn three_nodes(arguments: &[&str]) -> Vec<NodeProcess> {
     let mut nodes = ClusterProcess::start(3, arguments).nodes;
-    wait_agreed(&mut nodes);
+    wait_until_slot_tables_agree(&mut nodes);
     nodes
 }
 
 /// A key that begins with `prefix`, and that this node owns.
-fn key_of(node: &NodeProcess, prefix: &str) -> String {
+fn key_owned_by(node: &NodeProcess, prefix: &str) -> String {
     let mut wire = Wire::connect(node.redirect_addr());
     let mut keys = (0..1000).map(|number| format!("{prefix}{number}"));
-    keys.find(|key| !wire.text(&format!("EXISTS {key}")).starts_with("MOVED")).expect("the node owns slots")
+    keys.find(|key| !wire.query_text(&format!("EXISTS {key}")).starts_with("MOVED")).expect("the node owns slots")
 }
 
 /// Runs a script on one key.

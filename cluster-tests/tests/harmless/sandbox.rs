@@ -7,15 +7,15 @@ use rondache_test_kit::{process::NodeProcess, wire::Wire};
 use super::{assert_contains, eval};
 
 /// With one thread, all scripts share an interpreter.
-fn one_interpreter() -> (NodeProcess, Wire) {
-    let node = NodeProcess::alone(&["--threads", "1"]);
-    let wire = node.wire();
+fn start_single_interpreter_node() -> (NodeProcess, Wire) {
+    let node = NodeProcess::start_standalone(&["--threads", "1"]);
+    let wire = node.connect_raw();
     (node, wire)
 }
 
 #[test]
 fn script_may_hold_any_number_of_values() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     for number in 0..1000 {
         assert_eq!(eval(&mut wire, &format!("return {number}"), "k"), number.to_string());
     }
@@ -33,7 +33,7 @@ fn script_may_hold_any_number_of_values() {
 
 #[test]
 fn failed_script_leaves_a_working_interpreter() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     for script in [
         "local t = {} for i = 1, 1e4 do t[i] = ('x'):rep(2^20) .. i end",
         "local function f() return f() + 1 end return f()",
@@ -48,7 +48,7 @@ fn failed_script_leaves_a_working_interpreter() {
 
 #[test]
 fn error_of_one_script_is_not_shown_to_the_next() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     for failing in ["redis.call('secret')", "pcall(redis.call, 'secret')", "cjson.decode_max_depth('secret')"] {
         eval(&mut wire, failing, "k");
         assert_eq!(eval(&mut wire, "return tostring(select(2, pcall(error, cjson.null)))", "k"), "userdata: (nil)");
@@ -57,7 +57,7 @@ fn error_of_one_script_is_not_shown_to_the_next() {
 
 #[test]
 fn handler_of_xpcall_gets_the_error() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     let handled = |call, handler| format!("return select(2, xpcall(function() {call} end, {handler}))");
     assert_eq!(eval(&mut wire, &handled("cjson.decode('{')", "type"), "k"), "string");
     let script = handled("redis.call('INCRBY', KEYS[1], 'x')", "function(error) return error.err end");
@@ -66,7 +66,7 @@ fn handler_of_xpcall_gets_the_error() {
 
 #[test]
 fn script_leaves_no_values_and_no_options_behind() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     for (change, probe) in [
         ("cjson.encode_number_precision(2)", "cjson.encode(3.14159)"),
         ("cjson.new().encode_max_depth(1)", "cjson.encode({{1}})"),
@@ -92,7 +92,7 @@ fn script_leaves_no_values_and_no_options_behind() {
 /// The reader of `load` collects garbage while only the parser knows the chunk's name.
 #[test]
 fn cve_2025_49844_name_of_a_chunk_outlasts_a_collection() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     let script = "local calls, kept = 0, {}
         return select(2, load(function()
             calls = calls + 1
@@ -106,7 +106,7 @@ fn cve_2025_49844_name_of_a_chunk_outlasts_a_collection() {
 
 #[test]
 fn cve_2025_46817_unpack_counts_without_overflow() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     for range in ["-2, 2147483647", "0, 2147483647", "-2147483648, -2", "-2147483648, 2147483647"] {
         assert_contains(&eval(&mut wire, &format!("return unpack({{1, 2}}, {range})"), "k"), "too many results");
     }
@@ -114,7 +114,7 @@ fn cve_2025_46817_unpack_counts_without_overflow() {
 
 #[test]
 fn cve_2025_46819_long_brackets_of_any_length_are_read_or_refused() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     let with_level = |level| {
         let load = "local chunk, problem = loadstring('return [' .. e .. '[x]' .. e .. ']')";
         format!("local e = ('='):rep({level}) {load} return chunk and chunk() or problem")
@@ -125,13 +125,13 @@ fn cve_2025_46819_long_brackets_of_any_length_are_read_or_refused() {
 
 #[test]
 fn bytecode_is_not_loaded() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     assert_eq!(eval(&mut wire, "return tostring((loadstring(string.dump(function() end))))", "k"), "nil");
 }
 
 #[test]
 fn numbers_may_be_given_as_strings() {
-    let (_node, mut wire) = one_interpreter();
+    let (_node, mut wire) = start_single_interpreter_node();
     assert_eq!(eval(&mut wire, "return string.find('abcabc', 'b', '3')", "k"), "5");
     assert_eq!(eval(&mut wire, "return (('aaa'):gsub('a', 'b', '2'))", "k"), "bba");
 }
@@ -140,7 +140,7 @@ fn numbers_may_be_given_as_strings() {
 /// chain.
 #[test]
 fn similar_rows_take_no_longer_than_different_ones() {
-    let (node, mut wire) = one_interpreter();
+    let (node, mut wire) = start_single_interpreter_node();
     let mut time_of = |key, row| {
         let fill = format!("local p = ('x'):rep(2000) for i = 10001, 30000 do redis.call('RPUSH', KEYS[1], {row}) end");
         eval(&mut wire, &fill, key);
@@ -155,7 +155,7 @@ fn similar_rows_take_no_longer_than_different_ones() {
 
 #[test]
 fn long_chain_of_conditions_compiles_as_fast_as_a_sum() {
-    let (node, mut wire) = one_interpreter();
+    let (node, mut wire) = start_single_interpreter_node();
     let mut time_of = |chain: &str, expected: &str| {
         let before = node.cpu_time();
         let script = format!("local a, b = 0, nil return {}7", chain.repeat(30_000));

@@ -15,35 +15,39 @@ use std::{
 use rondache_cluster_tests::netns::Network;
 use rondache_protocol::resp::value::Value;
 use rondache_test_kit::{
-    process::{NodeProcess, binary, wait_agreed},
-    programs::{self, say_skipped},
+    process::{NodeProcess, binary, wait_until_slot_tables_agree},
+    programs::{self, print_skip_reason},
     wire::Wire,
 };
 
 const PORT: u16 = 6379;
-const OPEN: &str = "--cluster-secret the-secret-of-these-test-nodes --protected-mode no";
+const REMOTE_ACCESS_FLAGS: &str = "--cluster-secret the-secret-of-these-test-nodes --protected-mode no";
 
 fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Machines without nodes. `None`: the test has to be skipped.
-fn network(machines: usize) -> Option<Network> {
+fn network_or_skip(machines: usize) -> Option<Network> {
     programs::find("nft")?;
-    Network::new(machines).inspect_err(|error| say_skipped(format_args!("needs root and `ip`: {error}"))).ok()
+    Network::new(machines).inspect_err(|error| print_skip_reason(format_args!("needs root and `ip`: {error}"))).ok()
 }
 
 fn start_on(network: &Network, machine: usize, arguments: &str) -> NodeProcess {
     let addr = SocketAddr::new(network.addr(machine), PORT);
-    NodeProcess::start_with(network.command(machine, &binary()), addr, &words(&format!("{OPEN} {arguments}")))
+    NodeProcess::start_with(
+        network.command(machine, &binary()),
+        addr,
+        &words(&format!("{REMOTE_ACCESS_FLAGS} {arguments}")),
+    )
 }
 
 /// A cluster on the first machines.
-fn cluster_on(network: &Network, count: usize, arguments: &str) -> Vec<NodeProcess> {
+fn start_cluster_on(network: &Network, count: usize, arguments: &str) -> Vec<NodeProcess> {
     let join = |machine| if machine == 0 { String::new() } else { format!("--join {}", network.addr(0)) };
     let mut nodes: Vec<_> =
         (0..count).map(|machine| start_on(network, machine, &format!("{arguments} {}", join(machine)))).collect();
-    wait_agreed(&mut nodes);
+    wait_until_slot_tables_agree(&mut nodes);
     nodes
 }
 
@@ -62,13 +66,13 @@ fn fill(wire: &mut Wire, keys: Range<u32>, len: usize) {
 }
 
 /// How many of these keys the node returns. `None`: it returns an error.
-fn count(node: &NodeProcess, keys: Range<u32>) -> Option<usize> {
+fn count_existing_keys(node: &NodeProcess, keys: Range<u32>) -> Option<usize> {
     let words = ["MGET".to_owned()].into_iter().chain(keys.map(|key| format!("key:{key}")));
-    let Value::Array(values) = node.wire().query(&Vec::from_iter(words))? else { return None };
+    let Value::Array(values) = node.connect_raw().query(&Vec::from_iter(words))? else { return None };
     Some(values.iter().filter(|value| value.as_bytes().is_some()).count())
 }
 
-fn wait_for_live(node: &mut NodeProcess, live: usize) {
+fn wait_for_live_members(node: &mut NodeProcess, live: usize) {
     node.wait_until(&format!("sees {live} live members"), |node| node.status()["live_members"] == live);
 }
 
@@ -77,16 +81,16 @@ fn wait_for_log(node: &mut NodeProcess, text: &str) {
 }
 
 /// Whether `rondache doctor` finds no problem, and what it prints.
-fn doctor(node: &NodeProcess) -> (bool, String) {
+fn run_doctor(node: &NodeProcess) -> (bool, String) {
     let output = Command::new(binary()).args(["doctor", "--node", &node.addr().to_string()]).output();
     let output = output.expect("the binary starts");
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Another program, which is killed when the value is dropped.
-struct Program(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Program {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // The process may have ended already.
         let _ = self.0.kill();

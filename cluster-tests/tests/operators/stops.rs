@@ -11,26 +11,26 @@ use std::{
 
 use rondache_test_kit::{
     ports::{self, ADMIN_OFFSET},
-    process::{ClusterProcess, NodeProcess, wait_agreed},
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
     programs,
     wire::Wire,
 };
 
-use super::{Program, count, doctor, fill};
+use super::{KillOnDrop, count_existing_keys, fill, run_doctor};
 
 fn wait_healthy(node: &mut NodeProcess) {
-    node.wait_until("is healthy", |node| matches!(node.admin("/healthz"), Ok((200, _))));
+    node.wait_until("is healthy", |node| matches!(node.admin_get("/healthz"), Ok((200, _))));
 }
 
 /// Repeats a request, with pauses, while `act` runs. Returns the replies that were not OK, and the longest time of a request.
-fn while_asking(
+fn repeat_request_during(
     pause: Duration,
     mut ask: impl FnMut() -> String + Send,
     act: impl FnOnce(),
 ) -> (Vec<String>, Duration) {
     /// Ends the requests also if `act` panics.
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
+    struct StopOnDrop<'a>(&'a AtomicBool);
+    impl Drop for StopOnDrop<'_> {
         fn drop(&mut self) {
             self.0.store(true, Relaxed);
         }
@@ -47,7 +47,7 @@ fn while_asking(
             }
             (errors, slowest)
         });
-        let stop = Stop(&is_over);
+        let stop = StopOnDrop(&is_over);
         act();
         drop(stop);
         client.join().expect("the client does not panic")
@@ -59,8 +59,8 @@ fn while_asking(
 fn rolling_restart_behind_haproxy_fails_no_request() {
     let Some(haproxy) = programs::find("haproxy") else { return };
     let mut cluster = ClusterProcess::start(3, &[]);
-    fill(&mut cluster.nodes[0].wire(), 0..1000, 10);
-    let front = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
+    fill(&mut cluster.nodes[0].connect_raw(), 0..1000, 10);
+    let front = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
     let mut config = format!(
         "listen cache\n bind {front}\n mode tcp\n timeout connect 1s\n timeout client 9s\n timeout server 9s\n \
          option httpchk GET /readyz\n"
@@ -71,10 +71,10 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
     }
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     fs::write(&file, config).expect("a writable file");
-    let _proxy = Program(Command::new(haproxy).arg("-f").arg(file.path()).spawn().expect("HAProxy starts"));
+    let _proxy = KillOnDrop(Command::new(haproxy).arg("-f").arg(file.path()).spawn().expect("HAProxy starts"));
     cluster.nodes[0].wait_until("has a balancer", |_| TcpStream::connect(front).is_ok());
-    let ask = || Wire::connect(front).try_ask("SET other value").unwrap_or_else(|error| error.to_string());
-    let (errors, _) = while_asking(Duration::from_millis(400), ask, || {
+    let ask = || Wire::connect(front).try_query_line("SET other value").unwrap_or_else(|error| error.to_string());
+    let (errors, _) = repeat_request_during(Duration::from_millis(400), ask, || {
         for at in 0..3 {
             cluster.nodes[at].terminate();
             assert!(cluster.nodes[at].wait().success());
@@ -83,7 +83,7 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
             wait_healthy(&mut cluster.nodes[at]);
         }
     });
-    assert_eq!((errors, count(&cluster.nodes[0], 0..1000)), (Vec::new(), Some(1000)));
+    assert_eq!((errors, count_existing_keys(&cluster.nodes[0], 0..1000)), (Vec::new(), Some(1000)));
 }
 
 #[test]
@@ -91,13 +91,13 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
 fn planned_stops_refuse_no_write_to_a_large_whole_database() {
     let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
     let entry = cluster.add_with(&["--weight", "0"]).addr();
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let mut wire = Wire::connect(entry);
-    assert_eq!(wire.text("SELECT 8"), "OK");
+    assert_eq!(wire.query_text("SELECT 8"), "OK");
     fill(&mut wire, 0..1_000_000, 10);
-    let (errors, slowest) = while_asking(
+    let (errors, slowest) = repeat_request_during(
         Duration::from_millis(5),
-        || wire.ask("SET other value"),
+        || wire.query_line("SET other value"),
         || {
             // Of any two of the three, one owns or replicates the database.
             for at in 0..2 {
@@ -110,29 +110,29 @@ fn planned_stops_refuse_no_write_to_a_large_whole_database() {
         },
     );
     assert!(errors.is_empty() && slowest < Duration::from_secs(2), "{slowest:?}: {errors:?}");
-    assert_eq!(wire.text("DBSIZE"), "1000001");
+    assert_eq!(wire.query_text("DBSIZE"), "1000001");
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
     let mut cluster = ClusterProcess::start(5, &[]);
-    fill(&mut cluster.nodes[0].wire(), 0..10_000, 10);
-    wait_agreed(&mut cluster.nodes);
+    fill(&mut cluster.nodes[0].connect_raw(), 0..10_000, 10);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     cluster.nodes[4].terminate();
     assert!(cluster.nodes[4].wait().success());
     cluster.nodes[3].kill();
-    wait_agreed(&mut cluster.nodes[..3]);
+    wait_until_slot_tables_agree(&mut cluster.nodes[..3]);
     let (dead, calm_since) = (cluster.nodes[3].addr(), Instant::now());
     let node = &mut cluster.nodes[0];
-    assert_eq!(count(node, 0..10_000), Some(10_000), "a leave ends only when its replicas are replaced");
-    assert!(doctor(node).1.contains("rondache forget"));
-    assert_eq!(node.wire().text(&format!("RONDACHE FORGET {dead}")), "1");
+    assert_eq!(count_existing_keys(node, 0..10_000), Some(10_000), "a leave ends only when its replicas are replaced");
+    assert!(run_doctor(node).1.contains("rondache forget"));
+    assert_eq!(node.connect_raw().query_text(&format!("RONDACHE FORGET {dead}")), "1");
     node.wait_until("has been calm for a while", |_| calm_since.elapsed() > Duration::from_secs(4));
     let status = node.status();
     let mut lags = status["members"].as_array().into_iter().flatten().filter_map(|member| member["lag_ms"].as_u64());
     assert!(lags.all(|ms| ms < 2000), "{status}");
-    node.wait_until("has no problem", |node| doctor(node).0);
+    node.wait_until("has no problem", |node| run_doctor(node).0);
 }
 
 #[test]
@@ -140,10 +140,10 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
 fn node_can_leave_its_keys_to_one_without_a_weight() {
     let mut cluster = ClusterProcess::start(1, &[]);
     cluster.add_with(&["--weight", "0"]);
-    wait_agreed(&mut cluster.nodes);
-    fill(&mut cluster.nodes[0].wire(), 0..100, 10);
-    assert!(doctor(&cluster.nodes[0]).1.contains("too few members have a weight"));
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    fill(&mut cluster.nodes[0].connect_raw(), 0..100, 10);
+    assert!(run_doctor(&cluster.nodes[0]).1.contains("too few members have a weight"));
     cluster.nodes[0].terminate();
     assert!(cluster.nodes[0].wait().success());
-    assert_eq!(count(&cluster.nodes[1], 0..100), Some(100));
+    assert_eq!(count_existing_keys(&cluster.nodes[1], 0..100), Some(100));
 }

@@ -15,21 +15,21 @@ use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 const TASKS: u32 = 16;
 /// The interval between two calls of a task. Without it, waiting for a processor would hide all other delays.
-const PACE: Duration = Duration::from_millis(8);
+const CALL_INTERVAL: Duration = Duration::from_millis(8);
 const KEYS: u32 = 500;
 /// The least number of calls before and after an event.
-const CALLS: u64 = 20 * TASKS as u64;
+const CALLS_PER_PHASE: u64 = 20 * TASKS as u64;
 
 /// Tasks that write and read until they are stopped.
 pub(crate) struct Load {
-    tasks: JoinSet<Seen>,
+    tasks: JoinSet<CallStats>,
     done: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 }
 
 /// The tasks' results.
 #[derive(Default)]
-pub(crate) struct Seen {
+pub(crate) struct CallStats {
     pub(crate) calls: u64,
     pub(crate) slowest: Duration,
     pub(crate) errors: Vec<ClientError>,
@@ -40,20 +40,20 @@ impl Load {
         let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let mut tasks = JoinSet::new();
         for task in 0..TASKS {
-            tasks.spawn(work(client.clone(), task, done.clone(), stop.clone()));
+            tasks.spawn(write_and_read_until_stopped(client.clone(), task, done.clone(), stop.clone()));
         }
         Self { tasks, done, stop }
     }
 
-    /// Waits until every task has made some more calls.
-    pub(crate) async fn some_calls(&self) {
+    /// Waits until the tasks together have made more than `CALLS_PER_PHASE` further calls.
+    pub(crate) async fn wait_for_more_calls(&self) {
         let before = self.done.load(Ordering::Relaxed);
-        until("calls", || self.done.load(Ordering::Relaxed) > before + CALLS).await;
+        wait_until("calls", || self.done.load(Ordering::Relaxed) > before + CALLS_PER_PHASE).await;
     }
 
-    pub(crate) async fn stop(mut self) -> Seen {
+    pub(crate) async fn stop(mut self) -> CallStats {
         self.stop.store(true, Ordering::Relaxed);
-        let mut all = Seen::default();
+        let mut all = CallStats::default();
         while let Some(seen) = self.tasks.join_next().await {
             let seen = seen.expect("a task ended well");
             all.calls += seen.calls;
@@ -65,23 +65,28 @@ impl Load {
     }
 }
 
-impl Seen {
+impl CallStats {
     pub(crate) fn assert_no_errors(&self) {
         assert!(self.errors.is_empty(), "{self}, the first: {:?}", self.errors.first());
     }
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for CallStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} calls, the slowest {:?}, {} errors", self.calls, self.slowest, self.errors.len())
     }
 }
 
 /// Writes and reads its own keys until it is stopped.
-async fn work(client: Client, task: u32, done: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Seen {
-    let mut seen = Seen::default();
+async fn write_and_read_until_stopped(
+    client: Client,
+    task: u32,
+    done: Arc<AtomicU64>,
+    stop: Arc<AtomicBool>,
+) -> CallStats {
+    let mut seen = CallStats::default();
     let mut step = 0;
-    let mut pace = tokio::time::interval(PACE);
+    let mut pace = tokio::time::interval(CALL_INTERVAL);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stop.load(Ordering::Relaxed) {
         pace.tick().await;
@@ -102,7 +107,7 @@ async fn work(client: Client, task: u32, done: Arc<AtomicU64>, stop: Arc<AtomicB
 }
 
 /// Waits until `holds` returns true, by polling.
-pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
+pub(crate) async fn wait_until(what: &str, holds: impl Fn() -> bool) {
     let began = Instant::now();
     let mut looks = tokio::time::interval(Duration::from_millis(10));
     while !holds() {

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use rondache_cluster_tests::{netns::Network, scenario::machines};
 use rondache_test_kit::{
-    process::{ClusterProcess, NodeProcess, wait_agreed},
-    programs::say_skipped,
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
+    programs::print_skip_reason,
     wire::Wire,
 };
 
-use super::{count, on_keys, wait_for_live};
+use super::{count_keys_with_value, run_on_keys, wait_for_live_members};
 
-/// Nodes on machines of their own, with 3,000 old keys. The test reaches all of them, also during a cut.
+/// Nodes on separate machines, with 3,000 keys set to "old". The test reaches all nodes, even during a partition.
 struct Machines {
     nodes: Vec<NodeProcess>,
     network: Network,
@@ -20,31 +20,32 @@ struct Machines {
 impl Machines {
     fn start(count: usize, arguments: &[&str]) -> Option<Self> {
         let network =
-            Network::new(count).inspect_err(|error| say_skipped(format_args!("needs root and `ip`: {error}")));
+            Network::new(count).inspect_err(|error| print_skip_reason(format_args!("needs root and `ip`: {error}")));
         let network = network.ok()?;
         let mut nodes = machines::start(&network, count, arguments);
-        wait_agreed(&mut nodes);
-        on_keys(&nodes[0], "MSET", 0..3_000, Some("old"));
+        wait_until_slot_tables_agree(&mut nodes);
+        run_on_keys(&nodes[0], "MSET", 0..3_000, Some("old"));
         Some(Self { nodes, network })
     }
 
     /// All pairs of one of the first `side` machines with one of the remaining machines.
-    fn pairs(&self, side: usize) -> impl Iterator<Item = (usize, usize)> {
+    fn pairs_across_partition(&self, side: usize) -> impl Iterator<Item = (usize, usize)> {
         (0..side).flat_map(move |left| (side..self.nodes.len()).map(move |right| (left, right)))
     }
 
     /// Cuts the first `side` machines off, and waits until all nodes have noticed it.
-    fn cut(&mut self, side: usize) {
-        self.pairs(side).for_each(|(left, right)| self.network.part(left, right).expect("a cut"));
+    fn partition_off_first(&mut self, side: usize) {
+        self.pairs_across_partition(side).for_each(|(left, right)| self.network.cut_link(left, right).expect("a cut"));
         let (first, others) = self.nodes.split_at_mut(side);
         for side in [first, others] {
             let live = side.len();
-            side.iter_mut().for_each(|node| wait_for_live(node, live));
+            side.iter_mut().for_each(|node| wait_for_live_members(node, live));
         }
     }
 
     fn heal(&self, side: usize) {
-        self.pairs(side).for_each(|(left, right)| self.network.rejoin(left, right).expect("a heal"));
+        self.pairs_across_partition(side)
+            .for_each(|(left, right)| self.network.restore_link(left, right).expect("a heal"));
     }
 }
 
@@ -52,12 +53,15 @@ impl Machines {
 #[ignore = ".ci/ignored incidents"]
 fn deletions_of_one_pair_outlast_a_partition() {
     let Some(mut machines) = Machines::start(4, &[]) else { return };
-    machines.cut(2);
-    on_keys(&machines.nodes[0], "DEL", 0..2_000, None);
+    machines.partition_off_first(2);
+    run_on_keys(&machines.nodes[0], "DEL", 0..2_000, None);
     machines.heal(2);
-    wait_agreed(&mut machines.nodes);
+    wait_until_slot_tables_agree(&mut machines.nodes);
     let node = &machines.nodes[3];
-    assert_eq!((count(node, 0..2_000, "old"), count(node, 2_000..3_000, "old")), (0, 1_000));
+    assert_eq!(
+        (count_keys_with_value(node, 0..2_000, "old"), count_keys_with_value(node, 2_000..3_000, "old")),
+        (0, 1_000)
+    );
 }
 
 #[test]
@@ -65,28 +69,31 @@ fn deletions_of_one_pair_outlast_a_partition() {
 fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     for round in 0..4 {
-        machines.cut(1);
-        on_keys(&machines.nodes[0], "DEL", round * 500..(round + 1) * 500, None);
+        machines.partition_off_first(1);
+        run_on_keys(&machines.nodes[0], "DEL", round * 500..(round + 1) * 500, None);
         machines.heal(1);
-        wait_for_live(&mut machines.nodes[0], 3);
+        wait_for_live_members(&mut machines.nodes[0], 3);
     }
-    wait_agreed(&mut machines.nodes);
+    wait_until_slot_tables_agree(&mut machines.nodes);
     let node = &machines.nodes[2];
-    assert_eq!((count(node, 0..2_000, "old"), count(node, 2_000..3_000, "old")), (0, 1_000));
+    assert_eq!(
+        (count_keys_with_value(node, 0..2_000, "old"), count_keys_with_value(node, 2_000..3_000, "old")),
+        (0, 1_000)
+    );
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn node_that_leaves_while_it_is_cut_off_waits_to_report_its_deletions() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
-    machines.cut(1);
-    on_keys(&machines.nodes[0], "DEL", 0..2_000, None);
-    let reply = machines.nodes[0].wire().text("FLUSHDB");
+    machines.partition_off_first(1);
+    run_on_keys(&machines.nodes[0], "DEL", 0..2_000, None);
+    let reply = machines.nodes[0].connect_raw().query_text("FLUSHDB");
     assert!(reply == "OK" || reply.starts_with("UNKNOWN"), "{reply}");
     machines.nodes[0].terminate();
     machines.heal(1);
     assert!(machines.nodes[0].wait().success());
-    assert_eq!(count(&machines.nodes[1], 0..2_000, "old"), 0);
+    assert_eq!(count_keys_with_value(&machines.nodes[1], 0..2_000, "old"), 0);
 }
 
 #[test]
@@ -95,48 +102,54 @@ fn partition_costs_no_key_under_majority() {
     let Some(mut machines) = Machines::start(5, &["--partition-policy", "majority", "--write-acks", "1"]) else {
         return;
     };
-    machines.cut(2);
+    machines.partition_off_first(2);
     assert!(
-        machines.nodes[0].wire().text(&format!("RONDACHE FORGET {}", machines.nodes[4].addr())).contains("--force")
+        machines.nodes[0]
+            .connect_raw()
+            .query_text(&format!("RONDACHE FORGET {}", machines.nodes[4].addr()))
+            .contains("--force")
     );
     machines.nodes[4].wait_until("says that slots wait", |node| node.log().contains("slots wait for dead members"));
     machines.heal(2);
-    wait_agreed(&mut machines.nodes);
-    assert_eq!(count(&machines.nodes[0], 0..3_000, "old"), 3_000);
+    wait_until_slot_tables_agree(&mut machines.nodes);
+    assert_eq!(count_keys_with_value(&machines.nodes[0], 0..3_000, "old"), 3_000);
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
     let Some(mut machines) = Machines::start(3, &["--forget-after", "2s"]) else { return };
-    machines.cut(1);
+    machines.partition_off_first(1);
     machines.nodes[1].wait_until("forgets the node", |node| node.log().contains("a dead member is forgotten"));
-    on_keys(&machines.nodes[1], "DEL", 0..1_000, None);
+    run_on_keys(&machines.nodes[1], "DEL", 0..1_000, None);
     machines.heal(1);
-    wait_agreed(&mut machines.nodes);
+    wait_until_slot_tables_agree(&mut machines.nodes);
     let node = &machines.nodes[0];
-    assert_eq!((count(node, 0..1_000, "old"), count(node, 1_000..3_000, "old")), (0, 2_000));
+    assert_eq!(
+        (count_keys_with_value(node, 0..1_000, "old"), count_keys_with_value(node, 1_000..3_000, "old")),
+        (0, 2_000)
+    );
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
     let Some(mut machines) = Machines::start(3, &["--write-acks", "1"]) else { return };
-    let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].wire()).collect();
+    let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].connect_raw()).collect();
     (0..).zip(&mut consumers).for_each(|(queue, wire)| wire.send_all(&[&format!("BLPOP queue:{queue} 8")]));
     let blocked = |node: &NodeProcess| {
-        let info = node.wire().text("INFO clients");
+        let info = node.connect_raw().query_text("INFO clients");
         info.lines().find_map(|line| line.strip_prefix("blocked_clients:")?.trim().parse::<usize>().ok())
     };
     machines.nodes[1].wait_until("has blocked commands", |node| blocked(node) > Some(0));
-    machines.network.part(0, 1).expect("a cut");
-    let mut producer = machines.nodes[2].wire();
-    (0..30).for_each(|queue| assert_eq!(producer.text(&format!("RPUSH queue:{queue} job")), "1"));
+    machines.network.cut_link(0, 1).expect("a cut");
+    let mut producer = machines.nodes[2].connect_raw();
+    (0..30).for_each(|queue| assert_eq!(producer.query_text(&format!("RPUSH queue:{queue} job")), "1"));
     for (queue, consumer) in (0..).zip(&mut consumers) {
         let reply = consumer.reply().expect("a reply");
         let is_told =
             format!("{reply:?}").contains("job") || reply.as_error().is_some_and(|text| text.starts_with(b"UNKNOWN"));
-        assert!(is_told || producer.text(&format!("LLEN queue:{queue}")) == "1", "queue {queue}: {reply:?}");
+        assert!(is_told || producer.query_text(&format!("LLEN queue:{queue}")) == "1", "queue {queue}: {reply:?}");
     }
 }
 
@@ -145,16 +158,16 @@ fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
 fn cache_that_was_filled_during_a_partition_is_invalidated() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     let (mut caching, _) = Wire::connect_resp3(machines.nodes[0].addr());
-    assert_eq!(caching.text("CLIENT TRACKING ON"), "OK");
-    machines.cut(1);
-    on_keys(&machines.nodes[1], "MSET", 0..100, Some("new"));
-    on_keys(&machines.nodes[0], "MGET", 0..3_000, None);
-    assert!((0..100).any(|key| caching.text(&format!("GET key:{key}")) == "old"));
+    assert_eq!(caching.query_text("CLIENT TRACKING ON"), "OK");
+    machines.partition_off_first(1);
+    run_on_keys(&machines.nodes[1], "MSET", 0..100, Some("new"));
+    run_on_keys(&machines.nodes[0], "MGET", 0..3_000, None);
+    assert!((0..100).any(|key| caching.query_text(&format!("GET key:{key}")) == "old"));
     machines.heal(1);
     // The client reads again at once, maybe before its node has given up the slots.
     let all_are_invalid = "invalidate\r\n_\r\n";
     caching.read_until(all_are_invalid);
-    let cached = caching.text(&(0..100).fold("MGET".to_owned(), |line, key| format!("{line} key:{key}")));
+    let cached = caching.query_text(&(0..100).fold("MGET".to_owned(), |line, key| format!("{line} key:{key}")));
     if cached.contains("old") {
         caching.read_until(all_are_invalid);
     }
@@ -162,12 +175,12 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
 
 /// Fills database 8 of three nodes, and freezes one after the other until it is taken for dead. Returns the longest time
 /// until the database took writes again after a node continued, and how many keys are left.
-fn freeze_each_under_a_whole_database(arguments: &[&str], keys: usize, value: &str) -> (Duration, usize) {
+fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, value: &str) -> (Duration, usize) {
     let mut cluster = ClusterProcess::start(3, &[arguments, &["--write-acks", "1"]].concat());
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let selected = |node: &NodeProcess| {
-        let mut wire = node.wire();
-        assert_eq!(wire.text("SELECT 8"), "OK");
+        let mut wire = node.connect_raw();
+        assert_eq!(wire.query_text("SELECT 8"), "OK");
         wire
     };
     let mut wire = selected(&cluster.nodes[0]);
@@ -180,28 +193,28 @@ fn freeze_each_under_a_whole_database(arguments: &[&str], keys: usize, value: &s
     for frozen in 0..3 {
         let (other, began) = ((frozen + 1) % 3, Instant::now());
         cluster.nodes[frozen].freeze();
-        wait_for_live(&mut cluster.nodes[other], 2);
+        wait_for_live_members(&mut cluster.nodes[other], 2);
         cluster.nodes[other].wait_until("has run alone for a while", |_| began.elapsed() >= Duration::from_secs(3));
         cluster.nodes[frozen].thaw();
         let thawed = Instant::now();
-        cluster.nodes[other].wait_until("takes a write", |node| selected(node).text("SET key:0 again") == "OK");
+        cluster.nodes[other].wait_until("takes a write", |node| selected(node).query_text("SET key:0 again") == "OK");
         longest = longest.max(thawed.elapsed());
-        wait_agreed(&mut cluster.nodes);
+        wait_until_slot_tables_agree(&mut cluster.nodes);
     }
-    (longest, selected(&cluster.nodes[0]).text("DBSIZE").parse().expect("a number"))
+    (longest, selected(&cluster.nodes[0]).query_text("DBSIZE").parse().expect("a number"))
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn freezes_evict_nothing_of_a_whole_database_that_fills_most_of_its_owner() {
-    let (_, left) = freeze_each_under_a_whole_database(&["--maxmemory", "100mb"], 64_000, &"v".repeat(1_000));
+    let (_, left) = fill_whole_database_and_freeze_each_node(&["--maxmemory", "100mb"], 64_000, &"v".repeat(1_000));
     assert_eq!(left, 64_000);
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn whole_database_of_a_million_keys_takes_writes_soon_after_a_freeze() {
-    let (longest, left) = freeze_each_under_a_whole_database(&[], 1_000_000, "value");
+    let (longest, left) = fill_whole_database_and_freeze_each_node(&[], 1_000_000, "value");
     eprintln!("writes were taken again after {longest:?} at most");
     assert!(left == 1_000_000 && longest < Duration::from_secs(3), "{left} keys, {longest:?}");
 }

@@ -8,33 +8,33 @@ use rondache_protocol::{
     resp::value::Value,
     slot::{WholeDatabases, slot_of},
 };
-use rondache_test_kit::process::{ClusterProcess, NodeProcess, wait_agreed};
+use rondache_test_kit::process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree};
 
-const SECRET: [&str; 2] = ["--cluster-secret", "a secret of these nodes, long enough for them"];
+const CLUSTER_SECRET_ARGS: [&str; 2] = ["--cluster-secret", "a secret of these nodes, long enough for them"];
 
 /// Runs a command with these keys, each followed by the value if there is one.
-fn on_keys(node: &NodeProcess, command: &str, keys: Range<u32>, value: Option<&str>) -> Value {
+fn run_on_keys(node: &NodeProcess, command: &str, keys: Range<u32>, value: Option<&str>) -> Value {
     let words = keys.flat_map(|key| [format!("key:{key}")].into_iter().chain(value.map(str::to_owned)));
     let words: Vec<String> = [command.to_owned()].into_iter().chain(words).collect();
-    let mut wire = node.wire();
+    let mut wire = node.connect_raw();
     let reply = wire.query(&words).expect("a reply");
     assert!(reply.as_error().is_none(), "{command}: {reply:?}\n{}", node.log_tail());
     // Wait for the replica. A frozen node with unreplicated writes may win the slot, and the other node's writes would
     // be lost.
     if value == Some("old") {
-        assert_eq!(wire.text("WAIT 1 0"), "1");
+        assert_eq!(wire.query_text("WAIT 1 0"), "1");
     }
     reply
 }
 
-fn count(node: &NodeProcess, keys: Range<u32>, value: &str) -> usize {
-    let Value::Array(values) = on_keys(node, "MGET", keys, None) else { panic!("MGET returns an array") };
+fn count_keys_with_value(node: &NodeProcess, keys: Range<u32>, value: &str) -> usize {
+    let Value::Array(values) = run_on_keys(node, "MGET", keys, None) else { panic!("MGET returns an array") };
     values.iter().filter(|found| found.as_bytes() == Some(value.as_bytes())).count()
 }
 
-fn wait_for_live(node: &mut NodeProcess, live: usize) {
+fn wait_for_live_members(node: &mut NodeProcess, live: usize) {
     node.wait_until("sees so many members", |node| {
-        node.admin("/cluster").is_ok_and(|(_, status)| status.contains(&format!("\"live_members\":{live},")))
+        node.admin_get("/cluster").is_ok_and(|(_, status)| status.contains(&format!("\"live_members\":{live},")))
     });
 }
 
@@ -42,24 +42,24 @@ fn wait_for_live(node: &mut NodeProcess, live: usize) {
 /// Returns how many of these keys have their old values, and how many the new ones.
 fn freeze_one_and_kill_the_other(between: impl FnOnce(&mut [NodeProcess])) -> (usize, usize) {
     let mut cluster = ClusterProcess::start(2, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
-    on_keys(stayed, "MSET", 0..3_000, Some("old"));
+    run_on_keys(stayed, "MSET", 0..3_000, Some("old"));
     frozen.freeze();
-    wait_for_live(stayed, 1);
-    on_keys(stayed, "DEL", 0..1_000, None);
-    on_keys(stayed, "MSET", 1_000..2_000, Some("new"));
+    wait_for_live_members(stayed, 1);
+    run_on_keys(stayed, "DEL", 0..1_000, None);
+    run_on_keys(stayed, "MSET", 1_000..2_000, Some("new"));
     frozen.thaw();
     between(&mut cluster.nodes);
     cluster.nodes[0].kill();
     let frozen = &mut cluster.nodes[1];
-    wait_for_live(frozen, 1);
-    (count(frozen, 0..2_000, "old"), count(frozen, 1_000..2_000, "new"))
+    wait_for_live_members(frozen, 1);
+    (count_keys_with_value(frozen, 0..2_000, "old"), count_keys_with_value(frozen, 1_000..2_000, "new"))
 }
 
 #[test]
 fn node_that_was_frozen_gets_the_new_values() {
-    assert_eq!(freeze_one_and_kill_the_other(wait_agreed), (0, 1_000));
+    assert_eq!(freeze_one_and_kill_the_other(wait_until_slot_tables_agree), (0, 1_000));
 }
 
 #[test]
@@ -70,78 +70,84 @@ fn node_that_was_frozen_serves_no_old_value_if_the_other_dies_at_once() {
 #[test]
 fn node_that_was_frozen_serves_no_old_value_if_the_other_is_replaced_at_once() {
     let mut cluster = ClusterProcess::start(2, &[]);
-    wait_agreed(&mut cluster.nodes);
-    on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    run_on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
     cluster.nodes[0].freeze();
-    wait_for_live(&mut cluster.nodes[1], 1);
-    on_keys(&cluster.nodes[1], "DEL", 0..1_000, None);
+    wait_for_live_members(&mut cluster.nodes[1], 1);
+    run_on_keys(&cluster.nodes[1], "DEL", 0..1_000, None);
     cluster.nodes[1].kill();
     cluster.restart(1);
-    cluster.nodes[1].wait_until("listens", |node| node.admin("/livez").is_ok());
+    cluster.nodes[1].wait_until("listens", |node| node.admin_get("/livez").is_ok());
     cluster.nodes[0].thaw();
-    wait_agreed(&mut cluster.nodes);
-    assert_eq!(count(&cluster.nodes[0], 0..1_000, "old"), 0);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    assert_eq!(count_keys_with_value(&cluster.nodes[0], 0..1_000, "old"), 0);
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn node_that_was_frozen_serves_no_old_value_if_the_other_has_left_meanwhile() {
     let mut cluster = ClusterProcess::start(2, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [left, frozen] = &mut cluster.nodes[..] else { unreachable!() };
-    on_keys(left, "MSET", 0..1_000, Some("old"));
+    run_on_keys(left, "MSET", 0..1_000, Some("old"));
     frozen.freeze();
-    wait_for_live(left, 1);
-    on_keys(left, "DEL", 0..1_000, None);
+    wait_for_live_members(left, 1);
+    run_on_keys(left, "DEL", 0..1_000, None);
     left.terminate();
     assert_eq!(left.wait().code(), Some(1));
     frozen.thaw();
-    wait_for_live(frozen, 1);
-    assert_eq!(count(frozen, 0..1_000, "old"), 0);
+    wait_for_live_members(frozen, 1);
+    assert_eq!(count_keys_with_value(frozen, 0..1_000, "old"), 0);
 }
 
 #[test]
 fn slots_of_dead_members_wait_under_majority_until_these_are_forgotten() {
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority", "--replicas", "0"]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let dead = cluster.nodes[2].addr();
-    assert!(cluster.nodes[0].wire().text(&format!("RONDACHE FORGET {dead}")).contains("is alive"));
+    assert!(cluster.nodes[0].connect_raw().query_text(&format!("RONDACHE FORGET {dead}")).contains("is alive"));
     cluster.nodes[2].kill();
     let node = &mut cluster.nodes[0];
-    wait_for_live(node, 2);
+    wait_for_live_members(node, 2);
     let keys: Vec<String> = (0..50).map(|key| format!("key:{key}")).collect();
-    assert!(node.wire().text(&format!("EXISTS {}", keys.join(" "))).starts_with("TRYAGAIN"));
-    assert_eq!(node.wire().text(&format!("RONDACHE FORGET {dead}")), "1");
-    node.wait_until("serves all slots", |node| node.wire().text(&format!("DEL {}", keys.join(" "))) == "0");
+    assert!(node.connect_raw().query_text(&format!("EXISTS {}", keys.join(" "))).starts_with("TRYAGAIN"));
+    assert_eq!(node.connect_raw().query_text(&format!("RONDACHE FORGET {dead}")), "1");
+    node.wait_until("serves all slots", |node| {
+        node.connect_raw().query_text(&format!("DEL {}", keys.join(" "))) == "0"
+    });
 }
 
 #[test]
 fn user_is_not_edited_without_a_quorum_and_later_changes_reach_a_node_that_was_away() {
-    let mut cluster = ClusterProcess::start(2, &SECRET);
-    wait_agreed(&mut cluster.nodes);
+    let mut cluster = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
     let library = "#!lua name=late\nredis.register_function('late', function() return 7 end)";
-    assert_eq!(frozen.wire().text("ACL SETUSER app on >word +@all"), "OK");
-    stayed.wait_until("has the user", |node| node.wire().text("AUTH app word") == "OK");
+    assert_eq!(frozen.connect_raw().query_text("ACL SETUSER app on >word +@all"), "OK");
+    stayed.wait_until("has the user", |node| node.connect_raw().query_text("AUTH app word") == "OK");
     frozen.freeze();
-    wait_for_live(stayed, 1);
-    assert!(stayed.wire().text("ACL SETUSER app >other").starts_with("CLUSTERDOWN"));
-    assert_eq!(stayed.wire().text("ACL DELUSER app"), "1");
-    assert_eq!(stayed.wire().text("SHIELD SET page:"), "OK");
+    wait_for_live_members(stayed, 1);
+    assert!(stayed.connect_raw().query_text("ACL SETUSER app >other").starts_with("CLUSTERDOWN"));
+    assert_eq!(stayed.connect_raw().query_text("ACL DELUSER app"), "1");
+    assert_eq!(stayed.connect_raw().query_text("SHIELD SET page:"), "OK");
     stayed.wait_until("loads a library", |node| {
-        node.wire().query(&["FUNCTION", "LOAD", "REPLACE", library]).is_some_and(|reply| reply.as_error().is_none())
+        node.connect_raw()
+            .query(&["FUNCTION", "LOAD", "REPLACE", library])
+            .is_some_and(|reply| reply.as_error().is_none())
     });
     frozen.thaw();
-    frozen.wait_until("has the library", |node| node.wire().text("FCALL late 0") == "7");
-    assert!(frozen.wire().text("AUTH app word").starts_with("WRONGPASS"));
-    assert_eq!(frozen.wire().text("SHIELD DEL page:"), "1");
+    frozen.wait_until("has the library", |node| node.connect_raw().query_text("FCALL late 0") == "7");
+    assert!(frozen.connect_raw().query_text("AUTH app word").starts_with("WRONGPASS"));
+    assert_eq!(frozen.connect_raw().query_text("SHIELD DEL page:"), "1");
 }
 
 #[test]
 fn rolling_restart_with_a_new_password_replaces_the_old_one() {
-    let with = |password: &str| [SECRET[0], SECRET[1], "--requirepass", password].map(str::to_owned).to_vec();
+    let with = |password: &str| {
+        [CLUSTER_SECRET_ARGS[0], CLUSTER_SECRET_ARGS[1], "--requirepass", password].map(str::to_owned).to_vec()
+    };
     let accepts = |node: &NodeProcess, password: &str| {
-        node.wire().try_ask(&format!("AUTH {password}")).is_ok_and(|reply| reply.starts_with("+OK"))
+        node.connect_raw().try_query_line(&format!("AUTH {password}")).is_ok_and(|reply| reply.starts_with("+OK"))
     };
     let first = NodeProcess::start(&with("old"));
     let join = vec!["--join".to_owned(), first.addr().to_string()];
@@ -165,25 +171,27 @@ fn rolling_restart_with_a_new_password_replaces_the_old_one() {
 #[test]
 fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
     let mut cluster = ClusterProcess::start(2, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
     let beside = |db| {
         (0..u32::MAX)
             .map(|key| key.to_string())
-            .find(|key| Some(slot_of(key.as_bytes())) == WholeDatabases::ALL.database(db).whole_slot())
+            .find(|key| Some(slot_of(key.as_bytes())) == WholeDatabases::ALL_BUT_DB_0.database(db).whole_slot())
     };
     let keys: Vec<String> = (8..16).filter_map(beside).collect();
     for (db, key) in (8..).zip(&keys) {
-        stayed.wire().call(&format!("SET {key} old|SELECT {db}|RPUSH jobs a|WAIT 1 0"), "+OK|+OK|:1|:1|");
+        stayed
+            .connect_raw()
+            .assert_reply(&format!("SET {key} old|SELECT {db}|RPUSH jobs a|WAIT 1 0"), "+OK|+OK|:1|:1|");
     }
     frozen.freeze();
-    wait_for_live(stayed, 1);
-    assert_eq!(stayed.wire().text(&format!("DEL {}", keys.join(" "))), "8");
+    wait_for_live_members(stayed, 1);
+    assert_eq!(stayed.connect_raw().query_text(&format!("DEL {}", keys.join(" "))), "8");
     stayed.kill();
     frozen.thaw();
-    wait_for_live(frozen, 1);
+    wait_for_live_members(frozen, 1);
     for (db, key) in (8..).zip(&keys) {
-        frozen.wire().call(&format!("EXISTS {key}|SELECT {db}|LLEN jobs"), ":0|+OK|:1|");
+        frozen.connect_raw().assert_reply(&format!("EXISTS {key}|SELECT {db}|LLEN jobs"), ":0|+OK|:1|");
     }
     frozen.wait_until("reports both", |node| {
         ["began empty", "may be old"].iter().all(|loss| node.status()["problems"].to_string().contains(loss))
@@ -192,23 +200,23 @@ fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
 
 #[test]
 fn user_stays_deleted_when_a_node_returns_after_many_more_deletions() {
-    let mut cluster = ClusterProcess::start(2, &SECRET);
-    let mut wire = cluster.nodes[0].wire();
-    wire.call("ACL SETUSER app on >word +@all", "+OK|");
-    cluster.nodes[1].wait_until("has the user", |node| node.wire().text("AUTH app word") == "OK");
+    let mut cluster = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
+    let mut wire = cluster.nodes[0].connect_raw();
+    wire.assert_reply("ACL SETUSER app on >word +@all", "+OK|");
+    cluster.nodes[1].wait_until("has the user", |node| node.connect_raw().query_text("AUTH app word") == "OK");
     cluster.nodes[1].terminate();
     cluster.nodes[1].wait();
     cluster.wait_settled(1);
-    wire.call("ACL DELUSER app", ":1|");
-    (0..1_100).for_each(|user| wire.call(&format!("ACL SETUSER u{user}|ACL DELUSER u{user}"), "+OK|:1|"));
+    wire.assert_reply("ACL DELUSER app", ":1|");
+    (0..1_100).for_each(|user| wire.assert_reply(&format!("ACL SETUSER u{user}|ACL DELUSER u{user}"), "+OK|:1|"));
     cluster.restart(1);
     cluster.wait_settled(2);
-    assert!(cluster.nodes.iter().all(|node| node.wire().text("AUTH app word").starts_with("WRONGPASS")));
+    assert!(cluster.nodes.iter().all(|node| node.connect_raw().query_text("AUTH app word").starts_with("WRONGPASS")));
 }
 
 #[test]
 fn logins_are_as_configured_after_each_rolling_restart() {
-    let mut nodes = ClusterProcess::start(2, &SECRET);
+    let mut nodes = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
     let (password, users) = (["--requirepass", "word"], ["--user", "default off", "--user", "app on >word +@all"]);
     let logins = ["PING", "AUTH word", "AUTH app word"];
     for (flags, works) in [(&password[..], 1), (&users, 2), (&password, 1), (&[], 0)] {
@@ -218,13 +226,13 @@ fn logins_are_as_configured_after_each_rolling_restart() {
             node.terminate();
             node.wait();
             node.start_again(&Vec::from_iter(
-                [&SECRET[..], &["--join", &seed], flags].concat().into_iter().map(str::to_owned),
+                [&CLUSTER_SECRET_ARGS[..], &["--join", &seed], flags].concat().into_iter().map(str::to_owned),
             ));
             node.wait_ready();
         }
         for node in &mut nodes.nodes {
             let accepts = |node: &NodeProcess, at: usize| {
-                node.wire().try_ask(logins[at]).is_ok_and(|reply| reply.starts_with('+'))
+                node.connect_raw().try_query_line(logins[at]).is_ok_and(|reply| reply.starts_with('+'))
             };
             node.wait_until(&format!("follows {flags:?}"), |node| (0..3).all(|at| accepts(node, at) == (at == works)));
         }
@@ -234,57 +242,58 @@ fn logins_are_as_configured_after_each_rolling_restart() {
 #[test]
 fn slots_that_the_members_have_shown_unchanged_outlive_them() {
     let mut cluster = ClusterProcess::start(2, &[]);
-    wait_agreed(&mut cluster.nodes);
-    on_keys(&cluster.nodes[0], "MSET", 0..3_000, Some("old"));
-    // Longer than `suspicion-timeout`, so that each node needs a proof.
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    run_on_keys(&cluster.nodes[0], "MSET", 0..3_000, Some("old"));
+    // Freeze for longer than `suspicion-timeout`, so that each node must prove that its keys are current.
     cluster.freeze_for(std::time::Duration::from_secs(2));
     cluster.nodes[1].wait_until("has its answer", |node| node.log().contains("has checked its slots"));
     cluster.nodes[0].kill();
-    wait_for_live(&mut cluster.nodes[1], 1);
-    assert_eq!(count(&cluster.nodes[1], 0..3_000, "old"), 3_000);
+    wait_for_live_members(&mut cluster.nodes[1], 1);
+    assert_eq!(count_keys_with_value(&cluster.nodes[1], 0..3_000, "old"), 3_000);
 }
 
 #[test]
 fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
     let mut cluster = ClusterProcess::start(3, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen @ ..] = &mut cluster.nodes[..] else { unreachable!() };
-    on_keys(stayed, "MSET", 0..1_000, Some("old"));
+    run_on_keys(stayed, "MSET", 0..1_000, Some("old"));
     frozen.iter().for_each(NodeProcess::freeze);
-    wait_for_live(stayed, 1);
+    wait_for_live_members(stayed, 1);
     // Skip the slots of whole databases, which would wait for their holders.
     let is_spread = |key: &u32| {
-        (8..16)
-            .all(|db| WholeDatabases::ALL.database(db).whole_slot() != Some(slot_of(format!("key:{key}").as_bytes())))
+        (8..16).all(|db| {
+            WholeDatabases::ALL_BUT_DB_0.database(db).whole_slot() != Some(slot_of(format!("key:{key}").as_bytes()))
+        })
     };
     let keys = 0..(0..1_000).take_while(is_spread).count() as u32;
-    assert_ne!(on_keys(stayed, "DEL", keys.clone(), None), Value::Integer(0));
+    assert_ne!(run_on_keys(stayed, "DEL", keys.clone(), None), Value::Integer(0));
     stayed.kill();
     frozen.iter().for_each(NodeProcess::thaw);
     frozen
         .iter_mut()
         .for_each(|node| node.wait_until("has reported its loss", |node| node.log().contains("began empty")));
-    assert_eq!(count(&frozen[0], keys, "old"), 0);
+    assert_eq!(count_keys_with_value(&frozen[0], keys, "old"), 0);
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let [frozen, others @ ..] = &mut cluster.nodes[..] else { unreachable!() };
-    on_keys(frozen, "MSET", 0..1_000, Some("old"));
+    run_on_keys(frozen, "MSET", 0..1_000, Some("old"));
     frozen.freeze();
-    others.iter_mut().for_each(|node| wait_for_live(node, 2));
-    on_keys(&others[0], "DEL", 0..1_000, None);
+    others.iter_mut().for_each(|node| wait_for_live_members(node, 2));
+    run_on_keys(&others[0], "DEL", 0..1_000, None);
     // Freeze both nodes before killing them, so that neither records that it has lost its quorum.
     others.iter().for_each(NodeProcess::freeze);
     others.iter_mut().for_each(NodeProcess::kill);
     frozen.thaw();
-    wait_for_live(frozen, 1);
+    wait_for_live_members(frozen, 1);
     frozen.terminate();
     frozen.wait();
     (0..3).for_each(|at| cluster.restart(at));
-    wait_agreed(&mut cluster.nodes);
-    assert_eq!(count(&cluster.nodes[0], 0..1_000, "old"), 0);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    assert_eq!(count_keys_with_value(&cluster.nodes[0], 0..1_000, "old"), 0);
 }

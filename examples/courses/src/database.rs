@@ -12,13 +12,13 @@ use tokio_postgres::{Client, Config, NoTls, Row, types::Type};
 
 use crate::Result;
 
-pub(crate) const CONNECTIONS: usize = 20;
+pub(crate) const POOL_SIZE: usize = 20;
 /// The number of courses in schema.sql.
-pub(crate) const COURSES: i32 = 120;
+pub(crate) const COURSE_COUNT: i32 = 120;
 
 /// Where PostgreSQL is. The site replaces the schema `rondache_courses` there.
 #[derive(clap::Args)]
-pub(crate) struct Address {
+pub(crate) struct PostgresOptions {
     #[arg(long, env = "PGHOST")]
     pub(crate) pg_host: String,
     #[arg(long, env = "PGPORT", default_value_t = 5432)]
@@ -31,7 +31,7 @@ pub(crate) struct Address {
     pub(crate) pg_database: String,
 }
 
-impl Address {
+impl PostgresOptions {
     pub(crate) async fn connect(&self) -> Result<Client> {
         let mut config = Config::new();
         config.host(&self.pg_host).port(self.pg_port).dbname(&self.pg_database);
@@ -47,7 +47,8 @@ pub(crate) struct Course {
     id: i32,
     title: String,
     price: i32,
-    /// Only the course's own page has it, so that a purchase changes no list.
+    /// The number of students. Set only on the course's own page, so that a purchase does not change cached course
+    /// lists.
     students: Option<i32>,
 }
 
@@ -73,13 +74,13 @@ pub(crate) struct Database {
 
 impl Database {
     /// Connects, and creates the tables.
-    pub(crate) async fn create(address: &Address) -> Result<Arc<Self>> {
+    pub(crate) async fn create(address: &PostgresOptions) -> Result<Arc<Self>> {
         let mut idle = Vec::new();
-        for _ in 0..CONNECTIONS {
+        for _ in 0..POOL_SIZE {
             idle.push(address.connect().await?);
         }
         idle[0].batch_execute(include_str!("schema.sql")).await?;
-        let (idle, permits) = (Mutex::new(idle), Semaphore::new(CONNECTIONS));
+        let (idle, permits) = (Mutex::new(idle), Semaphore::new(POOL_SIZE));
         Ok(Arc::new(Self { idle, permits, reads: 0.into(), queue: 0.into(), longest_queue: 0.into() }))
     }
 
@@ -112,7 +113,7 @@ impl Database {
     }
 
     /// Returns the reads that were requested since the last call, and the most queries that ran or waited at once.
-    pub(crate) fn take_counts(&self) -> (u64, u64) {
+    pub(crate) fn take_reads_and_longest_queue(&self) -> (u64, u64) {
         (self.reads.swap(0, Relaxed), self.longest_queue.swap(self.queue.load(Relaxed), Relaxed))
     }
 

@@ -5,22 +5,22 @@ use std::{process::Stdio, time::Duration};
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
 
-use crate::{Result, database::Address};
+use crate::{Result, database::PostgresOptions};
 
-const TABLES: &str = r#"
+const TABLES_TOML: &str = r#"
 [tables]
 "rondache_courses.courses" = { keys = ["shop:Course({id})", "shop:Catalogue"], prefixes = ["shop:"] }
 "rondache_courses.purchases" = { keys = ["shop:Library({customer})"], prefixes = ["shop:"] }
 "#;
 
-/// Returns when the invalidator has made its slot. The process ends with the returned value.
-pub(crate) async fn start(address: &Address, node_port: u16) -> Result<Child> {
-    let Address { pg_host, pg_port, pg_user, pg_password, pg_database } = address;
+/// Starts the invalidator, and waits until it has created its replication slot. Dropping the `Child` kills the process.
+pub(crate) async fn start(address: &PostgresOptions, node_port: u16) -> Result<Child> {
+    let PostgresOptions { pg_host, pg_port, pg_user, pg_password, pg_database } = address;
     let client = address.connect().await?;
     client.batch_execute("CREATE PUBLICATION rondache FOR TABLE courses, purchases").await?;
     let postgres = format!("host = '{pg_host}:{pg_port}'\nuser = '{pg_user}'\ndatabase = '{pg_database}'");
     let file = NamedTempFile::new()?;
-    std::fs::write(&file, format!("[postgres]\n{postgres}\n[cache]\nnodes = ['127.0.0.1:{node_port}']{TABLES}"))?;
+    std::fs::write(&file, format!("[postgres]\n{postgres}\n[cache]\nnodes = ['127.0.0.1:{node_port}']{TABLES_TOML}"))?;
 
     let program = std::env::current_exe()?.with_file_name("rondache-invalidator");
     let mut command = Command::new(&program);

@@ -34,7 +34,7 @@ use crate::{
 };
 
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
-type Site = State<Arc<Stage>>;
+type SharedStage = State<Arc<Stage>>;
 
 /// A site that sells courses, on PostgreSQL behind three nodes of Rondache.
 #[derive(Parser)]
@@ -55,7 +55,7 @@ struct Options {
     #[arg(long)]
     invalidator: bool,
     #[command(flatten)]
-    database: database::Address,
+    database: database::PostgresOptions,
 }
 
 #[derive(Deserialize)]
@@ -64,25 +64,29 @@ struct Purchase {
     course: i32,
 }
 
-fn reply<T>(result: Result<T>) -> Result<Json<T>, (StatusCode, String)> {
+fn json_or_unavailable<T>(result: Result<T>) -> Result<Json<T>, (StatusCode, String)> {
     result.map(Json).map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
 }
 
 fn routes() -> Router<Arc<Stage>> {
-    let page = |of: fn(i32) -> Page| get(move |site: Site, Path(id)| async move { reply(site.page(of(id)).await) });
-    let buy = async |site: Site, Json(Purchase { customer, course })| reply(site.buy(customer, course).await);
-    // A task of its own starts killed nodes again even if the browser leaves.
-    let play = async |State(stage): Site, Json(incident)| {
-        reply(tokio::spawn(stage.play(incident)).await.unwrap_or_else(|error| Err(error.into())))
+    let page = |of: fn(i32) -> Page| {
+        get(move |site: SharedStage, Path(id)| async move { json_or_unavailable(site.page(of(id)).await) })
+    };
+    let buy = async |site: SharedStage, Json(Purchase { customer, course })| {
+        json_or_unavailable(site.buy(customer, course).await)
+    };
+    // Spawn a task, so that killed nodes are restarted even if the browser disconnects.
+    let play = async |State(stage): SharedStage, Json(incident)| {
+        json_or_unavailable(tokio::spawn(stage.run_incident(incident)).await.unwrap_or_else(|error| Err(error.into())))
     };
     Router::new()
         .route("/", get(Html(include_str!("page.html"))))
-        .route("/courses", get(async |site: Site| reply(site.page(Page::Catalogue).await)))
+        .route("/courses", get(async |site: SharedStage| json_or_unavailable(site.page(Page::Catalogue).await)))
         .route("/courses/{id}", page(Page::Course))
         .route("/courses/{id}/recommendations", page(Page::Recommendations))
         .route("/customers/{id}/courses", page(Page::Library))
         .route("/purchases", post(buy))
-        .route("/samples", get(async |site: Site| Json(site.samples())))
+        .route("/samples", get(async |site: SharedStage| Json(site.samples())))
         .route("/incidents", post(play))
 }
 

@@ -1,4 +1,4 @@
-//! Three nodes as child processes, which end with this value.
+//! Runs three nodes as child processes. Dropping `Nodes` kills them.
 
 use std::{
     path::PathBuf,
@@ -10,7 +10,7 @@ use rondache_client::{Client, Cmd};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::{Result, shop::RULE};
+use crate::{Result, shop::SHIELD_RULE};
 
 const NODES: u16 = 3;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,7 +23,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts nothing yet.
+    /// Chooses the addresses and the data directory. The nodes run only after `start`.
     pub(crate) fn new(program: PathBuf, first_port: u16) -> Result<Self> {
         let addrs = (first_port..=u16::MAX).take(NODES.into()).map(|port| format!("127.0.0.1:{port}")).collect();
         Ok(Self { running: Vec::new(), addrs, program, dir: TempDir::new()? })
@@ -34,7 +34,7 @@ impl Nodes {
     }
 
     /// Kills all but `survivors` nodes.
-    pub(crate) async fn kill(&mut self, survivors: usize) -> Result<()> {
+    pub(crate) async fn kill_all_but(&mut self, survivors: usize) -> Result<()> {
         for mut node in self.running.split_off(survivors.min(self.running.len())) {
             node.kill().await?;
         }
@@ -45,7 +45,7 @@ impl Nodes {
     pub(crate) async fn start(&mut self) -> Result<()> {
         for addr in &self.addrs[self.running.len()..] {
             let mut command = Command::new(&self.program);
-            command.args(["--listen", addr, "--threads", "1", "--shield-rules", RULE, "--loglevel", "warning"]);
+            command.args(["--listen", addr, "--threads", "1", "--shield-rules", SHIELD_RULE, "--loglevel", "warning"]);
             if !self.running.is_empty() {
                 command.args(["--join", &self.addrs[0]]);
             }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The rule that the nodes start with. It leaves some of the database's connections for purchases.
-pub(crate) const RULE: &str = "shop: LOADS 15 WAIT 800ms";
+pub(crate) const SHIELD_RULE: &str = "shop: LOADS 15 WAIT 800ms";
 const TTL: Duration = Duration::from_secs(300);
 
 pub(crate) struct Shop {
@@ -30,13 +30,14 @@ impl fmt::Display for Page {
 }
 
 impl Shop {
-    /// `loads_max` is this instance's share of the database. It also holds while no node is running.
+    /// `loads_max` limits this instance's concurrent database reads. The limit applies even while the cache is down.
     pub(crate) fn new(client: Client, database: Arc<Database>, loads_max: usize) -> Self {
         let (cache, origin) = (Cache::builder().loads_max(loads_max).build(client.clone()), database.clone());
         Self { pages: cache.table("shop", TTL).loader(move |page| origin.clone().read(page)), client, database }
     }
 
-    /// A load that began before the purchase is not stored after it, on any instance.
+    /// Records a purchase and invalidates its pages. No instance can then cache a page that it loaded before the
+    /// purchase.
     pub(crate) async fn buy(&self, customer: i32, course: i32) -> Result<()> {
         self.database.clone().buy(customer, course).await?;
         Ok(self.pages.invalidate_many(&[Page::Library(customer), Page::Course(course)]).await?)

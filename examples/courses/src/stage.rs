@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{
     Result,
-    database::{CONNECTIONS, COURSES, Course, Database, Page},
+    database::{COURSE_COUNT, Course, Database, POOL_SIZE, Page},
     nodes::Nodes,
     shop::Shop,
 };
@@ -44,9 +44,9 @@ pub(crate) enum Incident {
     FlashSale,
 }
 
-/// The figures of a span of time.
+/// Traffic counts for one period.
 #[derive(Clone, Copy, Default, Serialize)]
-pub(crate) struct Figures {
+pub(crate) struct TrafficStats {
     queries: u64,
     longest_queue: u64,
     pages: u64,
@@ -57,11 +57,11 @@ pub(crate) struct Figures {
 }
 
 #[derive(Default)]
-struct Record {
-    samples: VecDeque<Figures>,
+struct TrafficHistory {
+    samples: VecDeque<TrafficStats>,
     /// The sample that is not complete yet.
-    present: Figures,
-    since_incident: Figures,
+    present: TrafficStats,
+    since_incident: TrafficStats,
 }
 
 pub(crate) struct Stage {
@@ -73,13 +73,13 @@ pub(crate) struct Stage {
     is_shielded: AtomicBool,
     has_sale: AtomicBool,
     requests: AtomicU64,
-    record: Mutex<Record>,
+    record: Mutex<TrafficHistory>,
 }
 
 impl Stage {
     /// Starts the visitors, who request `rate` pages a second.
     pub(crate) async fn start(nodes: Nodes, database: Arc<Database>, rate: u32) -> Result<Arc<Self>> {
-        let shop = |_| Ok(Shop::new(nodes.client()?, database.clone(), CONNECTIONS / INSTANCES));
+        let shop = |_| Ok(Shop::new(nodes.client()?, database.clone(), POOL_SIZE / INSTANCES));
         let stage = Arc::new(Self {
             shops: (0..INSTANCES).map(shop).collect::<Result<_>>()?,
             database,
@@ -114,16 +114,16 @@ impl Stage {
         }
     }
 
-    /// The last minute.
-    pub(crate) fn samples(&self) -> VecDeque<Figures> {
+    /// Returns the samples of the last minute.
+    pub(crate) fn samples(&self) -> VecDeque<TrafficStats> {
         self.record.lock().samples.clone()
     }
 
-    /// Lets an incident happen. Returns what it has cost until the cache was full again.
-    pub(crate) async fn play(self: Arc<Self>, incident: Incident) -> Result<Figures> {
+    /// Runs an incident. Returns the traffic from its start until the cache is full again.
+    pub(crate) async fn run_incident(self: Arc<Self>, incident: Incident) -> Result<TrafficStats> {
         let mut nodes = self.nodes.try_lock().map_err(|_| "another incident is under way")?;
-        self.count(|figures| figures.incident = Some(incident));
-        self.record.lock().since_incident = Figures::default();
+        self.update_stats(|figures| figures.incident = Some(incident));
+        self.record.lock().since_incident = TrafficStats::default();
         match incident {
             Incident::ShieldOn | Incident::ShieldOff => {
                 // Purchases have not invalidated the keys of the other mode.
@@ -132,25 +132,25 @@ impl Stage {
             }
             Incident::ExpireEverything => self.client.flushall().await?,
             Incident::KillANode | Incident::RestartTheCache => {
-                nodes.kill(if matches!(incident, Incident::KillANode) { 2 } else { 0 }).await?;
+                nodes.kill_all_but(if matches!(incident, Incident::KillANode) { 2 } else { 0 }).await?;
                 sleep(Duration::from_secs(1)).await;
                 nodes.start().await?;
             }
             Incident::FlashSale => {
                 self.has_sale.store(true, Relaxed);
-                let sold = self.sell().await;
+                let sold = self.run_flash_sale().await;
                 self.has_sale.store(false, Relaxed);
                 sold?;
             }
         }
         sleep(Duration::from_secs(1)).await;
         self.read_all_pages().await?;
-        self.count_queries();
+        self.collect_database_stats();
         Ok(self.record.lock().since_incident)
     }
 
     /// Each purchase changes the page that all visitors are looking at.
-    async fn sell(&self) -> Result<()> {
+    async fn run_flash_sale(&self) -> Result<()> {
         for _ in 0..10 {
             self.buy(fastrand::i32(1000..), COURSE_ON_SALE).await?;
             sleep(Duration::from_millis(250)).await;
@@ -160,8 +160,9 @@ impl Stage {
 
     /// Loads the pages that no visitor has requested yet, so that each incident begins with a full cache.
     async fn read_all_pages(self: &Arc<Self>) -> Result<()> {
-        let pages: Vec<Page> = (1..=COURSES).flat_map(|id| [Page::Course(id), Page::Recommendations(id)]).collect();
-        for some in pages.chunks(CONNECTIONS / 2) {
+        let pages: Vec<Page> =
+            (1..=COURSE_COUNT).flat_map(|id| [Page::Course(id), Page::Recommendations(id)]).collect();
+        for some in pages.chunks(POOL_SIZE / 2) {
             let mut reads = JoinSet::new();
             for &page in some {
                 let stage = self.clone();
@@ -178,7 +179,7 @@ impl Stage {
         loop {
             arrivals.tick().await;
             // A few courses get most of the visits.
-            let id = 1 + (fastrand::f64().powi(4) * f64::from(COURSES)) as i32;
+            let id = 1 + (fastrand::f64().powi(4) * f64::from(COURSE_COUNT)) as i32;
             let page = match fastrand::u8(..3) {
                 _ if self.has_sale.load(Relaxed) => Page::Course(COURSE_ON_SALE),
                 0 => Page::Catalogue,
@@ -188,22 +189,22 @@ impl Stage {
             let (stage, place) = (self.clone(), room.clone().try_acquire_owned());
             tokio::spawn(async move {
                 match place.is_ok() && stage.page(page).await.is_ok() {
-                    true => stage.count(|figures| figures.pages += 1),
-                    false => stage.count(|figures| figures.failures += 1),
+                    true => stage.update_stats(|figures| figures.pages += 1),
+                    false => stage.update_stats(|figures| figures.failures += 1),
                 }
             });
         }
     }
 
-    fn count(&self, change: impl Fn(&mut Figures)) {
+    fn update_stats(&self, change: impl Fn(&mut TrafficStats)) {
         let mut record = self.record.lock();
         change(&mut record.present);
         change(&mut record.since_incident);
     }
 
-    fn count_queries(&self) {
-        let (queries, queue) = self.database.take_counts();
-        self.count(|figures| {
+    fn collect_database_stats(&self) {
+        let (queries, queue) = self.database.take_reads_and_longest_queue();
+        self.update_stats(|figures| {
             figures.queries += queries;
             figures.longest_queue = figures.longest_queue.max(queue);
             figures.is_shielded = self.is_shielded.load(Relaxed);
@@ -212,12 +213,12 @@ impl Stage {
 
     async fn take_samples(self: Arc<Self>) {
         let mut ticks = interval(Duration::from_secs(1) / SAMPLES_PER_SECOND);
-        // The first filling took longer than a sample.
-        self.database.take_counts();
+        // Discard the counts of the cache's warm-up, which would distort the first sample.
+        self.database.take_reads_and_longest_queue();
         loop {
             ticks.tick().await;
-            self.count_queries();
-            let Record { samples, present, .. } = &mut *self.record.lock();
+            self.collect_database_stats();
+            let TrafficHistory { samples, present, .. } = &mut *self.record.lock();
             samples.push_back(std::mem::take(present));
             if samples.len() > SAMPLES_MAX {
                 samples.pop_front();

@@ -6,7 +6,8 @@ use rondache_test_kit::programs;
 
 #[test]
 fn shield_protects_the_database_in_each_incident_of_the_page() {
-    let modules = env::var_os("TEST_NODE_MODULES").map(PathBuf::from).or_else(|| programs::skip("playwright-core"));
+    let modules =
+        env::var_os("TEST_NODE_MODULES").map(PathBuf::from).or_else(|| programs::skip_for_missing("playwright-core"));
     let found = ["pg_virtualenv", "node", "chromium-headless-shell"].map(programs::find);
     let (Some(modules), [Some(with_postgres), Some(node), Some(chromium)]) = (modules, found) else { return };
     let status = Command::new(with_postgres)

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::replicate::SlotPosition;
 
-/// The number of epochs that a [`History`] keeps.
+/// The number of epochs that a [`EpochHistory`] keeps.
 pub const HISTORY_LEN_MAX: usize = 6;
 
 /// The largest number of a slot's changes that are sent to another node. A [`Kind::Flush`] stands for the rest.
@@ -24,25 +24,25 @@ pub const SENT_CHANGES_MAX: usize = 16 * 1024;
 /// Stands for all databases in a [`Kind::Flush`].
 pub const ALL_DATABASES: u8 = u8::MAX;
 
-/// The hash of a [`Kind::Flush`] that has deleted every key. With any other hash it stands for changes that are not
-/// known, and spares lists, sets, sorted sets and streams, because these may be queues.
-pub const EVERY_KEY: u64 = 1;
+/// The `hash` of a [`Kind::Flush`] that has deleted every key. A `Flush` with any other hash stands for unknown
+/// changes. Those do not outdate lists, sets, sorted sets and streams, which may be queues.
+pub const FULL_FLUSH_HASH: u64 = 1;
 
 /// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
 ///
 /// No two owners use the same epoch. So data with an epoch in common was the same up to the end of that epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct History(pub Vec<SlotPosition>);
+pub struct EpochHistory(pub Vec<SlotPosition>);
 
-impl History {
+impl EpochHistory {
     /// Records that an epoch begins.
-    pub fn begin(&mut self, start: SlotPosition) {
+    pub fn begin_epoch(&mut self, start: SlotPosition) {
         self.0.insert(0, start);
         self.0.truncate(HISTORY_LEN_MAX);
     }
 
     /// Each epoch with the count of effects at its end. `seq` is the present count.
-    pub fn ends(&self, seq: u64) -> impl Iterator<Item = SlotPosition> {
+    pub fn epoch_ends(&self, seq: u64) -> impl Iterator<Item = SlotPosition> {
         let ends = std::iter::once(seq).chain(self.0.iter().map(|start| start.seq));
         self.0.iter().zip(ends).map(|(start, seq)| SlotPosition { epoch: start.epoch, seq })
     }
@@ -69,7 +69,7 @@ pub enum Kind {
 impl Kind {
     /// Whether an earlier value of the key is wrong after such a change.
     #[must_use]
-    pub fn outdates(self) -> bool {
+    pub fn outdates_earlier_value(self) -> bool {
         self >= Self::Absent
     }
 }
@@ -94,8 +94,8 @@ pub struct Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChangeList {
     /// The epochs of the data.
-    pub history: History,
-    /// The data's position.
+    pub history: EpochHistory,
+    /// The slot's current epoch and effect count on this node.
     pub at: SlotPosition,
     /// The list is complete for all effects after this sequence number.
     pub complete_from: u64,
@@ -106,24 +106,24 @@ pub struct ChangeList {
 impl ChangeList {
     /// The count of effects up to which both nodes had the same data. `None`: they share no history.
     #[must_use]
-    pub fn fork(&self, other: &Self) -> Option<u64> {
-        self.history.ends(self.at.seq).find_map(|mine| {
-            let theirs = other.history.ends(other.at.seq).find(|theirs| theirs.epoch == mine.epoch)?;
+    pub fn fork_seq(&self, other: &Self) -> Option<u64> {
+        self.history.epoch_ends(self.at.seq).find_map(|mine| {
+            let theirs = other.history.epoch_ends(other.at.seq).find(|theirs| theirs.epoch == mine.epoch)?;
             Some(mine.seq.min(theirs.seq))
         })
     }
 
     /// The changes that `other` does not have.
-    pub fn beyond<'a>(&'a self, other: &Self) -> impl Iterator<Item = &'a Change> + use<'a> {
-        let fork = self.fork(other);
+    pub fn changes_missing_from<'a>(&'a self, other: &Self) -> impl Iterator<Item = &'a Change> + use<'a> {
+        let fork = self.fork_seq(other);
         self.changes.iter().filter(move |change| fork.is_none_or(|fork| change.seq > fork))
     }
 
     /// The databases and hashes of all keys in which the two nodes may differ. `None`: the lists do not show that.
     #[must_use]
-    pub fn differences<'a>(&'a self, other: &'a Self) -> Option<impl Iterator<Item = (u8, u64)>> {
-        let fork = self.fork(other)?;
-        let changes = || self.beyond(other).chain(other.beyond(self));
+    pub fn differing_keys<'a>(&'a self, other: &'a Self) -> Option<impl Iterator<Item = (u8, u64)>> {
+        let fork = self.fork_seq(other)?;
+        let changes = || self.changes_missing_from(other).chain(other.changes_missing_from(self));
         let is_complete = self.complete_from.max(other.complete_from) <= fork;
         (is_complete && changes().all(|change| change.kind != Kind::Flush))
             .then(|| changes().filter(|change| change.kind != Kind::Absent).map(|change| (change.db, change.hash)))
@@ -131,33 +131,33 @@ impl ChangeList {
 
     /// The keys of this node that are wrong because of the changes of `loser`.
     #[must_use]
-    pub fn outdated_by(&self, loser: &Self) -> Outdated {
-        let mut outdated = Outdated::default();
+    pub fn outdated_by(&self, loser: &Self) -> OutdatedKeys {
+        let mut outdated = OutdatedKeys::default();
         let note = |ages: &mut HashMap<(u8, Option<u64>), u32>, change: &Change| {
             let hash = (change.kind != Kind::Flush).then_some(change.hash);
             let age_ms = ages.entry((change.db, hash)).or_insert(change.age_ms);
             *age_ms = change.age_ms.min(*age_ms);
         };
         loser
-            .beyond(self)
-            .filter(|change| change.kind.outdates())
+            .changes_missing_from(self)
+            .filter(|change| change.kind.outdates_earlier_value())
             .for_each(|change| note(&mut outdated.theirs, change));
         loser
-            .beyond(self)
+            .changes_missing_from(self)
             .filter(|change| {
-                matches!((change.kind, change.hash), (Kind::Absent | Kind::Replace, _) | (Kind::Flush, EVERY_KEY))
+                matches!((change.kind, change.hash), (Kind::Absent | Kind::Replace, _) | (Kind::Flush, FULL_FLUSH_HASH))
             })
             .for_each(|change| note(&mut outdated.of_any_type, change));
-        self.beyond(loser)
+        self.changes_missing_from(loser)
             .filter(|change| change.kind == Kind::Replace)
             .for_each(|change| note(&mut outdated.mine, change));
         outdated
     }
 }
 
-/// See [`ChangeList::outdated_by`].
+/// The winner's keys that the loser's changes have made stale. Built by [`ChangeList::outdated_by`].
 #[derive(Debug, Default)]
-pub struct Outdated {
+pub struct OutdatedKeys {
     /// The age of the loser's latest change, by database and hash. No hash: a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
     /// As `theirs`, but only the changes that outdate a key of any type.
@@ -166,20 +166,20 @@ pub struct Outdated {
     mine: HashMap<(u8, Option<u64>), u32>,
 }
 
-impl Outdated {
+impl OutdatedKeys {
     /// Whether the loser has replaced or deleted the key, and the winner has not replaced it later.
     #[must_use]
     pub fn contains(&self, db: u8, hash: u64) -> bool {
-        self.is_later(&self.theirs, db, hash)
+        self.is_loser_change_latest(&self.theirs, db, hash)
     }
 
     /// As [`Self::contains`], for a list, set, sorted set or stream.
     #[must_use]
     pub fn contains_collection(&self, db: u8, hash: u64) -> bool {
-        self.is_later(&self.of_any_type, db, hash)
+        self.is_loser_change_latest(&self.of_any_type, db, hash)
     }
 
-    fn is_later(&self, ages: &HashMap<(u8, Option<u64>), u32>, db: u8, hash: u64) -> bool {
+    fn is_loser_change_latest(&self, ages: &HashMap<(u8, Option<u64>), u32>, db: u8, hash: u64) -> bool {
         let causes = [(db, Some(hash)), (db, None), (ALL_DATABASES, None)];
         let theirs = causes.iter().filter_map(|cause| ages.get(cause)).min();
         theirs.is_some_and(|theirs| self.mine.get(&(db, Some(hash))).is_none_or(|mine| mine >= theirs))
@@ -187,7 +187,7 @@ impl Outdated {
 
     /// Whether any key of the database may be outdated.
     #[must_use]
-    pub fn touches(&self, db: u8) -> bool {
+    pub fn affects_database(&self, db: u8) -> bool {
         self.theirs.keys().any(|(of, _)| [db, ALL_DATABASES].contains(of))
     }
 }
@@ -198,9 +198,9 @@ mod tests {
 
     /// Builds a change list. `starts` has each epoch with its first sequence number; a change is (hash, effect, age,
     /// kind).
-    fn list(starts: &[(u64, u64)], seq: u64, changes: &[(u64, u64, u32, Kind)]) -> ChangeList {
-        let mut history = History::default();
-        starts.iter().for_each(|&(epoch, seq)| history.begin(SlotPosition { epoch, seq }));
+    fn change_list(starts: &[(u64, u64)], seq: u64, changes: &[(u64, u64, u32, Kind)]) -> ChangeList {
+        let mut history = EpochHistory::default();
+        starts.iter().for_each(|&(epoch, seq)| history.begin_epoch(SlotPosition { epoch, seq }));
         let at = SlotPosition { epoch: history.0[0].epoch, seq };
         let changes = changes.iter().map(|&(hash, seq, age_ms, kind)| Change { hash, seq, age_ms, db: 0, kind });
         ChangeList { history, at, complete_from: 0, changes: changes.collect() }
@@ -208,36 +208,37 @@ mod tests {
 
     #[test]
     fn nodes_part_where_the_first_of_them_leaves_their_last_common_epoch() {
-        let (owner, claimant) = (list(&[(1, 0), (2, 5)], 9, &[]), list(&[(1, 0), (2, 5), (3, 7), (4, 20)], 30, &[]));
-        assert_eq!((owner.fork(&claimant), claimant.fork(&owner)), (Some(7), Some(7)));
-        assert_eq!(owner.fork(&list(&[(8, 0)], 9, &[])), None);
+        let (owner, claimant) =
+            (change_list(&[(1, 0), (2, 5)], 9, &[]), change_list(&[(1, 0), (2, 5), (3, 7), (4, 20)], 30, &[]));
+        assert_eq!((owner.fork_seq(&claimant), claimant.fork_seq(&owner)), (Some(7), Some(7)));
+        assert_eq!(owner.fork_seq(&change_list(&[(8, 0)], 9, &[])), None);
     }
 
     #[test]
     fn only_a_later_replacement_protects_a_key_of_the_winner() {
         use Kind::{Absent, Edit, Replace, Touch};
         let theirs = [(1, 4, 90, Replace), (2, 6, 50, Replace), (3, 7, 50, Absent), (4, 7, 50, Edit), (5, 8, 9, Touch)];
-        let loser = list(&[(1, 0)], 8, &theirs);
-        let winner = list(&[(1, 0), (2, 5)], 8, &[(3, 6, 60, Replace), (2, 7, 40, Replace), (4, 8, 40, Edit)]);
+        let loser = change_list(&[(1, 0)], 8, &theirs);
+        let winner = change_list(&[(1, 0), (2, 5)], 8, &[(3, 6, 60, Replace), (2, 7, 40, Replace), (4, 8, 40, Edit)]);
         let outdated = winner.outdated_by(&loser);
         assert_eq!(Vec::from_iter((1..=5).filter(|hash| outdated.contains(0, *hash))), [3, 4]);
-        assert!(!outdated.contains(1, 3) && !outdated.touches(1));
+        assert!(!outdated.contains(1, 3) && !outdated.affects_database(1));
     }
 
     #[test]
     fn flush_outdates_every_key_that_was_not_replaced_after_it() {
-        let loser = list(&[(1, 0)], 6, &[(0, 6, 50, Kind::Flush)]);
-        let winner = list(&[(1, 0), (2, 5)], 6, &[(2, 6, 40, Kind::Replace)]);
+        let loser = change_list(&[(1, 0)], 6, &[(0, 6, 50, Kind::Flush)]);
+        let winner = change_list(&[(1, 0), (2, 5)], 6, &[(2, 6, 40, Kind::Replace)]);
         let outdated = winner.outdated_by(&loser);
         assert!(outdated.contains(0, 1) && !outdated.contains(0, 2));
-        assert!(winner.differences(&loser).is_none());
+        assert!(winner.differing_keys(&loser).is_none());
     }
 
     #[test]
     fn differences_are_known_only_if_both_lists_reach_back_to_the_fork() {
-        let behind = list(&[(1, 0)], 5, &[(1, 5, 0, Kind::Replace)]);
-        let owner = list(&[(1, 0)], 7, &[(2, 6, 0, Kind::Lapse), (3, 7, 0, Kind::Touch)]);
-        assert_eq!(owner.differences(&behind).map(Vec::from_iter), Some(vec![(0, 2), (0, 3)]));
-        assert!(ChangeList { complete_from: 6, ..owner }.differences(&behind).is_none());
+        let behind = change_list(&[(1, 0)], 5, &[(1, 5, 0, Kind::Replace)]);
+        let owner = change_list(&[(1, 0)], 7, &[(2, 6, 0, Kind::Lapse), (3, 7, 0, Kind::Touch)]);
+        assert_eq!(owner.differing_keys(&behind).map(Vec::from_iter), Some(vec![(0, 2), (0, 3)]));
+        assert!(ChangeList { complete_from: 6, ..owner }.differing_keys(&behind).is_none());
     }
 }

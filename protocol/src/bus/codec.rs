@@ -10,9 +10,9 @@ use serde::{Serialize, de::DeserializeOwned};
 /// refused before the allocation.
 pub const MESSAGE_LEN_MAX: usize = 16 * 1024 * 1024;
 
-type Format = Configuration<LittleEndian, Varint, Limit<MESSAGE_LEN_MAX>>;
+type BincodeConfig = Configuration<LittleEndian, Varint, Limit<MESSAGE_LEN_MAX>>;
 
-const FORMAT: Format = bincode::config::standard().with_limit::<MESSAGE_LEN_MAX>();
+const BINCODE_CONFIG: BincodeConfig = bincode::config::standard().with_limit::<MESSAGE_LEN_MAX>();
 
 /// Why a message could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub enum CodecError {
 /// # Errors
 /// The message is longer than [`MESSAGE_LEN_MAX`].
 pub fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>, CodecError> {
-    let bytes = bincode::serde::encode_to_vec(message, FORMAT)?;
+    let bytes = bincode::serde::encode_to_vec(message, BINCODE_CONFIG)?;
     if bytes.len() > MESSAGE_LEN_MAX {
         return Err(CodecError::TooLong { len: bytes.len() });
     }
@@ -51,7 +51,7 @@ pub fn encode<T: Serialize>(message: &T) -> Result<Vec<u8>, CodecError> {
 /// # Errors
 /// `bytes` are not such a message, or hold more than one.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let (message, used) = bincode::serde::decode_from_slice(bytes, FORMAT)?;
+    let (message, used) = bincode::serde::decode_from_slice(bytes, BINCODE_CONFIG)?;
     match bytes.len() - used {
         0 => Ok(message),
         rest => Err(CodecError::Trailing(rest)),

@@ -7,7 +7,8 @@
 //! Little-endian. `length` counts the payload. The checksum is the low half of the payload's xxh3, with kind and flags
 //! folded in: TCP's own checksum has only 16 bits, and a cache must not store damaged values.
 //!
-//! Kinds below [`KINDS_FROM`] belong to the handshake. What the others mean depends on the connection's purpose.
+//! Kinds below [`FIRST_POST_HANDSHAKE_KIND`] belong to the handshake. What the others mean depends on the connection's
+//! purpose.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,12 +16,12 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const HEADER_LEN: usize = 12;
 
 /// The first kind that the protocols after the handshake may use.
-pub const KINDS_FROM: u8 = 16;
+pub const FIRST_POST_HANDSHAKE_KIND: u8 = 16;
 
 /// A frame that is being written: see [`begin`].
 #[derive(Debug)]
 #[must_use = "a frame without its header is garbage: finish it"]
-pub struct Begun {
+pub struct UnfinishedFrame {
     start: usize,
     kind: u8,
     flags: u8,
@@ -86,7 +87,7 @@ impl Header {
     ///
     /// # Errors
     /// The checksum does not match the payload.
-    pub fn check<'a>(&self, payload: &'a [u8]) -> Result<Frame<'a>, FrameError> {
+    pub fn verify_checksum<'a>(&self, payload: &'a [u8]) -> Result<Frame<'a>, FrameError> {
         if checksum(self.kind, self.flags, payload) != self.checksum {
             return Err(FrameError::BadChecksum { kind: self.kind });
         }
@@ -99,17 +100,17 @@ fn checksum(kind: u8, flags: u8, payload: &[u8]) -> u32 {
 }
 
 /// Begins a frame at the end of `out`; the payload is appended there, then [`finish`] writes the header.
-pub fn begin(out: &mut Vec<u8>, kind: u8, flags: u8) -> Begun {
+pub fn begin(out: &mut Vec<u8>, kind: u8, flags: u8) -> UnfinishedFrame {
     out.extend_from_slice(&[0; HEADER_LEN]);
-    Begun { start: out.len(), kind, flags }
+    UnfinishedFrame { start: out.len(), kind, flags }
 }
 
 /// Writes the header of a frame whose payload ends at the end of `out`.
 ///
 /// # Errors
 /// The payload is longer than `len_max`. The frame is removed from `out`.
-pub fn finish(out: &mut Vec<u8>, begun: Begun, len_max: usize) -> Result<(), FrameError> {
-    let Begun { start, kind, flags } = begun;
+pub fn finish(out: &mut Vec<u8>, begun: UnfinishedFrame, len_max: usize) -> Result<(), FrameError> {
+    let UnfinishedFrame { start, kind, flags } = begun;
     let len = out.len() - start;
     let (true, Ok(len_word)) = (len <= len_max, u32::try_from(len)) else {
         out.truncate(start - HEADER_LEN);
@@ -146,7 +147,7 @@ pub fn decode(buf: &[u8], len_max: usize) -> Result<Option<(Frame<'_>, usize)>, 
     let Some(payload) = rest.get(..header.len) else {
         return Ok(None);
     };
-    Ok(Some((header.check(payload)?, HEADER_LEN + header.len)))
+    Ok(Some((header.verify_checksum(payload)?, HEADER_LEN + header.len)))
 }
 
 #[cfg(test)]

@@ -46,7 +46,8 @@ impl fmt::Debug for Identity {
 pub struct WriteId {
     /// The source of the numbers: a random value that each worker of an entry node draws at its start.
     pub origin: u64,
-    /// The origin's count of remote requests, from 1. The highest byte is the window: see [`WriteId::numbered`].
+    /// The origin's count of remote requests, from 1. The highest byte is the window: see
+    /// [`WriteId::number_with_window`].
     pub number: u64,
 }
 
@@ -58,27 +59,28 @@ impl WriteId {
     /// Requests with a count below `settled` are never retried. The number's highest byte, the window `w`, encodes
     /// this: every request that is at least 2^w counts older is settled. So owners and replicas learn without an extra
     /// message which replies they may forget. A number without a window settles no request, and is never settled.
-    pub fn numbered(counts: std::ops::Range<u64>, settled: u64) -> u64 {
+    pub fn number_with_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start
     }
 
     /// The origin's count, without the window.
-    pub fn count(self) -> u64 {
+    pub fn request_counter(self) -> u64 {
         self.number & ((1 << Self::COUNT_BITS) - 1)
     }
 
-    fn window(self) -> u32 {
+    fn retry_window_log2(self) -> u32 {
         (self.number >> Self::COUNT_BITS) as u32
     }
 
     /// Whether this id proves that no client waits for the write `earlier` any more.
     #[inline]
-    pub fn settles(self, earlier: Self) -> bool {
+    pub fn rules_out_retry_of(self, earlier: Self) -> bool {
         self.origin == earlier.origin
-            && self.window() != 0
-            && earlier.window() != 0
-            && self.count().saturating_sub(earlier.count()).unbounded_shr(self.window()) != 0
+            && self.retry_window_log2() != 0
+            && earlier.retry_window_log2() != 0
+            && self.request_counter().saturating_sub(earlier.request_counter()).unbounded_shr(self.retry_window_log2())
+                != 0
     }
 }
 

@@ -30,17 +30,17 @@ const REKEY_RECORDS: u64 = 1 << 16;
 pub struct BadRecord;
 
 /// Encrypts what one side of a connection sends, and decrypts what it receives.
-pub struct Records {
+pub struct RecordCipher {
     noise: TransportState,
 }
 
-impl fmt::Debug for Records {
+impl fmt::Debug for RecordCipher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Records")
     }
 }
 
-impl Records {
+impl RecordCipher {
     pub(super) fn new(noise: TransportState) -> Self {
         Self { noise }
     }
@@ -59,8 +59,8 @@ impl Records {
         Ok(HEAD_LEN + len)
     }
 
-    /// Decrypts a whole record, as [`first`] returns it, into `out`, and returns the payload's length. Fastest if `out`
-    /// is as long as the record.
+    /// Decrypts a whole record, as [`first_complete`] returns it, into `out`, and returns the payload's length. Fastest
+    /// if `out` is as long as the record.
     ///
     /// # Errors
     /// `record` is not the next record that the other side has sent, or the payload does not fit.
@@ -76,7 +76,7 @@ impl Records {
 
 /// The first record of `bytes`, or `None` if it is not complete yet.
 #[must_use]
-pub fn first(bytes: &[u8]) -> Option<&[u8]> {
+pub fn first_complete(bytes: &[u8]) -> Option<&[u8]> {
     let (head, _) = bytes.split_first_chunk::<HEAD_LEN>()?;
     bytes.get(..HEAD_LEN + usize::from(u16::from_be_bytes(*head)))
 }

@@ -33,13 +33,13 @@ impl ClusterKey {
 
     /// Whether there is a secret. If so, connections are encrypted after the handshake.
     #[must_use]
-    pub fn is_secret(&self) -> bool {
+    pub fn has_secret(&self) -> bool {
         self.is_secret
     }
 
     /// A key that cannot be computed without both this key and `other`.
     #[must_use]
-    pub fn combine(&self, other: &[u8; blake3::KEY_LEN]) -> [u8; blake3::KEY_LEN] {
+    pub fn derive_combined_key(&self, other: &[u8; blake3::KEY_LEN]) -> [u8; blake3::KEY_LEN] {
         blake3::derive_key("rondache v1 combined key", [self.bytes, *other].as_flattened())
     }
 

@@ -12,7 +12,7 @@ bitflags! {
         const READONLY = 1 << 1;
         /// May make memory grow: refused when `maxmemory` is reached and nothing can be evicted.
         const DENYOOM = 1 << 2;
-        /// For operators.
+        /// An administrative command.
         const ADMIN = 1 << 3;
         /// Publish/subscribe.
         const PUBSUB = 1 << 4;
@@ -100,7 +100,7 @@ impl Flags {
 
     /// The union of a list of flags, for constants.
     #[must_use]
-    pub const fn all_of(list: &[Self]) -> Self {
+    pub const fn union_of(list: &[Self]) -> Self {
         let mut flags = Self::empty();
         let mut index = 0;
         while index < list.len() {
@@ -168,7 +168,7 @@ impl AclCategories {
 
     /// The union of a list of categories, for constants.
     #[must_use]
-    pub const fn all_of(list: &[Self]) -> Self {
+    pub const fn union_of(list: &[Self]) -> Self {
         let mut categories = Self::empty();
         let mut index = 0;
         while index < list.len() {

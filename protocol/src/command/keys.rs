@@ -55,7 +55,7 @@ impl KeyAccess {
 
     /// The union of a list, for constants.
     #[must_use]
-    pub const fn all_of(list: &[Self]) -> Self {
+    pub const fn union_of(list: &[Self]) -> Self {
         let mut access = Self::empty();
         let mut index = 0;
         while index < list.len() {
@@ -137,25 +137,25 @@ pub enum KeyFinder {
 }
 
 impl KeySpec {
-    const fn at(index: i16, last: i16, step: i16, access: &[KeyAccess]) -> Self {
+    const fn range_at(index: i16, last: i16, step: i16, access: &[KeyAccess]) -> Self {
         let find = FindKeys::Range { last, step, limit: 0 };
-        Self { access: KeyAccess::all_of(access), begin: BeginSearch::Index(index), find }
+        Self { access: KeyAccess::union_of(access), begin: BeginSearch::Index(index), find }
     }
 
     /// The argument at `index`.
     pub(crate) const fn one(index: i16, access: &[KeyAccess]) -> Self {
-        Self::at(index, 0, 1, access)
+        Self::range_at(index, 0, 1, access)
     }
 
     /// All arguments from `index` to `last`. A negative `last` counts from the end.
-    pub(crate) const fn run(index: i16, last: i16, step: i16, access: &[KeyAccess]) -> Self {
-        Self::at(index, last, step, access)
+    pub(crate) const fn range(index: i16, last: i16, step: i16, access: &[KeyAccess]) -> Self {
+        Self::range_at(index, last, step, access)
     }
 
     /// As many keys as the argument at `count_at` says. They follow that argument.
     pub(crate) const fn counted(count_at: i16, access: &[KeyAccess]) -> Self {
         let find = FindKeys::Count { count_at: 0, first: 1, step: 1 };
-        Self { access: KeyAccess::all_of(access), begin: BeginSearch::Index(count_at), find }
+        Self { access: KeyAccess::union_of(access), begin: BeginSearch::Index(count_at), find }
     }
 
     /// As [`counted`](Self::counted), with a value after each key.
@@ -164,26 +164,26 @@ impl KeySpec {
     }
 
     /// The first half of the arguments after a word. The second half has one value for each key, like the ids of XREAD.
-    pub(crate) const fn halved(word: &'static str, start_from: i16, access: &[KeyAccess]) -> Self {
+    pub(crate) const fn first_half_after_keyword(word: &'static str, start_from: i16, access: &[KeyAccess]) -> Self {
         let begin = BeginSearch::Keyword { word, start_from };
-        Self { access: KeyAccess::all_of(access), begin, find: FindKeys::Range { last: -1, step: 1, limit: 2 } }
+        Self { access: KeyAccess::union_of(access), begin, find: FindKeys::Range { last: -1, step: 1, limit: 2 } }
     }
 
     /// The argument after a word.
-    pub(crate) const fn behind(word: &'static str, start_from: i16, access: &[KeyAccess]) -> Self {
+    pub(crate) const fn after_keyword(word: &'static str, start_from: i16, access: &[KeyAccess]) -> Self {
         let begin = BeginSearch::Keyword { word, start_from };
-        Self { access: KeyAccess::all_of(access), begin, find: FindKeys::Range { last: 0, step: 1, limit: 0 } }
+        Self { access: KeyAccess::union_of(access), begin, find: FindKeys::Range { last: 0, step: 1, limit: 0 } }
     }
 
     /// At an unknown position.
     pub(crate) const fn unknown(access: &[KeyAccess]) -> Self {
-        Self { access: KeyAccess::all_of(access), begin: BeginSearch::Unknown, find: FindKeys::Unknown }
+        Self { access: KeyAccess::union_of(access), begin: BeginSearch::Unknown, find: FindKeys::Unknown }
     }
 }
 
 /// One key of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyAt {
+pub struct KeyArgument {
     /// The argument's index. The command's name has index 0.
     pub index: usize,
     /// The command's access to the key.
@@ -203,7 +203,11 @@ pub struct KeysError;
 /// # Errors
 /// [`KeysError`] if the arguments contradict the command's syntax, for example if a count of keys exceeds the
 /// arguments.
-pub fn keys_of<'a>(spec: &CommandSpec, argc: usize, arg: impl Fn(usize) -> &'a [u8]) -> Result<Vec<KeyAt>, KeysError> {
+pub fn keys_of<'a>(
+    spec: &CommandSpec,
+    argc: usize,
+    arg: impl Fn(usize) -> &'a [u8],
+) -> Result<Vec<KeyArgument>, KeysError> {
     let mut keys = Vec::new();
     for_each_key(spec, argc, arg, |key| keys.push(key))?;
     Ok(keys)
@@ -217,7 +221,7 @@ pub fn for_each_key<'a>(
     spec: &CommandSpec,
     argc: usize,
     arg: impl Fn(usize) -> &'a [u8],
-    mut visit: impl FnMut(KeyAt),
+    mut visit: impl FnMut(KeyArgument),
 ) -> Result<(), KeysError> {
     if !spec.subcommands.is_empty() && argc > 1 {
         return match spec.subcommand(arg(1)) {
@@ -228,52 +232,58 @@ pub fn for_each_key<'a>(
     match spec.finder {
         // SUNSUBSCRIBE without arguments, or a command without keys.
         KeyFinder::Specs if argc < 2 => Ok(()),
-        KeyFinder::Specs => spec.keys.iter().try_for_each(|key_spec| keys_of_spec(key_spec, argc, &arg, &mut visit)),
-        KeyFinder::Set => one_key(argc, set_access(argc, &arg), &mut visit),
-        KeyFinder::BitField => one_key(argc, bitfield_access(argc, &arg), &mut visit),
+        KeyFinder::Specs => {
+            spec.keys.iter().try_for_each(|key_spec| visit_keys_of_spec(key_spec, argc, &arg, &mut visit))
+        }
+        KeyFinder::Set => visit_first_arg_as_key(argc, set_command_access(argc, &arg), &mut visit),
+        KeyFinder::BitField => visit_first_arg_as_key(argc, bitfield_access(argc, &arg), &mut visit),
         KeyFinder::Sort => {
-            one_key(argc, KeyAccess::RO | KeyAccess::ACCESS, &mut visit)?;
+            visit_first_arg_as_key(argc, KeyAccess::RO | KeyAccess::ACCESS, &mut visit)?;
             if let Some(index) = sort_destination(argc, &arg) {
-                visit(KeyAt { index, access: KeyAccess::OW | KeyAccess::UPDATE });
+                visit(KeyArgument { index, access: KeyAccess::OW | KeyAccess::UPDATE });
             }
             Ok(())
         }
         KeyFinder::GeoRadius => {
-            one_key(argc, KeyAccess::RO | KeyAccess::ACCESS, &mut visit)?;
+            visit_first_arg_as_key(argc, KeyAccess::RO | KeyAccess::ACCESS, &mut visit)?;
             if let Some(index) = geo_destination(argc, &arg) {
-                visit(KeyAt { index, access: KeyAccess::OW | KeyAccess::UPDATE });
+                visit(KeyArgument { index, access: KeyAccess::OW | KeyAccess::UPDATE });
             }
             Ok(())
         }
         KeyFinder::Streams => {
-            let first = ReadOptions::find(argc, &arg).streams_at.ok_or(KeysError)?;
+            let first = XreadOptionIndexes::find(argc, &arg).streams_at.ok_or(KeysError)?;
             if !(argc - first).is_multiple_of(2) {
                 return Err(KeysError);
             }
             let access = KeyAccess::RO | KeyAccess::ACCESS;
-            (first..first + (argc - first) / 2).for_each(|index| visit(KeyAt { index, access }));
+            (first..first + (argc - first) / 2).for_each(|index| visit(KeyArgument { index, access }));
             Ok(())
         }
     }
 }
 
-fn one_key(argc: usize, access: KeyAccess, visit: &mut impl FnMut(KeyAt)) -> Result<(), KeysError> {
+fn visit_first_arg_as_key(
+    argc: usize,
+    access: KeyAccess,
+    visit: &mut impl FnMut(KeyArgument),
+) -> Result<(), KeysError> {
     if argc < 2 {
         return Err(KeysError);
     }
-    visit(KeyAt { index: 1, access });
+    visit(KeyArgument { index: 1, access });
     Ok(())
 }
 
-fn keys_of_spec<'a>(
+fn visit_keys_of_spec<'a>(
     spec: &KeySpec,
     argc: usize,
     arg: &impl Fn(usize) -> &'a [u8],
-    visit: &mut impl FnMut(KeyAt),
+    visit: &mut impl FnMut(KeyArgument),
 ) -> Result<(), KeysError> {
     let begin = match spec.begin {
         BeginSearch::Index(index) => usize::try_from(index).map_err(|_| KeysError)?,
-        BeginSearch::Keyword { word, start_from } => match behind_keyword(word, start_from, argc, arg) {
+        BeginSearch::Keyword { word, start_from } => match index_after_keyword(word, start_from, argc, arg) {
             Some(index) => index,
             None => return Ok(()),
         },
@@ -309,7 +319,7 @@ fn keys_of_spec<'a>(
         FindKeys::Unknown => return Ok(()),
     };
     for index in (first..end).step_by(usize::from(step.unsigned_abs()).max(1)) {
-        visit(KeyAt { index, access: spec.access });
+        visit(KeyArgument { index, access: spec.access });
     }
     Ok(())
 }
@@ -320,7 +330,12 @@ fn parse_count(text: &[u8]) -> Option<usize> {
     usize::try_from(count).ok().filter(|count| *count > 0)
 }
 
-fn behind_keyword<'a>(word: &str, start_from: i16, argc: usize, arg: &impl Fn(usize) -> &'a [u8]) -> Option<usize> {
+fn index_after_keyword<'a>(
+    word: &str,
+    start_from: i16,
+    argc: usize,
+    arg: &impl Fn(usize) -> &'a [u8],
+) -> Option<usize> {
     let matches = |index: &usize| arg(*index).eq_ignore_ascii_case(word.as_bytes());
     // If the word is the last argument, no key follows it.
     let last = argc.checked_sub(2)?;
@@ -335,7 +350,7 @@ fn behind_keyword<'a>(word: &str, start_from: i16, argc: usize, arg: &impl Fn(us
 }
 
 /// SET reads the key only with GET or IFEQ.
-fn set_access<'a>(argc: usize, arg: &impl Fn(usize) -> &'a [u8]) -> KeyAccess {
+fn set_command_access<'a>(argc: usize, arg: &impl Fn(usize) -> &'a [u8]) -> KeyAccess {
     let reads = |index| arg(index).eq_ignore_ascii_case(b"get") || arg(index).eq_ignore_ascii_case(b"ifeq");
     if (3..argc).any(reads) {
         KeyAccess::RW | KeyAccess::ACCESS | KeyAccess::UPDATE
@@ -394,14 +409,14 @@ fn geo_destination<'a>(argc: usize, arg: &impl Fn(usize) -> &'a [u8]) -> Option<
 
 /// The argument indexes of the BLOCK and STREAMS options of XREAD and XREADGROUP.
 #[derive(Debug, Default)]
-pub(super) struct ReadOptions {
-    /// The time to wait, after `BLOCK`.
+pub(super) struct XreadOptionIndexes {
+    /// The index of the timeout argument, which follows `BLOCK`.
     pub(super) block_at: Option<usize>,
-    /// The first key, after `STREAMS`.
+    /// The index of the first key, which follows `STREAMS`.
     streams_at: Option<usize>,
 }
 
-impl ReadOptions {
+impl XreadOptionIndexes {
     pub(super) fn find<'a>(argc: usize, arg: &impl Fn(usize) -> &'a [u8]) -> Self {
         let mut options = Self::default();
         let mut index = 1;

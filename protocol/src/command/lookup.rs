@@ -3,8 +3,8 @@
 use super::{COUNT, spec::CommandSpec};
 
 /// The number of buckets in the hash table: a power of two. Most of them stay empty.
-const PLACES: usize = 1024;
-const _: () = assert!(COUNT * 3 < PLACES && COUNT < VACANT as usize);
+const BUCKET_COUNT: usize = 1024;
+const _: () = assert!(COUNT * 3 < BUCKET_COUNT && COUNT < VACANT as usize);
 const VACANT: u16 = u16::MAX;
 
 /// The part of a name that is hashed and compared: its length, and its first and last eight bytes in lowercase. For
@@ -16,7 +16,7 @@ struct Fingerprint {
     len: usize,
 }
 
-const COMPLETE_LEN_MAX: usize = 16;
+const EXACT_FINGERPRINT_LEN_MAX: usize = 16;
 
 impl Fingerprint {
     #[inline(always)]
@@ -38,23 +38,23 @@ impl Fingerprint {
     }
 
     #[inline(always)]
-    const fn place(self) -> usize {
+    const fn bucket_index(self) -> usize {
         let mixed = (self.head ^ self.tail.rotate_left(23) ^ self.len as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        (mixed >> 32) as usize % PLACES
+        (mixed >> 32) as usize % BUCKET_COUNT
     }
 }
 
 /// Folds `A`–`Z` in the eight bytes of a word to lowercase and leaves all other bytes alone.
 #[inline(always)]
 const fn lowercase(word: u64) -> u64 {
-    const fn all(byte: u8) -> u64 {
+    const fn repeat_byte(byte: u8) -> u64 {
         u64::from_ne_bytes([byte; 8])
     }
-    let low_bits = word & all(0x7f);
-    // The additions carry into a byte's top bit exactly from `A` on, and from behind `Z` on.
-    let from_a = low_bits + all(0x80 - b'A');
-    let beyond_z = low_bits + all(0x80 - b'Z' - 1);
-    let is_upper = (from_a ^ beyond_z) & !word & all(0x80);
+    let low_bits = word & repeat_byte(0x7f);
+    // The first sum sets the top bit of each byte that is `A` or above, and the second sum of each byte above `Z`.
+    let from_a = low_bits + repeat_byte(0x80 - b'A');
+    let beyond_z = low_bits + repeat_byte(0x80 - b'Z' - 1);
+    let is_upper = (from_a ^ beyond_z) & !word & repeat_byte(0x80);
     word | is_upper >> 2
 }
 
@@ -63,18 +63,19 @@ struct Bucket {
     index: u16,
 }
 
-static TABLE: [Bucket; PLACES] = build(&super::COMMANDS);
+static TABLE: [Bucket; BUCKET_COUNT] = build_lookup_table(&super::COMMANDS);
 
-const fn build(commands: &[CommandSpec]) -> [Bucket; PLACES] {
+const fn build_lookup_table(commands: &[CommandSpec]) -> [Bucket; BUCKET_COUNT] {
     let vacant = Fingerprint { head: 0, tail: 0, len: 0 };
-    let mut table = [const { Bucket { fingerprint: Fingerprint { head: 0, tail: 0, len: 0 }, index: VACANT } }; PLACES];
+    let mut table =
+        [const { Bucket { fingerprint: Fingerprint { head: 0, tail: 0, len: 0 }, index: VACANT } }; BUCKET_COUNT];
     let mut index = 0;
     while index < commands.len() {
         let fingerprint = Fingerprint::of(commands[index].name.as_bytes());
         assert!(fingerprint.len > vacant.len, "a command without a name");
-        let mut place = fingerprint.place();
+        let mut place = fingerprint.bucket_index();
         while table[place].index != VACANT {
-            place = (place + 1) % PLACES;
+            place = (place + 1) % BUCKET_COUNT;
         }
         table[place] = Bucket { fingerprint, index: index as u16 };
         index += 1;
@@ -87,17 +88,18 @@ const fn build(commands: &[CommandSpec]) -> [Bucket; PLACES] {
 #[must_use]
 pub fn lookup(name: &[u8]) -> Option<u16> {
     let fingerprint = Fingerprint::of(name);
-    let mut place = fingerprint.place();
+    let mut place = fingerprint.bucket_index();
     loop {
         let Bucket { fingerprint: found, index } = &TABLE[place];
         if *index == VACANT {
             return None;
         }
         if *found == fingerprint
-            && (name.len() <= COMPLETE_LEN_MAX || super::spec(*index).name.as_bytes().eq_ignore_ascii_case(name))
+            && (name.len() <= EXACT_FINGERPRINT_LEN_MAX
+                || super::spec(*index).name.as_bytes().eq_ignore_ascii_case(name))
         {
             return Some(*index);
         }
-        place = (place + 1) % PLACES;
+        place = (place + 1) % BUCKET_COUNT;
     }
 }

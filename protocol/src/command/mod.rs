@@ -14,10 +14,10 @@ mod syntax;
 mod table;
 
 pub use flags::{AclCategories, Flags, Group};
-pub use keys::{BeginSearch, FindKeys, KeyAccess, KeyAt, KeyFinder, KeySpec, KeysError, for_each_key, keys_of};
+pub use keys::{BeginSearch, FindKeys, KeyAccess, KeyArgument, KeyFinder, KeySpec, KeysError, for_each_key, keys_of};
 pub use lookup::lookup;
 pub use scope::{ChannelArgs, DatabaseArgs};
-pub use spec::{CommandSpec, Deprecation, LegacyKeys, SecretArgs, Timeout};
+pub use spec::{CommandSpec, Deprecation, LegacyKeys, SecretArgs, TimeoutArg};
 pub use spread::{ConnectionEffect, Merge, Spread};
 pub use syntax::{Argument, ArgumentKind};
 pub use table::COUNT;

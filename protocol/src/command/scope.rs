@@ -48,7 +48,7 @@ pub enum DatabaseArgs {
 
 impl DatabaseArgs {
     /// Calls `visit` with the index of each argument that is a database.
-    pub fn for_each<'a>(self, argc: usize, arg: impl Fn(usize) -> &'a [u8], mut visit: impl FnMut(usize)) {
+    pub fn for_each_index<'a>(self, argc: usize, arg: impl Fn(usize) -> &'a [u8], mut visit: impl FnMut(usize)) {
         match self {
             Self::Selected | Self::All => {}
             Self::At(indexes) => indexes.iter().filter(|index| **index < argc).for_each(|index| visit(*index)),
@@ -74,7 +74,7 @@ impl CommandSpec {
 
     /// Whether the command may use keys of the selected database that it does not name.
     #[must_use]
-    pub const fn reaches_whole_database(&self) -> bool {
+    pub const fn may_use_unnamed_keys(&self) -> bool {
         let walks = self.flags.contains(Flags::WHOLE_KEYSPACE) && !matches!(self.group, Group::Scripting);
         self.flags.contains(Flags::RUNS_COMMANDS) || walks && self.uses_selected_database()
     }
@@ -90,14 +90,14 @@ mod tests {
     use crate::command::{lookup, spec};
 
     /// The databases that a call uses: `*` for all, `.` for the selected one, and the indexes of arguments.
-    fn databases(line: &str) -> String {
+    fn describe_databases_used(line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let spec = spec(lookup(words[0]).unwrap());
         if spec.databases == super::DatabaseArgs::All {
             return "*".to_owned();
         }
         let mut found = if spec.uses_selected_database() { ".".to_owned() } else { String::new() };
-        spec.databases.for_each(words.len(), |index| words[index], |index| found += &index.to_string());
+        spec.databases.for_each_index(words.len(), |index| words[index], |index| found += &index.to_string());
         found
     }
 
@@ -119,7 +119,7 @@ mod tests {
             ("publish c m", ""),
         ];
         for (line, expected) in cases {
-            assert_eq!(databases(line), expected, "{line}");
+            assert_eq!(describe_databases_used(line), expected, "{line}");
         }
     }
 

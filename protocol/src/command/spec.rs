@@ -1,7 +1,7 @@
 //! The description of one command, and the functions that the table's entries are built with.
 
 use super::flags::{AclCategories, Flags, Group};
-use super::keys::{BeginSearch, FindKeys, KeyFinder, KeySpec, ReadOptions};
+use super::keys::{BeginSearch, FindKeys, KeyFinder, KeySpec, XreadOptionIndexes};
 use super::scope::{ChannelArgs, DatabaseArgs};
 use super::spread::{ConnectionEffect, Merge, Spread};
 
@@ -26,7 +26,7 @@ pub struct CommandSpec {
     /// The command's keys in the format of Redis before version 7.
     pub legacy_keys: LegacyKeys,
     /// Which of the command's arguments says how long it may wait.
-    pub timeout: Timeout,
+    pub timeout: TimeoutArg,
     /// Which of the command's arguments must not appear in logs.
     pub secrets: SecretArgs,
     /// Which of the command's arguments are channels.
@@ -96,7 +96,7 @@ pub enum SecretArgs {
 
 /// Where a blocking command's timeout is, and in which unit. 0 means that it waits for ever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Timeout {
+pub enum TimeoutArg {
     /// The command never waits.
     #[default]
     None,
@@ -118,7 +118,7 @@ pub struct Deprecation {
 }
 
 /// Options that make the result depend on the previous value, or the reply on whether it is the first call.
-const CONDITIONS: [&[u8]; 12] =
+const NON_IDEMPOTENT_OPTIONS: [&[u8]; 12] =
     [b"nx", b"xx", b"gt", b"lt", b"get", b"incr", b"ch", b"fnx", b"fxx", b"ifeq", b"ifne", b"keepttl"];
 
 impl CommandSpec {
@@ -133,7 +133,7 @@ impl CommandSpec {
             first_key: 0,
             single_key: false,
             legacy_keys: LegacyKeys { first: 0, last: 0, step: 0 },
-            timeout: Timeout::None,
+            timeout: TimeoutArg::None,
             secrets: SecretArgs::None,
             channels: ChannelArgs::None,
             databases: DatabaseArgs::Selected,
@@ -153,7 +153,7 @@ impl CommandSpec {
 
     /// Sets the flags, and the ACL categories that follow from them.
     pub(crate) const fn flags(mut self, flags: &[Flags]) -> Self {
-        self.flags = Flags::all_of(flags);
+        self.flags = Flags::union_of(flags);
         self.acl = AclCategories::implied_by(self.flags);
         if self.flags.contains(Flags::ADMIN) {
             self.flags = self.flags.union(Flags::AUDITED);
@@ -163,7 +163,7 @@ impl CommandSpec {
 
     /// Adds ACL categories. Call it after [`flags`](Self::flags).
     pub(crate) const fn acl(mut self, categories: &[AclCategories]) -> Self {
-        self.acl = self.acl.union(AclCategories::all_of(categories));
+        self.acl = self.acl.union(AclCategories::union_of(categories));
         self
     }
 
@@ -197,7 +197,7 @@ impl CommandSpec {
     }
 
     /// Sets the function that finds the keys, if key specs are not sufficient.
-    pub(crate) const fn finder(mut self, finder: KeyFinder) -> Self {
+    pub(crate) const fn key_finder(mut self, finder: KeyFinder) -> Self {
         self.finder = finder;
         self
     }
@@ -215,7 +215,7 @@ impl CommandSpec {
     }
 
     /// Sets the argument that is the timeout.
-    pub(crate) const fn timeout(mut self, timeout: Timeout) -> Self {
+    pub(crate) const fn timeout(mut self, timeout: TimeoutArg) -> Self {
         self.timeout = timeout;
         self
     }
@@ -285,7 +285,7 @@ impl CommandSpec {
     /// Whether `argc` arguments, including the name, are a valid number for the command.
     #[inline]
     #[must_use]
-    pub const fn accepts(&self, argc: usize) -> bool {
+    pub const fn accepts_arg_count(&self, argc: usize) -> bool {
         let least = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { argc >= least } else { argc == least }
     }
@@ -313,7 +313,7 @@ impl CommandSpec {
     /// Whether concurrent identical calls may share one reply: the command reads one key, and its result is not random.
     #[inline]
     #[must_use]
-    pub fn is_mergeable(&self) -> bool {
+    pub fn can_share_reply(&self) -> bool {
         self.flags.contains(Flags::READONLY)
             && self.single_key
             && !matches!(self.name, "srandmember" | "hrandfield" | "zrandmember" | "fetch")
@@ -339,11 +339,11 @@ impl CommandSpec {
     }
 
     /// The index of the argument that says how long a call may wait. `None`: the call does not wait.
-    pub fn timeout_at<'a>(&self, argc: usize, arg: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
+    pub fn timeout_index<'a>(&self, argc: usize, arg: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
         let index = match self.timeout {
-            Timeout::None => return None,
-            Timeout::Seconds(index) | Timeout::Millis(index) => index,
-            Timeout::Block => return ReadOptions::find(argc, &arg).block_at,
+            TimeoutArg::None => return None,
+            TimeoutArg::Seconds(index) | TimeoutArg::Millis(index) => index,
+            TimeoutArg::Block => return XreadOptionIndexes::find(argc, &arg).block_at,
         };
         let at = usize::try_from(index).ok().or_else(|| argc.checked_add_signed(isize::from(index)));
         at.filter(|at| *at < argc)
@@ -351,7 +351,7 @@ impl CommandSpec {
 
     /// Whether [`legacy_keys`](Self::legacy_keys) finds all keys of any call, and the command uses no others.
     #[must_use]
-    pub const fn has_plain_keys(&self) -> bool {
+    pub const fn has_fixed_key_positions(&self) -> bool {
         self.legacy_keys.first > 0
             && matches!(self.finder, KeyFinder::Specs)
             && matches!(self.databases, DatabaseArgs::Selected)
@@ -360,10 +360,10 @@ impl CommandSpec {
     }
 
     /// Whether this call may be executed twice: the command is [`Flags::IDEMPOTENT`], and no argument looks like a
-    /// condition (NX, XX, GET …). A value that looks like a condition only makes the result more careful than
-    /// necessary.
+    /// condition (NX, XX, GET …). If a value happens to look like a condition, the result is false, which is the safe
+    /// side.
     pub fn is_idempotent_call<'a>(&self, argc: usize, arg: impl Fn(usize) -> &'a [u8]) -> bool {
-        let is_condition = |index| CONDITIONS.iter().any(|word| arg(index).eq_ignore_ascii_case(word));
+        let is_condition = |index| NON_IDEMPOTENT_OPTIONS.iter().any(|word| arg(index).eq_ignore_ascii_case(word));
         self.flags.contains(Flags::IDEMPOTENT) && (self.flags.contains(Flags::READONLY) || !(2..argc).any(is_condition))
     }
 }

@@ -13,7 +13,7 @@
 use super::CommandSpec;
 
 /// The names of values that are not plain strings, by type.
-const TYPES: [(&str, &str); 5] = [
+const ARGUMENT_NAMES_BY_TYPE: [(&str, &str); 5] = [
     ("key", "key key1 key2 newkey source destination"),
     (
         "integer",
@@ -77,7 +77,8 @@ impl Argument {
             ArgumentKind::OneOf(_) => "oneof",
             ArgumentKind::Block(_) => "block",
             ArgumentKind::Value(name) => {
-                let found = TYPES.iter().find(|(_, names)| names.split(' ').any(|known| known == name));
+                let found =
+                    ARGUMENT_NAMES_BY_TYPE.iter().find(|(_, names)| names.split(' ').any(|known| known == name));
                 found.map_or("string", |(type_name, _)| type_name)
             }
         }
@@ -97,7 +98,7 @@ impl CommandSpec {
     /// The arguments after the command's name.
     #[must_use]
     pub fn arguments(&self) -> Vec<Argument> {
-        Parser(self.syntax).sequence()
+        Parser(self.syntax).parse_sequence()
     }
 }
 
@@ -105,15 +106,15 @@ impl CommandSpec {
 struct Parser(&'static str);
 
 impl Parser {
-    fn take(&mut self, sign: char) -> bool {
+    fn consume_char(&mut self, sign: char) -> bool {
         self.0 = self.0.trim_start();
         self.0.strip_prefix(sign).map(|rest| self.0 = rest).is_some()
     }
 
-    fn sequence(&mut self) -> Vec<Argument> {
+    fn parse_sequence(&mut self) -> Vec<Argument> {
         let mut sequence: Vec<Argument> = Vec::new();
-        while let Some(mut next) = self.argument() {
-            if self.take('…') {
+        while let Some(mut next) = self.parse_argument() {
+            if self.consume_char('…') {
                 (next.is_multiple, next.repeats_token) = (true, next.token.is_some());
             }
             if next.token.is_none() && !next.is_optional {
@@ -125,12 +126,12 @@ impl Parser {
         sequence
     }
 
-    fn argument(&mut self) -> Option<Argument> {
-        if self.take('[') {
-            return Some(Argument { is_optional: true, ..self.group(']')? });
+    fn parse_argument(&mut self) -> Option<Argument> {
+        if self.consume_char('[') {
+            return Some(Argument { is_optional: true, ..self.parse_group(']')? });
         }
-        if self.take('<') {
-            return self.group('>');
+        if self.consume_char('<') {
+            return self.parse_group('>');
         }
         let (word, rest) = self.0.split_at(self.0.find([' ', ']', '>', '|', '…']).unwrap_or(self.0.len()));
         self.0 = rest;
@@ -140,16 +141,16 @@ impl Parser {
         })
     }
 
-    fn group(&mut self, end: char) -> Option<Argument> {
-        let mut alternatives = vec![grouped(self.sequence(), ArgumentKind::Block)];
-        while self.take('|') {
-            alternatives.push(grouped(self.sequence(), ArgumentKind::Block));
+    fn parse_group(&mut self, end: char) -> Option<Argument> {
+        let mut alternatives = vec![group_unless_single(self.parse_sequence(), ArgumentKind::Block)];
+        while self.consume_char('|') {
+            alternatives.push(group_unless_single(self.parse_sequence(), ArgumentKind::Block));
         }
-        self.take(end).then(|| grouped(alternatives, ArgumentKind::OneOf))
+        self.consume_char(end).then(|| group_unless_single(alternatives, ArgumentKind::OneOf))
     }
 }
 
-fn grouped(mut parts: Vec<Argument>, kind: fn(Vec<Argument>) -> ArgumentKind) -> Argument {
+fn group_unless_single(mut parts: Vec<Argument>, kind: fn(Vec<Argument>) -> ArgumentKind) -> Argument {
     if parts.len() == 1 { parts.remove(0) } else { Argument::new(kind(parts)) }
 }
 
@@ -173,11 +174,11 @@ mod tests {
         for command in crate::command::all() {
             for (names, spec) in command.subcommands.iter().map(|sub| (2, sub)).chain([(1, command)]) {
                 let mut parser = Parser(spec.syntax);
-                let words = names + parser.sequence().iter().map(words_min).sum::<usize>();
+                let words = names + parser.parse_sequence().iter().map(words_min).sum::<usize>();
                 assert_eq!(parser.0, "", "{} {}", command.name, spec.name);
                 // A search needs a centre unless it has a polygon, which the syntax cannot say.
                 let centre = if spec.syntax.contains("BYPOLYGON") { 2 } else { 0 };
-                assert!(!spec.has_keys() || spec.accepts(words + centre), "{} {}", command.name, spec.name);
+                assert!(!spec.has_keys() || spec.accepts_arg_count(words + centre), "{} {}", command.name, spec.name);
             }
         }
     }

@@ -1,15 +1,15 @@
 use super::*;
 use std::collections::HashSet;
 
-fn find(name: &str) -> &'static CommandSpec {
+fn spec_named(name: &str) -> &'static CommandSpec {
     spec(lookup(name.as_bytes()).unwrap_or_else(|| panic!("{name} is missing")))
 }
 
 /// The keys of a call written as a line of words, each as `index:access`.
-fn keys(line: &str) -> Result<String, KeysError> {
+fn describe_keys(line: &str) -> Result<String, KeysError> {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let keys = keys_of(find(line.split(' ').next().unwrap_or_default()), words.len(), |index| words[index])?;
-    let show = |key: &KeyAt| format!("{}:{}", key.index, key.access.reply_names().collect::<Vec<_>>().join("+"));
+    let keys = keys_of(spec_named(line.split(' ').next().unwrap_or_default()), words.len(), |index| words[index])?;
+    let show = |key: &KeyArgument| format!("{}:{}", key.index, key.access.reply_names().collect::<Vec<_>>().join("+"));
     Ok(keys.iter().map(show).collect::<Vec<_>>().join(" "))
 }
 
@@ -52,7 +52,7 @@ fn entries_are_complete_and_consistent() {
             let writes = Flags::WHOLE_KEYSPACE | Flags::CONTAINS_WRITES;
             assert!(command.flags.intersects(writes), "{name} writes nothing");
         }
-        let has_timeout = command.timeout != Timeout::None;
+        let has_timeout = command.timeout != TimeoutArg::None;
         assert_eq!(
             command.flags.contains(Flags::BLOCKING),
             has_timeout,
@@ -123,8 +123,16 @@ fn constants_can_name_commands() {
 
 #[test]
 fn arity_counts_the_name() {
-    assert!(find("get").accepts(2) && !find("get").accepts(1) && !find("get").accepts(3));
-    assert!(find("mget").accepts(2) && find("mget").accepts(100) && !find("mget").accepts(1));
+    assert!(
+        spec_named("get").accepts_arg_count(2)
+            && !spec_named("get").accepts_arg_count(1)
+            && !spec_named("get").accepts_arg_count(3)
+    );
+    assert!(
+        spec_named("mget").accepts_arg_count(2)
+            && spec_named("mget").accepts_arg_count(100)
+            && !spec_named("mget").accepts_arg_count(1)
+    );
 }
 
 #[test]
@@ -160,7 +168,7 @@ fn keys_are_found_in_every_form() {
         ("xinfo stream k full", "2:RO+access"),
     ];
     for (line, expected) in cases {
-        assert_eq!(keys(line).as_deref(), Ok(expected), "{line}");
+        assert_eq!(describe_keys(line).as_deref(), Ok(expected), "{line}");
     }
 }
 
@@ -177,7 +185,7 @@ fn impossible_key_counts_are_errors() {
         "xread count 1 streams",
         "xread count streams a 0",
     ] {
-        assert_eq!(keys(line), Err(KeysError), "{line}");
+        assert_eq!(describe_keys(line), Err(KeysError), "{line}");
     }
 }
 
@@ -198,8 +206,8 @@ fn timeout_is_found_where_its_command_has_it() {
         ("wait 1", None),
     ] {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let spec = find(line.split(' ').next().unwrap_or_default());
-        assert_eq!(spec.timeout_at(words.len(), |index| words[index]), expected, "{line}");
+        let spec = spec_named(line.split(' ').next().unwrap_or_default());
+        assert_eq!(spec.timeout_index(words.len(), |index| words[index]), expected, "{line}");
     }
 }
 
@@ -220,7 +228,7 @@ fn the_first_key_is_known_without_a_walk() {
         ("xadd", 1, true),
         ("xread", 0, false),
     ] {
-        assert_eq!((find(name).first_key, find(name).single_key), (first_key, single_key), "{name}");
+        assert_eq!((spec_named(name).first_key, spec_named(name).single_key), (first_key, single_key), "{name}");
     }
 }
 
@@ -240,7 +248,7 @@ fn legacy_key_ranges_equal_those_of_redis() {
         ("ping", 0, 0, 0, false),
         ("xread", 0, 0, 0, true),
     ] {
-        let command = find(name);
+        let command = spec_named(name);
         assert_eq!(command.legacy_keys, LegacyKeys { first, last, step }, "{name}");
         assert_eq!(command.flags.contains(Flags::MOVABLEKEYS), movable, "{name}");
     }
@@ -260,23 +268,23 @@ fn legacy_key_ranges_equal_the_result_of_keys_of() {
     ];
     for line in lines {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let spec = find(line.split(' ').next().unwrap_or_default());
-        assert!(spec.has_plain_keys(), "{line}");
+        let spec = spec_named(line.split(' ').next().unwrap_or_default());
+        assert!(spec.has_fixed_key_positions(), "{line}");
         let walked = keys_of(spec, words.len(), |index| words[index]).unwrap();
         let plain: Vec<usize> = spec.legacy_keys.indexes(words.len()).collect();
         assert_eq!(plain, walked.iter().map(|key| key.index).collect::<Vec<_>>(), "{line}");
     }
     for name in ["sort", "zunionstore", "set", "ping"] {
-        assert!(!find(name).has_plain_keys(), "{name}");
+        assert!(!spec_named(name).has_fixed_key_positions(), "{name}");
     }
-    assert_eq!(find("mget").legacy_keys.indexes(1).count(), 0);
+    assert_eq!(spec_named("mget").legacy_keys.indexes(1).count(), 0);
 }
 
 #[test]
 fn calls_with_conditions_are_not_idempotent() {
     let idempotent = |line: &str| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        find(line.split(' ').next().unwrap_or_default()).is_idempotent_call(words.len(), |index| words[index])
+        spec_named(line.split(' ').next().unwrap_or_default()).is_idempotent_call(words.len(), |index| words[index])
     };
     for line in ["get k", "set k v", "set k v ex 10", "del k", "expire k 10", "mget nx xx", "zadd k 1 m"] {
         assert!(idempotent(line), "{line}");

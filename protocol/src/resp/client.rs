@@ -16,7 +16,7 @@ pub fn push_request(out: &mut Vec<u8>, words: &[&[u8]]) {
 }
 
 /// Encodes a request.
-pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+pub fn encode_request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut out = Vec::new();
     push_request(&mut out, &Vec::from_iter(words.iter().map(AsRef::as_ref)));
     out
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn reader_stops_at_the_end_of_a_reply_however_it_arrives() {
-        let bytes = [&request(&["a long word", ""])[..], b":7\r\nrest"].concat();
+        let bytes = [&encode_request(&["a long word", ""])[..], b":7\r\nrest"].concat();
         for piece_len in 1..=bytes.len() {
             let (mut reader, mut stream) =
                 (ReplyReader::default(), io::BufReader::with_capacity(piece_len, &bytes[..]));

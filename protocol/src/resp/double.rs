@@ -76,13 +76,13 @@ pub fn double_text(value: f64) -> DoubleText {
         if value < 0.0 {
             text.push(b"-");
         }
-        push_shortest(value.abs(), &mut text);
+        push_shortest_digits(value.abs(), &mut text);
     }
     text
 }
 
 /// Formats a positive finite number.
-fn push_shortest(value: f64, text: &mut DoubleText) {
+fn push_shortest_digits(value: f64, text: &mut DoubleText) {
     let mut scientific = DoubleText::EMPTY;
     // Writing into the buffer cannot fail.
     let _ = write!(scientific, "{value:e}");

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_may_open_in_the_middle_of_a_word_but_must_end_it() {
+    fn quote_may_open_inside_a_word_but_must_be_closed() {
         assert_eq!(words(br#"ab"c d""#), ["abc d"]);
         assert_eq!(words(br#""a"b'c'"#), ["abc"]);
         for line in [&b"\"a"[..], b"'a", b"\"a\\", b"a\"\\x4"] {

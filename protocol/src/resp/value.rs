@@ -111,7 +111,7 @@ impl Value {
                 write_all(values, writer);
             }
             Self::Push(values) => {
-                writer.push(values.len());
+                writer.push_message_header(values.len());
                 write_all(values, writer);
             }
             Self::Map(pairs) => {
@@ -143,7 +143,7 @@ fn write_pairs(pairs: &[(Value, Value)], writer: &mut ReplyWriter<'_>) {
 
 /// The first complete reply in `replies`, and what follows it. `None` if there is none.
 #[must_use]
-pub fn split_value(replies: &[u8]) -> Option<(&[u8], &[u8])> {
+pub fn split_first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
     let (mut at, mut missing) = (0_usize, 1_usize);
     while missing > 0 {
         missing -= 1;
@@ -186,15 +186,15 @@ mod tests {
         ];
         for reply in replies {
             assert_eq!(
-                split_value(&[reply, b":7\r\n"].concat()),
+                split_first_reply(&[reply, b":7\r\n"].concat()),
                 Some((reply, &b":7\r\n"[..])),
                 "{}",
                 reply.escape_ascii()
             );
             for cut in 0..reply.len() {
-                assert_eq!(split_value(&reply[..cut]), None, "{}", reply[..cut].escape_ascii());
+                assert_eq!(split_first_reply(&reply[..cut]), None, "{}", reply[..cut].escape_ascii());
             }
         }
-        assert_eq!(split_value(b"*9223372036854775807\r\n:1\r\n"), None);
+        assert_eq!(split_first_reply(b"*9223372036854775807\r\n:1\r\n"), None);
     }
 }

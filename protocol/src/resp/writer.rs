@@ -56,7 +56,7 @@ pub trait ReplyLimit: std::fmt::Debug {
     fn len_max(&self) -> usize;
 }
 
-/// An aggregate whose length is not known yet; see [`ReplyWriter::begin`].
+/// An aggregate whose length is not known yet; see [`ReplyWriter::begin_aggregate`].
 #[derive(Debug)]
 #[must_use = "an aggregate that isn't ended has no header"]
 pub struct OpenAggregate {
@@ -72,10 +72,10 @@ impl<'a> ReplyWriter<'a> {
 
     /// Limits the buffer to `len_max` bytes, or to the `higher` limit. The string that crosses the limit is still
     /// written. Later strings and arrays are left out, and the caller must discard the reply: see
-    /// [`is_cut`](Self::is_cut).
+    /// [`is_cut`](Self::is_truncated).
     #[inline]
     #[must_use]
-    pub fn limited(self, len_max: usize, higher: Option<&'a dyn ReplyLimit>) -> Self {
+    pub fn with_len_limit(self, len_max: usize, higher: Option<&'a dyn ReplyLimit>) -> Self {
         Self { len_max, higher, ..self }
     }
 
@@ -95,7 +95,7 @@ impl<'a> ReplyWriter<'a> {
     /// Whether parts of the reply were left out because of the limit.
     #[inline]
     #[must_use]
-    pub fn is_cut(&self) -> bool {
+    pub fn is_truncated(&self) -> bool {
         self.is_cut
     }
 
@@ -162,12 +162,12 @@ impl<'a> ReplyWriter<'a> {
 
     /// As [`simple`](Self::simple), for any bytes.
     pub fn simple_bytes(&mut self, text: &[u8]) {
-        self.line(b'+', text);
+        self.text_line(b'+', text);
     }
 
     /// An error: its code, a space, and a text. Line ends are replaced with spaces.
     pub fn error(&mut self, text: impl AsRef<[u8]>) {
-        self.line(b'-', text.as_ref());
+        self.text_line(b'-', text.as_ref());
     }
 
     /// An error that may contain line ends. RESP2 has no such type, so they are replaced with spaces there.
@@ -189,7 +189,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// A count. It must be below 2⁶³.
+    /// Writes a count as an integer reply, capped at `i64::MAX`.
     #[inline]
     pub fn count(&mut self, value: usize) {
         self.integer(i64::try_from(value).unwrap_or(i64::MAX));
@@ -265,7 +265,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// The header of a push message, which is not the reply to a request. In RESP2 an array.
     #[inline]
-    pub fn push(&mut self, len: usize) {
+    pub fn push_message_header(&mut self, len: usize) {
         self.header(if self.is_resp3() { b'>' } else { b'*' }, len);
     }
 
@@ -283,7 +283,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn double(&mut self, value: f64) {
         let text = double_text(value);
         if self.is_resp3() {
-            self.line(b',', text.as_bytes());
+            self.text_line(b',', text.as_bytes());
         } else {
             self.bulk(text.as_bytes());
         }
@@ -303,7 +303,7 @@ impl<'a> ReplyWriter<'a> {
     /// An integer of any size, in decimal digits. In RESP2 a string.
     pub fn big_number(&mut self, digits: impl AsRef<[u8]>) {
         if self.is_resp3() {
-            self.line(b'(', digits.as_ref());
+            self.text_line(b'(', digits.as_ref());
         } else {
             self.bulk(digits.as_ref());
         }
@@ -328,26 +328,26 @@ impl<'a> ReplyWriter<'a> {
     /// [`end_array`](Self::end_array), [`end_map`](Self::end_map) or [`end_set`](Self::end_set). That inserts the
     /// header, which moves the elements once.
     #[inline]
-    pub fn begin(&mut self) -> OpenAggregate {
+    pub fn begin_aggregate(&mut self) -> OpenAggregate {
         OpenAggregate { at: self.buf.len() }
     }
 
     /// Ends an array.
     pub fn end_array(&mut self, open: OpenAggregate, len: usize) {
-        self.end(open, |writer| writer.array(len));
+        self.end_aggregate(open, |writer| writer.array(len));
     }
 
     /// Ends a map.
     pub fn end_map(&mut self, open: OpenAggregate, pairs: usize) {
-        self.end(open, |writer| writer.map(pairs));
+        self.end_aggregate(open, |writer| writer.map(pairs));
     }
 
     /// Ends a set.
     pub fn end_set(&mut self, open: OpenAggregate, len: usize) {
-        self.end(open, |writer| writer.set(len));
+        self.end_aggregate(open, |writer| writer.set(len));
     }
 
-    fn end(&mut self, open: OpenAggregate, header: impl FnOnce(&mut Self)) {
+    fn end_aggregate(&mut self, open: OpenAggregate, header: impl FnOnce(&mut Self)) {
         let elements_end = self.buf.len();
         header(self);
         let header_len = self.buf.len() - elements_end;
@@ -376,7 +376,7 @@ impl<'a> ReplyWriter<'a> {
         self.buf.extend_from_slice(shared::CRLF);
     }
 
-    fn line(&mut self, kind: u8, text: &[u8]) {
+    fn text_line(&mut self, kind: u8, text: &[u8]) {
         self.buf.reserve(text.len() + 3);
         self.buf.push(kind);
         self.buf.extend(text.iter().map(|byte| match byte {
@@ -392,7 +392,7 @@ mod tests {
     use super::{ReplyWriter, RespVersion};
 
     /// A reply in both versions, escaped.
-    fn written(reply: impl Fn(&mut ReplyWriter<'_>)) -> (String, String) {
+    fn encode_in_both_versions(reply: impl Fn(&mut ReplyWriter<'_>)) -> (String, String) {
         let write = |version| {
             let mut buf = Vec::new();
             reply(&mut ReplyWriter::new(&mut buf, version));
@@ -420,7 +420,7 @@ mod tests {
             (|w| w.array(99), "*99|"),
         ];
         for (reply, text) in cases {
-            assert_eq!(written(reply), (text.to_owned(), text.to_owned()));
+            assert_eq!(encode_in_both_versions(reply), (text.to_owned(), text.to_owned()));
         }
     }
 
@@ -433,7 +433,7 @@ mod tests {
             (|w| w.optional_bulk(None), "$-1|", "_|"),
             (|w| w.map(2), "*4|", "%2|"),
             (|w| w.set(2), "*2|", "~2|"),
-            (|w| w.push(3), "*3|", ">3|"),
+            (|w| w.push_message_header(3), "*3|", ">3|"),
             (|w| assert_eq!(w.attribute(1), w.is_resp3()), "", "|1|"),
             (|w| w.double(3.5), "$3|3.5|", ",3.5|"),
             (|w| w.boolean(true), ":1|", "#t|"),
@@ -443,20 +443,20 @@ mod tests {
             (|w| w.blob_error(b"ERR a\r\nb"), "-ERR a  b|", "!8|ERR a|b|"),
         ];
         for (reply, resp2, resp3) in cases {
-            assert_eq!(written(reply), (resp2.to_owned(), resp3.to_owned()));
+            assert_eq!(encode_in_both_versions(reply), (resp2.to_owned(), resp3.to_owned()));
         }
     }
 
     #[test]
     fn aggregate_of_unknown_length_gets_its_header() {
-        let (resp2, resp3) = written(|w| {
+        let (resp2, resp3) = encode_in_both_versions(|w| {
             w.ok();
-            let outer = w.begin();
-            let inner = w.begin();
+            let outer = w.begin_aggregate();
+            let inner = w.begin_aggregate();
             w.integer(1);
             w.integer(2);
             w.end_map(inner, 1);
-            let empty = w.begin();
+            let empty = w.begin_aggregate();
             w.end_array(empty, 0);
             w.end_set(outer, 2);
         });

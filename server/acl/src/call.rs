@@ -6,7 +6,7 @@ use rondache_protocol::command::{self, CommandSpec, DatabaseArgs};
 use rondache_request::{args::Args, table, table::LastCommand};
 
 /// Denied keys and channels are truncated to this many bytes when they are shown.
-const OBJECT_LEN_MAX: usize = 1024;
+const DENIED_NAME_LEN_MAX: usize = 1024;
 
 /// A call of a command.
 #[derive(Clone, Copy)]
@@ -56,7 +56,7 @@ impl<'a> Call<'a> {
 
     /// The command as CLIENT LIST shows it.
     #[must_use]
-    pub fn shown(&self) -> LastCommand {
+    pub fn to_last_command(&self) -> LastCommand {
         LastCommand::of(self.index, self.args)
     }
 }
@@ -79,14 +79,14 @@ pub enum Denial {
 impl Denial {
     /// The denied command, key, channel or database, for ACL LOG.
     #[must_use]
-    pub fn object(self, call: &Call<'_>) -> String {
+    pub fn denied_name(self, call: &Call<'_>) -> String {
         match self {
             Self::Command => call.name().into_owned(),
             Self::Database(0) if call.spec.databases == DatabaseArgs::All => call.name().into_owned(),
             Self::Database(0) => call.db.to_string(),
             Self::Database(index) | Self::Key(index) | Self::Channel(index) => {
                 let object = call.args.get(index);
-                String::from_utf8_lossy(&object[..object.len().min(OBJECT_LEN_MAX)]).into_owned()
+                String::from_utf8_lossy(&object[..object.len().min(DENIED_NAME_LEN_MAX)]).into_owned()
             }
         }
     }
@@ -95,7 +95,7 @@ impl Denial {
     #[must_use]
     pub fn reason(self, user: &str, call: &Call<'_>) -> Cow<'static, str> {
         match self {
-            Self::Command => self.details(user, call).into(),
+            Self::Command => self.detailed_reason(user, call).into(),
             Self::Database(_) => Cow::Borrowed("No permissions to access database"),
             Self::Key(_) => Cow::Borrowed("No permissions to access a key"),
             Self::Channel(_) => Cow::Borrowed("No permissions to access a channel"),
@@ -104,7 +104,7 @@ impl Denial {
 
     /// The reason for a transaction that was allowed when its commands were queued.
     #[must_use]
-    pub const fn in_transaction(self) -> &'static str {
+    pub const fn reason_at_exec(self) -> &'static str {
         match self {
             Self::Command => "no permission to execute the command or subcommand",
             Self::Key(_) => "no permission to touch the specified keys",
@@ -115,8 +115,8 @@ impl Denial {
 
     /// The reason including the denied key, channel or database, for ACL DRYRUN.
     #[must_use]
-    pub fn details(self, user: &str, call: &Call<'_>) -> String {
-        let object = self.object(call);
+    pub fn detailed_reason(self, user: &str, call: &Call<'_>) -> String {
+        let object = self.denied_name(call);
         match self {
             Self::Command => format!("User {user} has no permissions to run the '{object}' command"),
             Self::Database(0) if call.spec.databases == DatabaseArgs::All => {

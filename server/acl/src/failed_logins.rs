@@ -9,7 +9,7 @@ use std::{
 
 /// The number of failures that are not delayed, for people who mistype a password, and for clients that start with an
 /// old one.
-const FREE: u32 = 10;
+const UNDELAYED_FAILURES: u32 = 10;
 /// The delay of the first delayed failure. Each further failure doubles the delay.
 const DELAY_MIN_MS: u64 = 10;
 /// The longest delay.
@@ -29,7 +29,7 @@ pub struct FailedLogins {
 impl FailedLogins {
     /// Records a failure. Returns how long to wait before the client gets the error, in ms. `now_ms` may come from any
     /// monotonic clock.
-    pub fn note(&mut self, address: IpAddr, now_ms: u64) -> u64 {
+    pub fn record_and_get_delay_ms(&mut self, address: IpAddr, now_ms: u64) -> u64 {
         let address = network_of(address);
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < FORGOTTEN_AFTER_MS;
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {
@@ -42,7 +42,7 @@ impl FailedLogins {
         let (count, at_ms) = self.by_address.entry(address).or_default();
         *count = if is_recent(*at_ms) { count.saturating_add(1) } else { 1 };
         *at_ms = now_ms;
-        match count.checked_sub(FREE + 1) {
+        match count.checked_sub(UNDELAYED_FAILURES + 1) {
             None => 0,
             Some(doublings) => (DELAY_MIN_MS << doublings.min(16)).min(DELAY_MAX_MS),
         }
@@ -68,26 +68,27 @@ mod tests {
     #[test]
     fn delay_grows_with_the_failures_of_an_address() {
         let mut failed = FailedLogins::default();
-        let delays: Vec<u64> = (0..22).map(|_| failed.note(address(1), 5)).collect();
+        let delays: Vec<u64> = (0..22).map(|_| failed.record_and_get_delay_ms(address(1), 5)).collect();
         assert_eq!(delays[..12], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10, 20]);
         assert_eq!(delays[17..], [1280, 2000, 2000, 2000, 2000]);
-        assert_eq!(failed.note(address(2), 5), 0);
-        assert_eq!(failed.note(address(1), 5 + FORGOTTEN_AFTER_MS), 0);
+        assert_eq!(failed.record_and_get_delay_ms(address(2), 5), 0);
+        assert_eq!(failed.record_and_get_delay_ms(address(1), 5 + FORGOTTEN_AFTER_MS), 0);
     }
 
     #[test]
     fn addresses_of_one_ipv6_network_count_together() {
         let mut failed = FailedLogins::default();
-        let delays = (0..20_u128).map(|host| failed.note(Ipv6Addr::from_bits(1 << 100 | host).into(), 0));
+        let delays =
+            (0..20_u128).map(|host| failed.record_and_get_delay_ms(Ipv6Addr::from_bits(1 << 100 | host).into(), 0));
         assert_eq!(delays.max(), Some(2000));
     }
 
     #[test]
     fn number_of_addresses_is_limited() {
         let mut failed = FailedLogins::default();
-        (0..ADDRESSES_MAX as u32).for_each(|last| assert_eq!(failed.note(address(last), 0), 0));
-        assert_eq!(failed.note(address(u32::MAX), 0), DELAY_MAX_MS);
-        assert_eq!(failed.note(address(u32::MAX), FORGOTTEN_AFTER_MS), 0);
+        (0..ADDRESSES_MAX as u32).for_each(|last| assert_eq!(failed.record_and_get_delay_ms(address(last), 0), 0));
+        assert_eq!(failed.record_and_get_delay_ms(address(u32::MAX), 0), DELAY_MAX_MS);
+        assert_eq!(failed.record_and_get_delay_ms(address(u32::MAX), FORGOTTEN_AFTER_MS), 0);
         assert_eq!(failed.by_address.len(), 1);
     }
 }

@@ -15,14 +15,14 @@ use crate::{
 pub fn load(path: &str, all_channels: bool, before: &Users) -> Result<Users, String> {
     let text =
         fs::read_to_string(path).map_err(|error| format!("Error loading ACLs, opening file '{path}': {error}"))?;
-    read(&text, path, all_channels, before)
+    parse_users(&text, path, all_channels, before)
 }
 
-fn read(text: &str, path: &str, all_channels: bool, before: &Users) -> Result<Users, String> {
-    let mut users = Users::only(before.default_user().clone());
+fn parse_users(text: &str, path: &str, all_channels: bool, before: &Users) -> Result<Users, String> {
+    let mut users = Users::with_only_default(before.default_user().clone());
     let (mut names, mut errors) = (BTreeSet::new(), String::new());
     for (line, number) in text.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty()) {
-        match read_line(line, path, number, all_channels, &mut users) {
+        match add_user_from_line(line, path, number, all_channels, &mut users) {
             Ok(name) if !names.insert(name) => {
                 // Writing to a String cannot fail.
                 let _ = write!(errors, "WARNING: Duplicate user '{name}' found on line {number}. ");
@@ -41,7 +41,7 @@ fn read(text: &str, path: &str, all_channels: bool, before: &Users) -> Result<Us
 }
 
 /// Adds the user of a line, and returns its name.
-fn read_line<'a>(
+fn add_user_from_line<'a>(
     line: &'a str,
     path: &str,
     number: usize,
@@ -55,7 +55,7 @@ fn read_line<'a>(
     };
     valid_name(name.as_bytes())
         .map_err(|_| format!("'{path}:{number}: username '{name}' contains invalid characters. "))?;
-    let user = rules::read(name, rules, all_channels).map_err(|error| match error {
+    let user = rules::parse_user(name, rules, all_channels).map_err(|error| match error {
         // Quote the rule only for an unknown command. Any other rule might contain a password.
         RulesError::Rule { rule, error: error @ RuleError::UnknownCommand } => {
             format!("{path}:{number}: Error in applying operation '{rule}': {error}. ")
@@ -73,7 +73,7 @@ fn read_line<'a>(
 /// The directory cannot be written.
 pub fn save(path: &str, users: &Users) -> io::Result<()> {
     let text: String = users.iter().map(|user| format!("user {} {}\n", user.name(), rules::describe(user))).collect();
-    rondache_system::disk::replace_text(Path::new(path), &text)
+    rondache_system::disk::replace_text_atomically(Path::new(path), &text)
 }
 
 #[cfg(test)]
@@ -88,11 +88,11 @@ mod tests {
         let path = dir.path().join("users.acl");
         let path = path.to_str().unwrap();
         let mut users = Users::default();
-        users.set(b"a", &[b"on", b">secret", b"(~x +get)"], false).unwrap();
-        users.set_password("hush").unwrap();
+        users.apply_rules(b"a", &[b"on", b">secret", b"(~x +get)"], false).unwrap();
+        users.set_default_password("hush").unwrap();
         for _ in 0..2 {
             save(path, &users).unwrap();
-            assert_eq!(load(path, false, &Users::default()).unwrap().differences(&users).count(), 0);
+            assert_eq!(load(path, false, &Users::default()).unwrap().differing_names(&users).count(), 0);
         }
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(!fs::read_to_string(path).unwrap().contains("hush"));
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn all_wrong_lines_are_named_without_passwords() {
         let text = "user a on >secret\n\nuser a off\nnobody b\nuser c +nonsense\nuser d #hush\nuser e (+get\nuser\n";
-        let error = read(text, "f", false, &Users::default()).unwrap_err();
+        let error = parse_users(text, "f", false, &Users::default()).unwrap_err();
         for part in [
             "Duplicate user 'a' found on line 3. ",
             "f:4 should start with user keyword",
@@ -120,11 +120,11 @@ mod tests {
     #[test]
     fn default_user_keeps_its_password_unless_it_is_listed() {
         let mut before = Users::default();
-        before.set_password("hush").unwrap();
-        before.set(b"b", &[], false).unwrap();
-        let read = |text| read(text, "f", false, &before).unwrap();
+        before.set_default_password("hush").unwrap();
+        before.apply_rules(b"b", &[], false).unwrap();
+        let read = |text| parse_users(text, "f", false, &before).unwrap();
         let users = read("user a on");
         assert_eq!((users.default_user(), users.iter().count()), (before.default_user(), 2));
-        assert!(read("user default on nopass ~* &* +@all").are_unrestricted());
+        assert!(read("user default on nopass ~* &* +@all").allow_everything_without_login());
     }
 }

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use crate::call::Denial;
 
 /// Events of the same kind within this time share an entry.
-const GROUPED_MS: u64 = 60_000;
+const GROUPING_WINDOW_MS: u64 = 60_000;
 
 /// The number of entries that are searched for an equal event.
-const SEARCHED: usize = 10;
+const GROUPING_LOOKBACK_ENTRIES: usize = 10;
 
 /// Why a client was denied something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Reason {
 
     /// The name of this reason's counter in INFO.
     #[must_use]
-    pub const fn counter(self) -> &'static str {
+    pub const fn info_counter_name(self) -> &'static str {
         match self {
             Self::Auth => "acl_access_denied_auth",
             Self::Command => "acl_access_denied_cmd",
@@ -128,10 +128,10 @@ pub struct LogEntry {
     pub updated_ms: u64,
 }
 
-/// The log. Bound: `acllog-max-len`. The oldest entry is removed first.
+/// The log that ACL LOG shows. Bound: `acllog-max-len`. The oldest entry is removed first.
 #[derive(Debug, Default)]
 pub struct AccessLog {
-    /// Guards the entries. Locked only when something is denied.
+    /// The entries. Locked only by denials and by ACL LOG, never by a permitted command.
     inner: Mutex<Inner>,
     counts: [AtomicU64; Reason::ALL.len()],
 }
@@ -149,8 +149,9 @@ impl AccessLog {
         self.counts[event.reason as usize].fetch_add(1, Relaxed);
         let mut inner = self.inner.lock();
         if len_max > 0 {
-            let is_same = |entry: &LogEntry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPED_MS;
-            let known = inner.entries.iter().take(SEARCHED).position(is_same);
+            let is_same =
+                |entry: &LogEntry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPING_WINDOW_MS;
+            let known = inner.entries.iter().take(GROUPING_LOOKBACK_ENTRIES).position(is_same);
             let entry = match known.and_then(|at| inner.entries.remove(at)) {
                 Some(known) => LogEntry { count: known.count + 1, client: client(), updated_ms: now_ms, ..known },
                 None => {
@@ -175,7 +176,7 @@ impl AccessLog {
         self.inner.lock().entries.clear();
     }
 
-    /// The number of events since the start, for each reason.
+    /// The number of events for each reason, since the node's start or the last `CONFIG RESETSTAT`.
     pub fn counts(&self) -> impl Iterator<Item = (Reason, u64)> {
         Reason::ALL.into_iter().map(|reason| (reason, self.counts[reason as usize].load(Relaxed)))
     }

@@ -17,7 +17,7 @@ use crate::call::{Call, Denial};
 bitflags! {
     /// The rights of a user to keys.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub(crate) struct Rights: u8 {
+    pub(crate) struct KeyRights: u8 {
         /// May read the keys' values.
         const READ = 1;
         /// May change or remove the keys.
@@ -25,7 +25,7 @@ bitflags! {
     }
 }
 
-impl Rights {
+impl KeyRights {
     /// The rights that a command needs for a key. A command that only tests whether something exists needs neither.
     #[inline]
     const fn needed_for(access: KeyAccess) -> Self {
@@ -38,7 +38,7 @@ impl Rights {
 /// Keys that a user may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyPattern {
-    pub(crate) rights: Rights,
+    pub(crate) rights: KeyRights,
     pub(crate) pattern: Pattern,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct CommandRule {
 
 /// Databases that a user may select.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Databases {
+pub(crate) enum AllowedDatabases {
     All,
     /// Sorted. May contain databases that this node does not have.
     Only(Vec<u32>),
@@ -71,7 +71,7 @@ pub(crate) struct Selector {
     pub(crate) keys: Vec<KeyPattern>,
     pub(crate) all_channels: bool,
     pub(crate) channels: Vec<Pattern>,
-    pub(crate) databases: Databases,
+    pub(crate) databases: AllowedDatabases,
 }
 
 impl Selector {
@@ -86,13 +86,16 @@ impl Selector {
             keys: Vec::new(),
             all_channels,
             channels: Vec::new(),
-            databases: Databases::All,
+            databases: AllowedDatabases::All,
         }
     }
 
     /// Whether the selector allows everything.
     pub(crate) fn is_unrestricted(&self) -> bool {
-        self.commands == CommandSet::ALL && self.all_keys && self.all_channels && self.databases == Databases::All
+        self.commands == CommandSet::ALL
+            && self.all_keys
+            && self.all_channels
+            && self.databases == AllowedDatabases::All
     }
 
     /// Checks a call.
@@ -101,10 +104,10 @@ impl Selector {
     /// Why the call is denied.
     #[inline]
     pub(crate) fn check(&self, call: &Call<'_>) -> Result<(), Denial> {
-        if let Databases::Only(allowed) = &self.databases {
+        if let AllowedDatabases::Only(allowed) = &self.databases {
             check_databases(allowed, call)?;
         }
-        if !self.commands.contains(call.slot) && !self.allows_otherwise(call) {
+        if !self.commands.contains(call.slot) && !self.allows_as_login_or_by_first_arg(call) {
             return Err(Denial::Command);
         }
         if !self.all_keys {
@@ -120,7 +123,7 @@ impl Selector {
     #[inline(always)]
     pub(crate) fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
-        matches!((&self.databases, spec.channels), (Databases::All, ChannelArgs::None))
+        matches!((&self.databases, spec.channels), (AllowedDatabases::All, ChannelArgs::None))
             && self.commands.contains(index)
             && (self.all_keys || self.allows_key(args.get(usize::from(spec.first_key.unsigned_abs())), only.access))
     }
@@ -128,7 +131,7 @@ impl Selector {
     /// Whether a command is allowed although it is not in the set: commands for logging in always are, and some may be
     /// with this first argument.
     #[cold]
-    fn allows_otherwise(&self, call: &Call<'_>) -> bool {
+    fn allows_as_login_or_by_first_arg(&self, call: &Call<'_>) -> bool {
         let argument = call.args.get(1);
         call.spec.flags.contains(Flags::NO_AUTH)
             || self.first_args.iter().any(|(slot, first)| {
@@ -164,14 +167,17 @@ impl Selector {
 
     #[inline(always)]
     fn allows_key(&self, key: &[u8], access: KeyAccess) -> bool {
-        let needed = Rights::needed_for(access);
+        let needed = KeyRights::needed_for(access);
         self.keys.iter().any(|allowed| allowed.rights.contains(needed) && allowed.pattern.matches(key))
     }
 
     /// Whether every key may be read. SORT needs that for its patterns.
     pub(crate) fn reads_all_keys(&self) -> bool {
         self.all_keys
-            || self.keys.iter().any(|allowed| allowed.rights.contains(Rights::READ) && allowed.pattern.is_any())
+            || self
+                .keys
+                .iter()
+                .any(|allowed| allowed.rights.contains(KeyRights::READ) && allowed.pattern.matches_everything())
     }
 
     fn check_channels(&self, call: &Call<'_>) -> Result<(), Denial> {
@@ -200,25 +206,25 @@ impl Selector {
 
     /// Allows or denies a category.
     pub(crate) fn set_category(&mut self, category: AclCategories, allows: bool) {
-        self.commands.set(slots_of(category), allows);
-        self.first_args.retain(|(slot, _)| !slots_of(category).any(|of_category| of_category == *slot));
+        self.commands.set(command_bits_of(category), allows);
+        self.first_args.retain(|(slot, _)| !command_bits_of(category).any(|of_category| of_category == *slot));
     }
 
     /// Allows or denies a command with its subcommands, or one subcommand.
-    pub(crate) fn set_command(&mut self, named: &Named, allows: bool) {
-        self.commands.set(named.slots(), allows);
+    pub(crate) fn set_command(&mut self, named: &ResolvedCommand, allows: bool) {
+        self.commands.set(named.bit_indexes(), allows);
         self.first_args.retain(|(slot, _)| *slot != named.slot);
     }
 
     /// Allows a command with this first argument, in any case.
-    pub(crate) fn allow_first_arg(&mut self, named: &Named, argument: &str) {
+    pub(crate) fn allow_first_arg(&mut self, named: &ResolvedCommand, argument: &str) {
         let allowed = (named.slot, argument.to_ascii_lowercase().into_boxed_str());
         self.first_args.retain(|known| *known != allowed);
         self.first_args.push(allowed);
     }
 
     /// Remembers a rule. It replaces earlier ones about the same command or its subcommands.
-    pub(crate) fn note_rule(&mut self, name: &str, allows: bool) {
+    pub(crate) fn record_command_rule(&mut self, name: &str, allows: bool) {
         let name = name.to_ascii_lowercase();
         let is_replaced = |rule: &CommandRule| {
             rule.name.strip_prefix(name.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -238,7 +244,7 @@ fn check_databases(allowed: &[u32], call: &Call<'_>) -> Result<(), Denial> {
         return Err(Denial::Database(0));
     }
     let mut denied = None;
-    call.spec.databases.for_each(
+    call.spec.databases.for_each_index(
         call.args.len(),
         |index| call.args.get(index),
         |index| {
@@ -255,11 +261,11 @@ fn check_databases(allowed: &[u32], call: &Call<'_>) -> Result<(), Denial> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     text: Box<str>,
-    form: Form,
+    form: PatternKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum PatternKind {
     Literal,
     Prefix,
     Glob,
@@ -268,9 +274,9 @@ enum Form {
 impl Pattern {
     pub(crate) fn new(text: &str) -> Self {
         let form = match text.strip_suffix('*') {
-            _ if glob::is_literal(text.as_bytes()) => Form::Literal,
-            Some(prefix) if glob::is_literal(prefix.as_bytes()) => Form::Prefix,
-            _ => Form::Glob,
+            _ if glob::is_literal(text.as_bytes()) => PatternKind::Literal,
+            Some(prefix) if glob::is_literal(prefix.as_bytes()) => PatternKind::Prefix,
+            _ => PatternKind::Glob,
         };
         Self { text: text.into(), form }
     }
@@ -281,7 +287,7 @@ impl Pattern {
     }
 
     /// Whether the pattern matches every text.
-    pub(crate) fn is_any(&self) -> bool {
+    pub(crate) fn matches_everything(&self) -> bool {
         &*self.text == "*"
     }
 
@@ -289,25 +295,25 @@ impl Pattern {
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
         let own = self.text.as_bytes();
         match self.form {
-            Form::Literal => text == own,
-            Form::Prefix => text.starts_with(&own[..own.len() - 1]),
-            Form::Glob => glob::matches(own, text, false),
+            PatternKind::Literal => text == own,
+            PatternKind::Prefix => text.starts_with(&own[..own.len() - 1]),
+            PatternKind::Glob => glob::matches(own, text, false),
         }
     }
 }
 
 /// The number of 64-bit words in a `CommandSet`: room for twice the existing commands and subcommands. A test checks
 /// that.
-const WORDS: usize = 16;
+const COMMAND_SET_WORDS: usize = 16;
 
 /// A set of commands and subcommands. Each has one bit, at the index of its counter: see
 /// [`table::subcommand_counter`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CommandSet([u64; WORDS]);
+pub(crate) struct CommandSet([u64; COMMAND_SET_WORDS]);
 
 impl CommandSet {
-    pub(crate) const ALL: Self = Self([u64::MAX; WORDS]);
-    pub(crate) const NONE: Self = Self([0; WORDS]);
+    pub(crate) const ALL: Self = Self([u64::MAX; COMMAND_SET_WORDS]);
+    pub(crate) const NONE: Self = Self([0; COMMAND_SET_WORDS]);
 
     #[inline]
     pub(crate) fn contains(&self, slot: u16) -> bool {
@@ -327,7 +333,7 @@ impl CommandSet {
 
 /// A command or subcommand that a rule names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct ResolvedCommand {
     pub(crate) slot: u16,
     /// The bit indexes of the command's subcommands in a `CommandSet`.
     pub(crate) subcommands: Range<u16>,
@@ -335,7 +341,7 @@ pub(crate) struct Named {
     pub(crate) is_subcommand: bool,
 }
 
-impl Named {
+impl ResolvedCommand {
     /// Finds `command` or `command|subcommand`, in any case.
     pub(crate) fn find(name: &str) -> Option<Self> {
         let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
@@ -351,7 +357,7 @@ impl Named {
     }
 
     /// The bit indexes of the command and of its subcommands.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + use<> {
+    pub(crate) fn bit_indexes(&self) -> impl Iterator<Item = u16> + use<> {
         std::iter::once(self.slot).chain(self.subcommands.clone())
     }
 }
@@ -362,7 +368,7 @@ pub fn category(name: &str) -> Option<AclCategories> {
 }
 
 /// The commands and subcommands of a category. A command with subcommands includes all of them, as in Redis.
-pub(crate) fn slots_of(category: AclCategories) -> impl Iterator<Item = u16> {
+pub(crate) fn command_bits_of(category: AclCategories) -> impl Iterator<Item = u16> {
     (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
         let own = spec.acl.contains(category);
         let subcommands = table::subcommand_counters(index).zip(spec.subcommands);
@@ -388,28 +394,28 @@ mod tests {
 
     #[test]
     fn every_command_and_subcommand_has_a_bit() {
-        assert!(table::counters() * 2 <= WORDS * 64, "{}", table::counters());
+        assert!(table::command_counter_count() * 2 <= COMMAND_SET_WORDS * 64, "{}", table::command_counter_count());
     }
 
     #[test]
     fn names_lead_to_the_counters_of_their_commands() {
         let names: Vec<(usize, String)> = table::counter_names().collect();
         for (slot, name) in names {
-            let found = Named::find(&name.to_uppercase()).unwrap_or_else(|| panic!("{name}"));
+            let found = ResolvedCommand::find(&name.to_uppercase()).unwrap_or_else(|| panic!("{name}"));
             assert_eq!(usize::from(found.slot), slot, "{name}");
         }
         for unknown in ["", "gets", "config|", "config|gets", "get|key", "get|a|b", "config|get|a"] {
-            assert_eq!(Named::find(unknown), None, "{unknown}");
+            assert_eq!(ResolvedCommand::find(unknown), None, "{unknown}");
         }
     }
 
     #[test]
     fn set_holds_what_was_put_in() {
         let mut set = CommandSet::NONE;
-        set.set(slots_of(AclCategories::HASH), true);
-        let has = |set: &CommandSet, name| set.contains(Named::find(name).unwrap().slot);
+        set.set(command_bits_of(AclCategories::HASH), true);
+        let has = |set: &CommandSet, name| set.contains(ResolvedCommand::find(name).unwrap().slot);
         assert!(has(&set, "hget") && !has(&set, "get"));
-        set.set(Named::find("hget").unwrap().slots(), false);
+        set.set(ResolvedCommand::find("hget").unwrap().bit_indexes(), false);
         assert!(!has(&set, "hget") && has(&set, "hset"));
         assert!(CommandSet::ALL.contains(5) && !CommandSet::ALL.contains(u16::MAX));
     }

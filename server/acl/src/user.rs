@@ -77,7 +77,7 @@ impl User {
 
     /// Whether clients can log in without knowing a password.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub fn allows_login_without_password(&self) -> bool {
         self.is_on && self.accepts_any
     }
 
@@ -91,7 +91,7 @@ impl User {
     #[must_use]
     pub fn accepts(&self, password: &PasswordHash) -> bool {
         // Compare all hashes, so that the timing does not reveal which password matched.
-        let fits = self.passwords.iter().fold(false, |fits, known| fits | known.is(password));
+        let fits = self.passwords.iter().fold(false, |fits, known| fits | known.constant_time_eq(password));
         self.is_on && (self.accepts_any || fits)
     }
 
@@ -169,7 +169,7 @@ impl PasswordHash {
 
     /// Compares two hashes in constant time.
     #[must_use]
-    pub fn is(&self, other: &Self) -> bool {
+    pub fn constant_time_eq(&self, other: &Self) -> bool {
         constant_time_eq_32(&self.0, &other.0)
     }
 }
@@ -192,12 +192,12 @@ mod tests {
     use rondache_request::args::OwnedArgs;
 
     use super::*;
-    use crate::rules::change;
+    use crate::rules::apply_rules;
 
     fn user(rules: &str) -> User {
         let mut user = User::new("u", false);
         let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
-        change(&mut user, &rules, false).unwrap();
+        apply_rules(&mut user, &rules, false).unwrap();
         user
     }
 
@@ -211,15 +211,15 @@ mod tests {
             !user.allows_fast_path(index, rondache_protocol::command::spec(index), &args) || user.check(&call).is_ok(),
             "{line}"
         );
-        user.check(&call).map_err(|denial| denial.object(&call))
+        user.check(&call).map_err(|denial| denial.denied_name(&call))
     }
 
     #[test]
-    fn short_way_never_skips_a_subcommand() {
+    fn fast_path_never_skips_a_subcommand() {
         assert!(rondache_protocol::command::all().all(|spec| !spec.single_key || spec.subcommands.is_empty()));
     }
 
-    fn assert_all(user: &User, allowed: &[&str], denied: &[(&str, &str)]) {
+    fn assert_allowed_and_denied(user: &User, allowed: &[&str], denied: &[(&str, &str)]) {
         for line in allowed {
             assert_eq!(check(user, line), Ok(()), "{line}");
         }
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn commands_are_allowed_by_name_category_and_first_argument() {
         let user = user("~* +@hash -hget +config|get +select|0 +memory -memory|stats");
-        assert_all(
+        assert_allowed_and_denied(
             &user,
             &["hset k f v", "config get x", "select 0", "memory usage k", "auth x", "hello 3", "quit"],
             &[
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn key_patterns_have_rights() {
         let user = user("+@all %R~r* %W~w* ~rw");
-        assert_all(
+        assert_allowed_and_denied(
             &user,
             &[
                 "get r1",
@@ -278,15 +278,19 @@ mod tests {
     #[test]
     fn one_selector_must_allow_the_whole_call() {
         let user = user("+get ~a (+set ~b) (+get ~c)");
-        assert_all(&user, &["get a", "set b 1", "get c"], &[("get b", "b"), ("set a 1", "a"), ("mget a", "mget")]);
+        assert_allowed_and_denied(
+            &user,
+            &["get a", "set b 1", "get c"],
+            &[("get b", "b"), ("set a 1", "a"), ("mget a", "mget")],
+        );
         let user = self::user("+mget ~key (+mget ~key ~other)");
-        assert_all(&user, &["mget key other"], &[("mget key other last", "last"), ("get key", "get")]);
+        assert_allowed_and_denied(&user, &["mget key other"], &[("mget key other last", "last"), ("get key", "get")]);
     }
 
     #[test]
     fn channels_match_by_pattern_and_patterns_literally() {
         let user = user("+@all &news:* &one");
-        assert_all(
+        assert_allowed_and_denied(
             &user,
             &["publish news:1 m", "subscribe one news:2", "psubscribe news:*", "ssubscribe one", "unsubscribe two"],
             &[("publish two m", "two"), ("subscribe one two", "two"), ("psubscribe news:1*", "news:1*")],
@@ -297,7 +301,7 @@ mod tests {
     #[test]
     fn databases_are_those_that_a_call_uses() {
         let user = user("+@all allkeys db=0,1");
-        assert_all(
+        assert_allowed_and_denied(
             &user,
             &["get k", "select 1", "swapdb 0 1", "move k 1", "copy a b db 1", "select 99", "select x", "flushdb"],
             &[
@@ -309,7 +313,7 @@ mod tests {
             ],
         );
         let user = self::user("+@all allkeys db=1");
-        assert_all(&user, &["ping", "select 1"], &[("get k", "0"), ("move k 1", "0"), ("dbsize", "0")]);
+        assert_allowed_and_denied(&user, &["ping", "select 1"], &[("get k", "0"), ("move k 1", "0"), ("dbsize", "0")]);
     }
 
     #[test]
@@ -337,20 +341,26 @@ mod tests {
         }
     }
 
-    const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    const SHA256_OF_SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
 
     #[test]
     fn hash_is_sha256_in_lowercase_digits() {
         let hash = PasswordHash::of(b"secret");
-        assert_eq!(hash.to_string(), HASH);
-        assert!(PasswordHash::parse(HASH.as_bytes()).is_some_and(|parsed| parsed.is(&hash)));
-        assert!(!PasswordHash::of(b"Secret").is(&hash) && !format!("{hash:?}").contains("2bb8"));
+        assert_eq!(hash.to_string(), SHA256_OF_SECRET);
+        assert!(PasswordHash::parse(SHA256_OF_SECRET.as_bytes()).is_some_and(|parsed| parsed.constant_time_eq(&hash)));
+        assert!(!PasswordHash::of(b"Secret").constant_time_eq(&hash) && !format!("{hash:?}").contains("2bb8"));
     }
 
     #[test]
     fn anything_else_is_no_hash() {
-        let upper = HASH.to_uppercase();
-        for text in ["", &HASH[1..], &upper, &format!("{}g", &HASH[1..]), &format!("{HASH}0")] {
+        let upper = SHA256_OF_SECRET.to_uppercase();
+        for text in [
+            "",
+            &SHA256_OF_SECRET[1..],
+            &upper,
+            &format!("{}g", &SHA256_OF_SECRET[1..]),
+            &format!("{SHA256_OF_SECRET}0"),
+        ] {
             assert_eq!(PasswordHash::parse(text.as_bytes()), None, "{text}");
         }
     }

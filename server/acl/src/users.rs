@@ -59,13 +59,13 @@ pub struct Users {
 impl Default for Users {
     /// The default user alone, which may do everything without a password.
     fn default() -> Self {
-        Self::only(Arc::new(User::unrestricted(DEFAULT_USER)))
+        Self::with_only_default(Arc::new(User::unrestricted(DEFAULT_USER)))
     }
 }
 
 impl Users {
     /// The default user alone.
-    pub(crate) fn only(default: Arc<User>) -> Self {
+    pub(crate) fn with_only_default(default: Arc<User>) -> Self {
         let rules_len = rules::describe(&default).len();
         Self { by_name: BTreeMap::from([(default.name.clone(), default.clone())]), default, rules_len, version: 0 }
     }
@@ -103,8 +103,8 @@ impl Users {
     /// Whether clients may do anything without a login. If not, and a node has no cluster secret, other nodes could
     /// bypass the users' permissions.
     #[must_use]
-    pub fn are_unrestricted(&self) -> bool {
-        self.default.is_open() && self.default.is_unrestricted()
+    pub fn allow_everything_without_login(&self) -> bool {
+        self.default.allows_login_without_password() && self.default.is_unrestricted()
     }
 
     /// The user that a client logs in as. `None`: the name or the password is wrong, or the user is off.
@@ -141,14 +141,14 @@ impl Users {
     ///
     /// # Errors
     /// The name or a rule is wrong, or there would be too many.
-    pub fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), UsersError> {
+    pub fn apply_rules(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), UsersError> {
         let name = valid_name(name)?;
         // Each rule is compared with the earlier ones, so a huge list would take minutes before it is refused.
         if rules.iter().map(|rule| rule.len() + 1).sum::<usize>() > RULES_LEN_MAX {
             return Err(UsersError::TooMany);
         }
         let mut user = self.get(name).map_or_else(|| User::new(name, all_channels), |user| User::clone(user));
-        rules::change(&mut user, rules, all_channels)?;
+        rules::apply_rules(&mut user, rules, all_channels)?;
         self.put(user)
     }
 
@@ -172,7 +172,7 @@ impl Users {
     }
 
     /// The names of users that are not the same in both sets, or exist only in one.
-    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
+    pub fn differing_names<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
         let differs = move |user: &&Arc<User>| other.get(&user.name).is_none_or(|known| known != *user);
         let is_gone = move |user: &&Arc<User>| self.get(&user.name).is_none();
         self.iter().filter(differs).chain(other.iter().filter(is_gone)).map(|user| &user.name)
@@ -193,16 +193,16 @@ impl Users {
     /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty if the user has no password,
     /// or has rules that `requirepass` cannot express.
     #[must_use]
-    pub fn password_text(&self) -> String {
+    pub fn requirepass_value(&self) -> String {
         match self.default.passwords.as_slice() {
-            [only] if self.has_plain_default() => format!("#{only}"),
+            [only] if self.default_fits_requirepass() => format!("#{only}"),
             _ => String::new(),
         }
     }
 
     /// Whether `text` is the only password of the default user.
     #[must_use]
-    pub fn has_password(&self, text: &str) -> bool {
+    pub fn is_default_user_password(&self, text: &str) -> bool {
         self.default.passwords == [PasswordHash::of(text.as_bytes())]
     }
 
@@ -211,15 +211,15 @@ impl Users {
     ///
     /// # Errors
     /// As [`put`](Self::put).
-    pub fn set_password(&mut self, text: &str) -> Result<(), UsersError> {
-        self.set_passwords([text])
+    pub fn set_default_password(&mut self, text: &str) -> Result<(), UsersError> {
+        self.set_default_passwords([text])
     }
 
-    /// As [`set_password`](Self::set_password), with several passwords. Empty ones are left out.
+    /// As [`set_default_password`](Self::set_default_password), with several passwords. Empty ones are left out.
     ///
     /// # Errors
     /// As [`put`](Self::put).
-    pub fn set_passwords<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) -> Result<(), UsersError> {
+    pub fn set_default_passwords<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) -> Result<(), UsersError> {
         let mut user = User::clone(&self.default);
         user.passwords.clear();
         for text in texts.into_iter().filter(|text| !text.is_empty()) {
@@ -234,7 +234,7 @@ impl Users {
     }
 
     /// Whether `requirepass` describes the default user completely.
-    fn has_plain_default(&self) -> bool {
+    fn default_fits_requirepass(&self) -> bool {
         let user = &self.default;
         let has_plain_login = if user.accepts_any { user.passwords.is_empty() } else { user.passwords.len() == 1 };
         let open = User { accepts_any: true, passwords: Vec::new(), ..User::clone(user) };
@@ -243,8 +243,8 @@ impl Users {
 
     /// All users that `requirepass` does not describe, one a line: the name, then the rules.
     #[must_use]
-    pub fn lines(&self) -> String {
-        let described = self.iter().filter(|user| &*user.name != DEFAULT_USER || !self.has_plain_default());
+    pub fn to_config_lines(&self) -> String {
+        let described = self.iter().filter(|user| &*user.name != DEFAULT_USER || !self.default_fits_requirepass());
         described.map(|user| format!("{} {}", user.name, rules::describe(user))).collect::<Vec<_>>().join("\n")
     }
 
@@ -252,8 +252,8 @@ impl Users {
     ///
     /// # Errors
     /// A line is wrong, or a name occurs twice.
-    pub fn set_lines(&mut self, lines: &str, all_channels: bool) -> Result<(), UsersError> {
-        let mut users = Self::only(self.default.clone());
+    pub fn replace_from_config_lines(&mut self, lines: &str, all_channels: bool) -> Result<(), UsersError> {
+        let mut users = Self::with_only_default(self.default.clone());
         let mut names = BTreeSet::new();
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (name, rules) = line.split_once(|char: char| char.is_ascii_whitespace()).unwrap_or((line, ""));
@@ -261,7 +261,7 @@ impl Users {
             if !names.insert(name) {
                 return Err(UsersError::Duplicate);
             }
-            users.put(rules::read(name, rules, all_channels)?)?;
+            users.put(rules::parse_user(name, rules, all_channels)?)?;
         }
         self.replace(users);
         Ok(())
@@ -274,7 +274,7 @@ mod tests {
 
     fn set(users: &mut Users, name: &str, rules: &str) -> Result<(), UsersError> {
         let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
-        users.set(name.as_bytes(), &rules, false)
+        users.apply_rules(name.as_bytes(), &rules, false)
     }
 
     fn names(users: &Users) -> Vec<&str> {
@@ -324,35 +324,35 @@ mod tests {
         for (name, rules) in [("changed", "on"), ("new", ""), ("same", "off")] {
             set(&mut after, name, rules).unwrap();
         }
-        let differences: Vec<&str> = after.differences(&before).map(|name| &**name).collect();
+        let differences: Vec<&str> = after.differing_names(&before).map(|name| &**name).collect();
         assert_eq!(differences, ["changed", "new", "gone"]);
     }
 
     #[test]
     fn lines_and_password_describe_all_users() {
         let mut users = Users::default();
-        assert_eq!((users.lines(), users.password_text()), (String::new(), String::new()));
-        users.set_password("secret").unwrap();
+        assert_eq!((users.to_config_lines(), users.requirepass_value()), (String::new(), String::new()));
+        users.set_default_password("secret").unwrap();
         set(&mut users, "a", "on >x ~a:* +@read").unwrap();
         for rules in ["", "-debug", "+@all >second", "resetpass", "nopass", "off"] {
             set(&mut users, DEFAULT_USER, rules).unwrap();
             let mut read = Users::default();
-            read.set_password(&users.password_text()).unwrap();
-            read.set_lines(&users.lines(), true).unwrap();
-            assert_eq!(read.differences(&users).count(), 0, "{rules}: {}", users.lines());
+            read.set_default_password(&users.requirepass_value()).unwrap();
+            read.replace_from_config_lines(&users.to_config_lines(), true).unwrap();
+            assert_eq!(read.differing_names(&users).count(), 0, "{rules}: {}", users.to_config_lines());
         }
     }
 
     #[test]
     fn lines_replace_all_users_but_the_default_one() {
         let mut users = Users::default();
-        users.set_password("secret").unwrap();
+        users.set_default_password("secret").unwrap();
         set(&mut users, "a", "on").unwrap();
-        assert_eq!(users.set_lines("b on\n\nb off", false), Err(UsersError::Duplicate));
+        assert_eq!(users.replace_from_config_lines("b on\n\nb off", false), Err(UsersError::Duplicate));
         assert_eq!(names(&users), ["a", "default"]);
-        users.set_lines("b on", false).unwrap();
+        users.replace_from_config_lines("b on", false).unwrap();
         assert_eq!(names(&users), ["b", "default"]);
-        assert!(!users.are_unrestricted(), "the default user has kept its password");
+        assert!(!users.allow_everything_without_login(), "the default user has kept its password");
     }
 
     #[test]

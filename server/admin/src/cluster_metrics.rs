@@ -11,9 +11,9 @@ use rondache_node::peers::{
     status::{ClusterStatus, MemberState},
 };
 
-use crate::exposition::Out;
+use crate::exposition::MetricsWriter;
 
-pub(crate) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
+pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
     const STATES: [MemberState; 6] = [
         MemberState::Joining,
         MemberState::Active,
@@ -29,14 +29,14 @@ pub(crate) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     out.gauge(
         "cluster_quorum",
         "Whether the node sees more than half of the members.",
-        u8::from(status.has_majority && !status.is_searching()),
+        u8::from(status.has_majority && !status.is_searching_for_cluster()),
     )?;
     out.gauge("cluster_warm", "Whether the node has received its share of the slots.", u8::from(status.is_warm))?;
     out.gauge("cluster_epoch", "The highest epoch of any slot.", status.epoch)?;
     out.gauge("cluster_slots_served", "Slots that a live node owns.", status.slots_served())?;
     out.gauge("cluster_slots_short_of_replicas", "Slots that lack a replica.", status.slots_short_of_replicas())?;
-    share(out, status)?;
-    rebalancing(out, status)?;
+    write_slot_and_member_gauges(out, status)?;
+    write_rebalancing_gauges(out, status)?;
     let takeovers = status.takeovers;
     let kinds = [("firm", takeovers.firm), ("provisional", takeovers.provisional), ("cold", takeovers.cold)];
     out.counters("cluster_takeovers", "Slots of dead nodes that this node took over.", "kind", kinds)?;
@@ -47,7 +47,7 @@ pub(crate) fn write(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
 }
 
 /// Counters of this node's work for the cluster.
-pub(crate) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
+pub(crate) fn write_counts(out: &mut MetricsWriter, cluster: &Cluster) -> fmt::Result {
     let (gossip, copies) = (&cluster.gossip_stats, &cluster.replication_stats);
     let datagrams = [
         ("sent", &gossip.datagrams_sent),
@@ -55,10 +55,15 @@ pub(crate) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
         ("refused", &gossip.datagrams_refused),
         ("senseless", &gossip.datagrams_senseless),
     ];
-    out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams.map(loaded))?;
+    out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams.map(load_labeled_counter))?;
     out.counter("gossip_sent_bytes", "Bytes of datagrams sent.", gossip.bytes_sent.load(Relaxed))?;
     let zones = [("same_zone", &gossip.bytes_in_zone), ("other_zone", &gossip.bytes_to_other_zones)];
-    out.counters("bus_sent_bytes", "Bytes sent to other nodes by TCP, before encryption.", "to", zones.map(loaded))?;
+    out.counters(
+        "bus_sent_bytes",
+        "Bytes sent to other nodes by TCP, before encryption.",
+        "to",
+        zones.map(load_labeled_counter),
+    )?;
     out.counter("gossip_refuted_deaths", "False news of this node's death.", gossip.refuted_deaths.load(Relaxed))?;
     let dropped = gossip.control_dropped.load(Relaxed);
     out.counter("cluster_messages_dropped", "Messages dropped because the cluster layer was behind.", dropped)?;
@@ -68,7 +73,12 @@ pub(crate) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
         ("lost", &copies.copies_lost),
         ("diverged", &copies.diverged),
     ];
-    out.counters("replication_copies", "Copies of slots, by what became of them.", "what", fates.map(loaded))?;
+    out.counters(
+        "replication_copies",
+        "Copies of slots, by what became of them.",
+        "what",
+        fates.map(load_labeled_counter),
+    )?;
     out.counter("replication_copied_bytes", "Bytes of slots that were copied.", copies.copied_bytes.load(Relaxed))?;
     let outdated = copies.outdated_keys.load(Relaxed);
     out.counter(
@@ -77,14 +87,19 @@ pub(crate) fn write_counts(out: &mut Out, cluster: &Cluster) -> fmt::Result {
         outdated,
     )?;
     let effects = [("applied", &copies.applied), ("refused", &copies.refused)];
-    out.counters("replication_effects", "Effects of other owners that came here.", "what", effects.map(loaded))
+    out.counters(
+        "replication_effects",
+        "Effects of other owners that came here.",
+        "what",
+        effects.map(load_labeled_counter),
+    )
 }
 
-fn loaded<'a>((name, count): (&'a str, &AtomicU64)) -> (&'a str, u64) {
+fn load_labeled_counter<'a>((name, count): (&'a str, &AtomicU64)) -> (&'a str, u64) {
     (name, count.load(Relaxed))
 }
 
-fn share(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
+fn write_slot_and_member_gauges(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
     let Some(me) = status.me() else { return Ok(()) };
     out.gauge("cluster_slots_owned", "Slots that the node owns.", me.slots_owned)?;
     out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
@@ -103,7 +118,7 @@ fn share(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
     out.gauges("clock_skew_seconds", "How far a member's clock is ahead of this node's.", "member", skew)
 }
 
-fn rebalancing(out: &mut Out, status: &ClusterStatus) -> fmt::Result {
+fn write_rebalancing_gauges(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
     let moving = &status.rebalancing;
     out.gauge("rebalance_slots_left", "Slots that are not yet where the placement wants them.", moving.slots_left)?;
     out.gauge("rebalance_slots_moving", "Slots that are being copied.", moving.slots_moving)?;

@@ -4,11 +4,11 @@ use std::fmt::{self, Display, Write as _};
 
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The text so far. Each metric gets the prefix `rondache_`.
+/// Builds the text of `/metrics`. Each metric gets the prefix `rondache_`.
 #[derive(Default)]
-pub(crate) struct Out(pub(crate) String);
+pub(crate) struct MetricsWriter(pub(crate) String);
 
-impl Out {
+impl MetricsWriter {
     /// A value that only grows. `_total` is appended to the name.
     pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl Display) -> fmt::Result {
         self.family(&format!("{name}_total"), help, "counter", [([], value)])
@@ -51,7 +51,7 @@ impl Out {
         label: &'a str,
         values: impl IntoIterator<Item = (&'a str, f64, Vec<(f64, u64)>)>,
     ) -> fmt::Result {
-        self.describe(name, help, "histogram")?;
+        self.write_help_and_type(name, help, "histogram")?;
         for (of, sum, buckets) in values {
             let mut count = 0;
             for (bound, in_bucket) in buckets {
@@ -73,11 +73,11 @@ impl Out {
         kind: &str,
         samples: impl IntoIterator<Item = ([(&'a str, &'a str); LABELS], impl Display)>,
     ) -> fmt::Result {
-        self.describe(name, help, kind)?;
+        self.write_help_and_type(name, help, kind)?;
         samples.into_iter().try_for_each(|(labels, value)| self.sample(name, &labels, value))
     }
 
-    fn describe(&mut self, name: &str, help: &str, kind: &str) -> fmt::Result {
+    fn write_help_and_type(&mut self, name: &str, help: &str, kind: &str) -> fmt::Result {
         writeln!(self.0, "# HELP rondache_{name} {help}\n# TYPE rondache_{name} {kind}")
     }
 
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn value_of_a_label_cannot_end_its_line() {
-        let mut out = Out::default();
+        let mut out = MetricsWriter::default();
         out.counters("loads", "Loads.", "prefix", [("a\"} 1\n\\", 2)]).unwrap();
         assert_eq!(out.0.lines().skip(2).collect::<Vec<_>>(), [r#"rondache_loads_total{prefix="a\"} 1\n\\"} 2"#]);
     }

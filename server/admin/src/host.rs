@@ -19,10 +19,10 @@ use rondache_store::util::glob;
 const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".svc", ".cluster.local", ".internal"];
 
 /// Accepts requests that cannot come from a foreign web page.
-pub(crate) async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+pub(crate) async fn check_host_header(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     // Browsers always send the header, so a client without it is not a browser.
     let is_known =
-        request.headers().get(header::HOST).is_none_or(|host| is_known(host.as_bytes(), &node.settings.load()));
+        request.headers().get(header::HOST).is_none_or(|host| is_allowed_host(host.as_bytes(), &node.settings.load()));
     if is_known {
         next.run(request).await
     } else {
@@ -32,7 +32,7 @@ pub(crate) async fn check(State(node): State<Arc<Node>>, request: Request, next:
 }
 
 /// Whether the value of a `Host` header names this node and cannot be the name of a foreign web page.
-fn is_known(host: &[u8], settings: &Settings) -> bool {
+fn is_allowed_host(host: &[u8], settings: &Settings) -> bool {
     let Ok(host) = std::str::from_utf8(host) else { return false };
     let name = without_port(host).trim_end_matches('.').to_ascii_lowercase();
     // Public names contain a dot. A name without one, such as `localhost`, belongs to this machine or its own network.
@@ -62,7 +62,7 @@ mod tests {
         let settings = Settings::default();
         for host in ["localhost:8379", "a.localhost", "127.0.0.1:8379", "[::1]:8379", "[::1]", "10.1.2.3", "cache-1:80"]
         {
-            assert!(is_known(host.as_bytes(), &settings), "{host}");
+            assert!(is_allowed_host(host.as_bytes(), &settings), "{host}");
         }
     }
 
@@ -70,7 +70,7 @@ mod tests {
     fn any_name_is_accepted_with_tls() {
         let mut settings = Settings::default();
         settings.tls.is_for_admin = true;
-        assert!(is_known(b"cache.example.com", &settings));
+        assert!(is_allowed_host(b"cache.example.com", &settings));
     }
 
     #[test]
@@ -78,11 +78,11 @@ mod tests {
         let mut settings = Settings::default();
         let hosts = ["cache.example.com", "Cache.Example.Com.:8379", "127.0.0.1.evil.com", "evil.com:"];
         for host in hosts {
-            assert!(!is_known(host.as_bytes(), &settings), "{host}");
+            assert!(!is_allowed_host(host.as_bytes(), &settings), "{host}");
         }
         settings.cluster.advertise = "cache.example.com".to_owned();
-        assert!(is_known(hosts[0].as_bytes(), &settings) && is_known(hosts[1].as_bytes(), &settings));
+        assert!(is_allowed_host(hosts[0].as_bytes(), &settings) && is_allowed_host(hosts[1].as_bytes(), &settings));
         settings.admin_hosts = vec!["*.evil.com".to_owned()];
-        assert!(is_known(hosts[2].as_bytes(), &settings) && !is_known(hosts[3].as_bytes(), &settings));
+        assert!(is_allowed_host(hosts[2].as_bytes(), &settings) && !is_allowed_host(hosts[3].as_bytes(), &settings));
     }
 }

@@ -27,7 +27,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use rondache_node::{Node, peers::bus::handshakes::Handshakes};
+use rondache_node::{Node, peers::bus::handshakes::HandshakeLimiter};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -46,18 +46,18 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest duration of a connection, so that a client that does not read its response cannot occupy a place for
 /// ever.
 const CONNECTION_LIFETIME_MAX: Duration = Duration::from_secs(120);
-/// How long to pause if the process has no free file descriptor.
-const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
+/// How long to pause after `accept` fails, for example because the process has no free file descriptor.
+const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// The response to clients of other machines in protected mode.
-const FORBIDDEN: &[u8] =
+const PROTECTED_MODE_RESPONSE: &[u8] =
     b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 92\r\n\r\n\
 protected mode: only from this machine, until there is a password or --protected-mode is no\n";
 
 /// Serves requests until the node shuts down.
 pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Arc<History>) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let places = Handshakes::at_most(CONNECTIONS_MAX);
+    let places = HandshakeLimiter::with_limit(CONNECTIONS_MAX);
     let router = router(node.clone(), history);
     loop {
         let accepted = tokio::select! {
@@ -67,13 +67,14 @@ pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Ar
         };
         match accepted {
             Ok((stream, peer)) => {
-                let is_welcome = peer.ip().to_canonical().is_loopback() || !node.settings.load().is_protected();
+                let is_welcome =
+                    peer.ip().to_canonical().is_loopback() || !node.settings.load().is_protected_mode_active();
                 let router = is_welcome.then(|| router.clone());
                 let node = node.clone();
                 let gives_way = places.begin(peer.ip(), |_| false);
                 tokio::spawn(async move {
                     tokio::select! {
-                        _ = timeout(CONNECTION_LIFETIME_MAX, serve_one(&node, stream, peer, router)) => {}
+                        _ = timeout(CONNECTION_LIFETIME_MAX, serve_connection(&node, stream, peer, router)) => {}
                         _ = gives_way => {}
                     }
                 });
@@ -82,20 +83,20 @@ pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Ar
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept an admin connection");
-                tokio::time::sleep(PAUSE_WHEN_EXHAUSTED).await;
+                tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
             }
         }
     }
 }
 
-async fn serve_one(node: &Node, stream: TcpStream, peer: SocketAddr, router: Option<Router>) {
+async fn serve_connection(node: &Node, stream: TcpStream, peer: SocketAddr, router: Option<Router>) {
     if !node.settings.load().tls.is_for_admin {
         return serve_http(stream, peer, router).await;
     }
     let Some(config) = node.tls.config() else { return };
     match timeout(HEADER_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await {
         Ok(Ok(stream)) => serve_http(stream, peer, router).await,
-        Ok(Err(error)) => node.incidents.failed_handshake(peer, &error),
+        Ok(Err(error)) => node.incidents.log_failed_tls_handshake(peer, &error),
         Err(_) => {}
     }
 }
@@ -103,7 +104,7 @@ async fn serve_one(node: &Node, stream: TcpStream, peer: SocketAddr, router: Opt
 async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: SocketAddr, router: Option<Router>) {
     let Some(router) = router else {
         // Best effort: the connection is refused anyway.
-        let _ = stream.write_all(FORBIDDEN).await;
+        let _ = stream.write_all(PROTECTED_MODE_RESPONSE).await;
         return;
     };
     let served = http1::Builder::new()
@@ -119,34 +120,34 @@ async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Socke
 
 fn router(node: Arc<Node>, history: Arc<History>) -> Router {
     let guarded = console::router(node.clone(), history)
-        .route("/cluster", get(cluster).with_state(node.clone()))
-        .route_layer(middleware::from_fn_with_state(node.clone(), host::check));
-    // Otherwise one connection's pipelined requests would all run before `/livez`.
+        .route("/cluster", get(serve_cluster_status).with_state(node.clone()))
+        .route_layer(middleware::from_fn_with_state(node.clone(), host::check_host_header));
+    // Yield before each request, so that one connection's pipelined requests cannot delay `/livez` on another.
     let take_turns = async |request: Request| {
         tokio::task::yield_now().await;
         request
     };
     Router::new()
-        .route("/metrics", get(scrape))
-        .route("/livez", get(live))
-        .route("/readyz", get(ready))
-        .route("/healthz", get(healthy))
+        .route("/metrics", get(serve_metrics))
+        .route("/livez", get(serve_livez))
+        .route("/readyz", get(serve_readyz))
+        .route("/healthz", get(serve_healthz))
         .with_state(node)
         .merge(guarded)
         .fallback(|| async { (StatusCode::NOT_FOUND, "try /, /metrics, /livez, /readyz, /healthz or /cluster\n") })
         .layer(middleware::map_request(take_turns))
 }
 
-async fn scrape(State(node): State<Arc<Node>>) -> Response {
-    match metrics::text(&node) {
+async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
+    match metrics::render(&node) {
         Ok(text) => ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }
 
 /// "Live" means that every worker makes progress. If one does not, restarting the node helps.
-async fn live(State(node): State<Arc<Node>>) -> (StatusCode, String) {
-    match node.progress.stalled() {
+async fn serve_livez(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+    match node.progress.stall_duration() {
         None => (StatusCode::OK, "alive\n".to_owned()),
         Some(since) => {
             let text = format!("stalled: a worker has made no progress for {} s\n", since.as_secs());
@@ -156,10 +157,10 @@ async fn live(State(node): State<Arc<Node>>) -> (StatusCode, String) {
 }
 
 /// "Ready" means that the node should get requests. This does not change while slots move.
-async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
+async fn serve_readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     if node.is_ready() {
         (StatusCode::OK, "ready\n")
-    } else if node.progress.stalled().is_some() {
+    } else if node.progress.stall_duration().is_some() {
         (StatusCode::SERVICE_UNAVAILABLE, "stalled: a worker makes no progress\n")
     } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
         node.cluster.control.readyz_refusals.fetch_add(1, Relaxed);
@@ -174,22 +175,22 @@ async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
 }
 
 /// "Healthy" describes the whole cluster, and means that it is safe to stop a node now.
-async fn healthy(State(node): State<Arc<Node>>) -> (StatusCode, String) {
-    match node.cluster_status().trouble() {
+async fn serve_healthz(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+    match node.cluster_status().unhealthy_reason() {
         None => (StatusCode::OK, "healthy\n".to_owned()),
         Some(trouble) => (StatusCode::SERVICE_UNAVAILABLE, trouble + "\n"),
     }
 }
 
-async fn cluster(State(node): State<Arc<Node>>) -> impl IntoResponse {
-    Json(node.cluster_status_with(node.count_keys().owned))
+async fn serve_cluster_status(State(node): State<Arc<Node>>) -> impl IntoResponse {
+    Json(node.cluster_status_with_own_stats(node.count_keys().owned))
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn refusal_has_the_announced_length() {
-        let text = String::from_utf8(super::FORBIDDEN.to_vec()).unwrap();
+        let text = String::from_utf8(super::PROTECTED_MODE_RESPONSE.to_vec()).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.ends_with(&format!("content-length: {}", body.len())), "{}", body.len());
     }

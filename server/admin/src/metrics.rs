@@ -13,30 +13,30 @@ use rondache_request::table;
 use rondache_store::shield::{rules::Rule, tally::Report};
 use rondache_system::{clock, os};
 
-use crate::{cluster_metrics, exposition::Out};
+use crate::{cluster_metrics, exposition::MetricsWriter};
 
 /// Upper bounds of the buckets for execution times, in µs: powers of four, from 1 µs to about a second.
-const BOUNDS_US: [u64; 11] = [1, 4, 16, 64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576];
+const LATENCY_BUCKETS_US: [u64; 11] = [1, 4, 16, 64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576];
 const US_PER_S: f64 = 1e6;
 const NS_PER_S: f64 = 1e9;
 
-/// All metrics at this moment. They cause no additional counting, because they are the node's own counters.
-pub(crate) fn text(node: &Node) -> Result<String, fmt::Error> {
-    let mut out = Out::default();
-    process(&mut out, node)?;
-    commands(&mut out, node)?;
-    traffic(&mut out, node)?;
-    memory(&mut out, node)?;
-    shield(&mut out, node)?;
-    let keys = keyspace(&mut out, node)?;
-    let status = node.cluster_status_with(keys);
-    predictions(&mut out, node, &status)?;
+/// Renders all metrics in the text format of Prometheus, from counters that the node keeps anyway.
+pub(crate) fn render(node: &Node) -> Result<String, fmt::Error> {
+    let mut out = MetricsWriter::default();
+    write_process_metrics(&mut out, node)?;
+    write_command_metrics(&mut out, node)?;
+    write_traffic_metrics(&mut out, node)?;
+    write_memory_metrics(&mut out, node)?;
+    write_shield_metrics(&mut out, node)?;
+    let keys = write_keyspace_metrics(&mut out, node)?;
+    let status = node.cluster_status_with_own_stats(keys);
+    write_prediction_metrics(&mut out, node, &status)?;
     cluster_metrics::write(&mut out, &status)?;
     cluster_metrics::write_counts(&mut out, &node.cluster)?;
     Ok(out.0)
 }
 
-fn process(out: &mut Out, node: &Node) -> fmt::Result {
+fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let settings = node.settings.load();
     let name = settings.node_name();
     let labels = [("version", env!("CARGO_PKG_VERSION")), ("node_name", &name), ("node_zone", &settings.cluster.zone)];
@@ -63,14 +63,14 @@ fn process(out: &mut Out, node: &Node) -> fmt::Result {
     })
 }
 
-fn commands(out: &mut Out, node: &Node) -> fmt::Result {
+fn write_command_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let names: Vec<(usize, String)> = table::counter_names().collect();
     let workers = node.stats.workers();
     let sum = |slot: usize, of: fn(&rondache_node::report::stats::CommandCounters) -> u64| -> u64 {
         workers.iter().filter_map(|worker| worker.commands.get(slot)).map(of).sum()
     };
-    type Of = fn(&rondache_node::report::stats::CommandCounters) -> u64;
-    let families: [(&str, &str, Of); 3] = [
+    type CounterGetter = fn(&rondache_node::report::stats::CommandCounters) -> u64;
+    let families: [(&str, &str, CounterGetter); 3] = [
         ("commands", "Commands that ran.", |counters| counters.calls.get()),
         ("commands_failed", "Commands that ran and failed.", |counters| counters.failed.get()),
         ("commands_rejected", "Commands that were refused before they ran.", |counters| counters.rejected.get()),
@@ -85,16 +85,16 @@ fn commands(out: &mut Out, node: &Node) -> fmt::Result {
     }
     out.counters("errors", "Error replies.", "code", errors.iter().map(|(code, count)| (code.as_str(), *count)))?;
     let times = names.iter().filter_map(|(slot, command)| {
-        let times = node.stats.times_of(*slot)?;
+        let times = node.stats.latency_of_command(*slot)?;
         let sum_s = sum(*slot, |counters| counters.ns.get()) as f64 / NS_PER_S;
-        let counts = times.counts_up_to_us(&BOUNDS_US);
-        let bounds = BOUNDS_US.iter().map(|us| *us as f64 / US_PER_S).chain([f64::INFINITY]);
+        let counts = times.counts_between_bounds_us(&LATENCY_BUCKETS_US);
+        let bounds = LATENCY_BUCKETS_US.iter().map(|us| *us as f64 / US_PER_S).chain([f64::INFINITY]);
         Some((command.as_str(), sum_s, bounds.zip(counts).collect()))
     });
     out.histograms("command_duration_seconds", "How long commands ran.", "command", times)
 }
 
-fn traffic(out: &mut Out, node: &Node) -> fmt::Result {
+fn write_traffic_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let sum = |of: fn(&WorkerStats) -> u64| node.stats.sum(of);
     out.counter("received_bytes", "Bytes received from clients.", sum(|worker| worker.bytes_in.get()))?;
     out.counter("sent_bytes", "Bytes sent to clients.", sum(|worker| worker.bytes_out.get()))?;
@@ -105,7 +105,7 @@ fn traffic(out: &mut Out, node: &Node) -> fmt::Result {
     out.gauge("clients_blocked", "Clients that wait for keys.", node.blocked_clients())
 }
 
-fn memory(out: &mut Out, node: &Node) -> fmt::Result {
+fn write_memory_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let settings = node.settings.load();
     out.gauge("memory_used_bytes", "The memory that the node has allocated.", node.memory.used_bytes())?;
     out.gauge("memory_peak_bytes", "The highest memory_used_bytes so far.", node.memory.peak_bytes())?;
@@ -114,7 +114,7 @@ fn memory(out: &mut Out, node: &Node) -> fmt::Result {
     out.counter(
         "pubsub_lost_messages",
         "Published messages that another node did not get.",
-        node.hub.broadcasts.lost(),
+        node.hub.broadcasts.lost_message_count(),
     )?;
     let (savings, compaction) = (node.store.savings(), &node.memory.compaction);
     out.gauge("compressed_values", "Values that are compressed, those of replicas included.", savings.values)?;
@@ -127,9 +127,9 @@ fn memory(out: &mut Out, node: &Node) -> fmt::Result {
     out.gauge("memory_max_bytes", "maxmemory; 0: no limit.", settings.maxmemory_bytes)
 }
 
-fn shield(out: &mut Out, node: &Node) -> fmt::Result {
-    type Of = fn(&Report) -> u64;
-    let counters: [(&str, &str, Of); 6] = [
+fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
+    type CounterGetter = fn(&Report) -> u64;
+    let counters: [(&str, &str, CounterGetter); 6] = [
         ("shield_hits", "Reads that found a value, estimated from a sample.", |report| report.hits),
         ("shield_loads", "Loads that the shield let through.", |report| report.loads),
         ("shield_loads_saved", "Reads that got a value while one client loaded it.", |report| report.saved),
@@ -137,8 +137,8 @@ fn shield(out: &mut Out, node: &Node) -> fmt::Result {
         ("shield_leases_without_value", "Loads that brought no value.", |report| report.fruitless),
         ("shield_values_in_doubt", "Values that may have been outdated.", |report| report.in_doubt),
     ];
-    type Level = fn(&Report) -> f64;
-    let gauges: [(&str, &str, Level); 5] = [
+    type GaugeGetter = fn(&Report) -> f64;
+    let gauges: [(&str, &str, GaugeGetter); 5] = [
         ("shield_clients_waiting", "Clients that wait for a value.", |report| report.waiting as f64),
         ("shield_loading", "Loads that are under way.", |report| report.loading as f64),
         ("shield_lease_seconds", "LEASE at present.", |report| report.lease_ms as f64 / 1e3),
@@ -162,15 +162,16 @@ fn shield(out: &mut Out, node: &Node) -> fmt::Result {
 
 /// Writes the predictions for the whole cluster. Key families are left out, because only logged-in users may see their
 /// names.
-fn predictions(out: &mut Out, node: &Node, status: &ClusterStatus) -> fmt::Result {
-    let pulses = status.pulses(RecentTraffic { observed: node.observe(), ..RecentTraffic::default() });
-    let advice = Advice::predict(node.shape(), &Vec::from_iter(pulses.iter().map(|pulse| pulse.observed)));
+fn write_prediction_metrics(out: &mut MetricsWriter, node: &Node, status: &ClusterStatus) -> fmt::Result {
+    let pulses = status
+        .recent_traffic_of_members(RecentTraffic { observed: node.collect_advice_stats(), ..RecentTraffic::default() });
+    let advice = Advice::predict(node.cluster_shape(), &Vec::from_iter(pulses.iter().map(|pulse| pulse.observed)));
     let each = |of: fn(&Scenario) -> f64| advice.scenarios.iter().map(move |it| (it.name.name(), of(it)));
     out.gauges("predicted_hit_ratio", "The cluster's hit ratio at another size.", "size", each(|it| it.hit_ratio))?;
     out.gauges("predicted_loads_per_second", "The cluster's misses at another size.", "size", each(|it| it.loads_per_s))
 }
 
-fn keyspace(out: &mut Out, node: &Node) -> Result<u64, fmt::Error> {
+fn write_keyspace_metrics(out: &mut MetricsWriter, node: &Node) -> Result<u64, fmt::Error> {
     let sum = |of: fn(&WorkerStats) -> u64| node.stats.sum(of);
     out.counter("keyspace_hits", "Lookups that found their key.", sum(|worker| worker.hits.get()))?;
     out.counter("keyspace_misses", "Lookups that did not find their key.", sum(|worker| worker.misses.get()))?;
@@ -195,13 +196,13 @@ mod tests {
     #[test]
     fn the_nodes_counters_are_exposed() {
         let node = Node::new(Settings::default());
-        let stats = node.stats.register();
+        let stats = node.stats.register_worker();
         let get = rondache_protocol::command::lookup(b"get").unwrap();
         stats.count_call(get);
         stats.add_time(get, 3000, 1, true);
         stats.count_failure(get, &CommandError::Syntax);
         stats.hits.add(2);
-        let text = text(&node).unwrap();
+        let text = render(&node).unwrap();
         for line in [
             "rondache_commands_total{command=\"get\"} 1",
             "rondache_errors_total{code=\"ERR\"} 1",

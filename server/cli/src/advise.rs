@@ -5,12 +5,12 @@ use std::{
     io::{self, Write as _},
 };
 
-use rondache_node::advice::{Advice, Family, Size, count, percent, size};
+use rondache_node::advice::{Advice, KeyFamilyStats, ScenarioSize, format_bytes, format_count, format_percent};
 
 use crate::{
     Target,
     client::{Client, ClientError},
-    render::{bar, columns, duration},
+    render::{bar, format_duration, format_table},
 };
 
 /// The largest number of key families in the text output. The JSON output has more.
@@ -21,23 +21,29 @@ const FAMILIES_MAX: usize = 12;
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
-    let advice: Advice = Client::find(target)?.0.json("ADVISE")?;
-    let text = if is_json { serde_json::to_string(&advice).map(|json| json + "\n").ok() } else { text(&advice).ok() };
+    let advice: Advice = Client::connect_or_find_demo(target)?.0.query_json("ADVISE")?;
+    let text =
+        if is_json { serde_json::to_string(&advice).map(|json| json + "\n").ok() } else { render_advice(&advice).ok() };
     // Ignore a closed output: there is nowhere to report the error.
     let _ = io::stdout().write_all(text.unwrap_or_default().as_bytes());
     Ok(())
 }
 
-fn text(advice: &Advice) -> Result<String, fmt::Error> {
+fn render_advice(advice: &Advice) -> Result<String, fmt::Error> {
     let nodes = if advice.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", advice.nodes) };
-    let limit = if advice.is_limited { format!(" of {}", size(advice.memory_bytes)) } else { ", no limit".to_owned() };
+    let limit =
+        if advice.is_limited { format!(" of {}", format_bytes(advice.memory_bytes)) } else { ", no limit".to_owned() };
     let mut out = format!(
         "{nodes}, {}{limit}; {} reads in {}",
-        size(advice.used_bytes),
-        count(advice.reads),
-        duration(advice.window_s)
+        format_bytes(advice.used_bytes),
+        format_count(advice.reads),
+        format_duration(advice.window_s)
     );
-    writeln!(out, "{}\n", advice.hit_ratio.map(|ratio| format!(", {} hits", percent(ratio))).unwrap_or_default())?;
+    writeln!(
+        out,
+        "{}\n",
+        advice.hit_ratio.map(|ratio| format!(", {} hits", format_percent(ratio))).unwrap_or_default()
+    )?;
     if !advice.silent_members.is_empty() {
         writeln!(out, "Left out, because they have not answered: {}\n", advice.silent_members.join(", "))?;
     }
@@ -45,26 +51,26 @@ fn text(advice: &Advice) -> Result<String, fmt::Error> {
         Some(lacking) => writeln!(out, "{lacking}\n")?,
         None => {
             let rows = advice.scenarios.iter().map(|it| {
-                let mark = if it.name == Size::Now { "*" } else { "" };
+                let mark = if it.name == ScenarioSize::Now { "*" } else { "" };
                 [
                     mark.to_owned(),
                     it.label.clone(),
-                    percent(it.hit_ratio),
+                    format_percent(it.hit_ratio),
                     bar(it.hit_ratio),
-                    count(it.loads_per_s.round() as u64),
+                    format_count(it.loads_per_s.round() as u64),
                 ]
             });
-            out += &columns(["", "SIZE", "HITS", "", "LOADS/S"], rows);
+            out += &format_table(["", "SIZE", "HITS", "", "LOADS/S"], rows);
         }
     }
-    let causes = advice.causes.named().into_iter().filter(|(_, share)| *share >= 0.005);
+    let causes = advice.causes.labeled_shares().into_iter().filter(|(_, share)| *share >= 0.005);
     let causes = Vec::from_iter(causes.map(|(name, share)| format!("{:.0} % {name}", share * 100.0)));
     if advice.lacking.is_none() && !causes.is_empty() {
         writeln!(out, "Why keys miss: {}\n", causes.join(", "))?;
     }
     if !advice.families.is_empty() {
         let heads = ["FAMILY (ESTIMATES)", "KEYS", "BYTES", "HITS", "MISSES", "NO TTL", "NEVER READ", "STAMPEDES"];
-        out += &columns(heads, advice.families.iter().take(FAMILIES_MAX).map(row));
+        out += &format_table(heads, advice.families.iter().take(FAMILIES_MAX).map(family_row));
     }
     if advice.hidden_families > 0 {
         writeln!(out, "Families that this user may not read: {}\n", advice.hidden_families)?;
@@ -81,17 +87,17 @@ fn text(advice: &Advice) -> Result<String, fmt::Error> {
     Ok(out)
 }
 
-fn row(family: &Family) -> [String; 8] {
+fn family_row(family: &KeyFamilyStats) -> [String; 8] {
     let share =
         |keys: u64| (keys * 100).checked_div(family.keys).map_or_else(String::new, |share| format!("{share} %"));
     [
         family.name.clone(),
-        count(family.keys),
-        size(family.bytes),
-        count(family.hits),
-        count(family.misses),
+        format_count(family.keys),
+        format_bytes(family.bytes),
+        format_count(family.hits),
+        format_count(family.misses),
         share(family.keys_without_ttl),
         share(family.keys_never_read),
-        count(family.stampedes),
+        format_count(family.stampedes),
     ]
 }

@@ -34,11 +34,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const SOCKET_TIMEOUT: Duration = Duration::from_millis(50);
 /// The number of bytes per read from the socket.
 const READ_LEN: usize = 64 * 1024;
-/// The longest line outside of replies.
+/// The longest raw line that is read without the RESP decoder, such as the reply to PSYNC.
 const LINE_LEN_MAX: usize = 1024;
 
-const PASSWORD_REMEDY: &str =
-    " Give a node's password by --password-file or --password, and another server's in its URL";
+const NOAUTH_HINT: &str = " Give a node's password by --password-file or --password, and another server's in its URL";
 
 /// Whether an error reply is transient, so that the same request may succeed later.
 pub(crate) fn is_transient(error: &[u8]) -> bool {
@@ -54,7 +53,7 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn of(words: &[&[u8]]) -> Self {
+    pub(crate) fn single(words: &[&[u8]]) -> Self {
         let mut requests = Self::default();
         requests.push(words);
         requests
@@ -82,7 +81,7 @@ pub enum ClientError {
         source: io::Error,
     },
     /// The node returned an error.
-    #[error("{node} answers: {refusal}{}", if refusal.starts_with("NOAUTH") { PASSWORD_REMEDY } else { "" })]
+    #[error("{node} answers: {refusal}{}", if refusal.starts_with("NOAUTH") { NOAUTH_HINT } else { "" })]
     Refused {
         /// The node.
         node: String,
@@ -100,7 +99,7 @@ pub enum ClientError {
     /// The node is still looking for its cluster.
     #[error("this node is not in a cluster yet; its log says what it has found at its seeds")]
     NoCluster,
-    /// A tool has waited in vain. The text is the state that has lasted.
+    /// A tool's `--timeout` has passed. The text says what the tool was still waiting for.
     #[error("--timeout has passed: {0}")]
     TimedOut(String),
 }
@@ -113,7 +112,7 @@ impl ClientError {
     }
 
     /// Whether the node has neither replied nor closed the connection.
-    pub(crate) fn is_silence(&self) -> bool {
+    pub(crate) fn is_io_timeout(&self) -> bool {
         matches!(self, Self::Unreachable { source, .. } if source.kind() == io::ErrorKind::TimedOut)
     }
 
@@ -164,8 +163,8 @@ impl Client {
         };
         if let Some(password) = &target.password {
             match &target.user {
-                Some(user) => client.ask(&["AUTH", user, password])?,
-                None => client.ask(&["AUTH", password])?,
+                Some(user) => client.query(&["AUTH", user, password])?,
+                None => client.query(&["AUTH", password])?,
             };
         }
         Ok(client)
@@ -176,7 +175,7 @@ impl Client {
     ///
     /// # Errors
     /// The error for the given target.
-    pub fn find(target: &Target) -> Result<(Self, Target), ClientError> {
+    pub fn connect_or_find_demo(target: &Target) -> Result<(Self, Target), ClientError> {
         let connect = |target: Target| Self::connect(&target).map(|client| (client, target));
         connect(target.clone()).or_else(|error| match target.is_default && error.is_unreachable() {
             true => (DEMO_PORT..DEMO_PORT + 3).find_map(|port| connect(Target::of_demo(port)).ok()).ok_or(error),
@@ -188,8 +187,8 @@ impl Client {
     ///
     /// # Errors
     /// The connection broke, or the reply is an error.
-    pub fn ask(&mut self, words: &[&str]) -> Result<Value, ClientError> {
-        self.send(&Requests::of(&Vec::from_iter(words.iter().map(|word| word.as_bytes()))))?;
+    pub fn query(&mut self, words: &[&str]) -> Result<Value, ClientError> {
+        self.send(&Requests::single(&Vec::from_iter(words.iter().map(|word| word.as_bytes()))))?;
         match self.receive()? {
             Value::Error(refusal) => Err(ClientError::Refused {
                 node: self.node.clone(),
@@ -204,7 +203,7 @@ impl Client {
         Self { patience, ..self }
     }
 
-    pub(crate) fn unreachable(&self, source: io::Error) -> ClientError {
+    pub(crate) fn unreachable_error(&self, source: io::Error) -> ClientError {
         ClientError::Unreachable { node: self.node.clone(), source }
     }
 
@@ -230,12 +229,12 @@ impl Client {
         let mut rest = &requests.bytes[..];
         while !rest.is_empty() {
             let written = self.retry_until_timeout(self.patience, |stream| stream.write(rest));
-            rest = &rest[written.map_err(|error| self.unreachable(error))?..];
+            rest = &rest[written.map_err(|error| self.unreachable_error(error))?..];
         }
-        self.retry_until_timeout(self.patience, |stream| stream.flush()).map_err(|error| self.unreachable(error))
+        self.retry_until_timeout(self.patience, |stream| stream.flush()).map_err(|error| self.unreachable_error(error))
     }
 
-    fn fill(&mut self, patience: Duration) -> io::Result<()> {
+    fn fill_read_buffer(&mut self, patience: Duration) -> io::Result<()> {
         let mut buf = [0; READ_LEN];
         match self.retry_until_timeout(patience, |stream| stream.read(&mut buf))? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -245,16 +244,16 @@ impl Client {
     }
 
     /// Reads what has arrived, or arrives within a moment.
-    pub(crate) fn wait_briefly(&mut self) -> Result<(), ClientError> {
-        match self.fill(Duration::ZERO) {
-            Err(error) if error.kind() != io::ErrorKind::TimedOut => Err(self.unreachable(error)),
+    pub(crate) fn read_available(&mut self) -> Result<(), ClientError> {
+        match self.fill_read_buffer(Duration::ZERO) {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => Err(self.unreachable_error(error)),
             _ => Ok(()),
         }
     }
 
     /// The next value with its length in bytes, if it has arrived whole.
     pub(crate) fn take_value(&mut self) -> Result<Option<(Value, u64)>, ClientError> {
-        let decoded = self.decoder.decode(&self.unread).map_err(|error: DecodeError| self.not_a_node(error))?;
+        let decoded = self.decoder.decode(&self.unread).map_err(|error: DecodeError| self.not_a_node_error(error))?;
         self.unread.advance(decoded.consumed);
         self.value_len += decoded.consumed as u64;
         Ok(decoded.value.map(|value| (value, std::mem::take(&mut self.value_len))))
@@ -266,20 +265,20 @@ impl Client {
             if let Some((value, _)) = self.take_value()? {
                 return Ok(value);
             }
-            self.fill(self.patience).map_err(|error| self.unreachable(error))?;
+            self.fill_read_buffer(self.patience).map_err(|error| self.unreachable_error(error))?;
         }
     }
 
     /// Waits for a line, and returns it without its end.
-    pub(crate) fn line(&mut self) -> Result<String, ClientError> {
+    pub(crate) fn read_line(&mut self) -> Result<String, ClientError> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.unread) {
                 return Ok(String::from_utf8_lossy(self.unread.split_to(end + 1).trim_ascii_end()).into_owned());
             }
             if self.unread.len() > LINE_LEN_MAX {
-                return Err(self.not_a_node("a line without an end"));
+                return Err(self.not_a_node_error("a line without an end"));
             }
-            self.fill(self.patience).map_err(|error| self.unreachable(error))?;
+            self.fill_read_buffer(self.patience).map_err(|error| self.unreachable_error(error))?;
         }
     }
 
@@ -291,19 +290,19 @@ impl Client {
     /// The cluster's status as the node knows it.
     ///
     /// # Errors
-    /// As [`Client::ask`], or the reply has an unknown format.
+    /// As [`Client::execute_call`], or the reply has an unknown format.
     pub fn status(&mut self) -> Result<ClusterStatus, ClientError> {
-        self.json("STATUS")
+        self.query_json("STATUS")
     }
 
     /// The reply to a subcommand of RONDACHE that returns JSON.
-    pub(crate) fn json<T: serde::de::DeserializeOwned>(&mut self, subcommand: &str) -> Result<T, ClientError> {
-        let reply = self.ask(&["RONDACHE", subcommand])?;
-        let Some(json) = reply.as_bytes() else { return Err(self.not_a_node("an answer of another kind")) };
-        serde_json::from_slice(json).map_err(|error| self.not_a_node(error))
+    pub(crate) fn query_json<T: serde::de::DeserializeOwned>(&mut self, subcommand: &str) -> Result<T, ClientError> {
+        let reply = self.query(&["RONDACHE", subcommand])?;
+        let Some(json) = reply.as_bytes() else { return Err(self.not_a_node_error("an answer of another kind")) };
+        serde_json::from_slice(json).map_err(|error| self.not_a_node_error(error))
     }
 
-    fn not_a_node(&self, problem: impl std::fmt::Display) -> ClientError {
+    fn not_a_node_error(&self, problem: impl std::fmt::Display) -> ClientError {
         ClientError::NotANode { node: self.node.clone(), problem: problem.to_string() }
     }
 }

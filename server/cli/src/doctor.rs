@@ -13,7 +13,7 @@ use std::{
 
 use rondache_node::peers::{
     obstacles,
-    problems::{Problem, of_cluster, problem},
+    problems::{Problem, diagnose_cluster, problem},
     status::{ClusterStatus, MemberState, MemberStatus},
 };
 
@@ -22,7 +22,7 @@ use crate::{
     client::{Client, ClientError},
 };
 
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the check has failed.
 #[derive(Debug, thiserror::Error)]
@@ -40,10 +40,10 @@ pub enum DoctorError {
 /// # Errors
 /// The node cannot be asked, or there are problems.
 pub fn run(target: &Target) -> Result<(), DoctorError> {
-    let (mut client, target) = Client::find(target)?;
+    let (mut client, target) = Client::connect_or_find_demo(target)?;
     let (status, target) = (client.status()?, &target);
     let mut found: Vec<(String, Problem)> =
-        of_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
+        diagnose_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
     let mut hints = BTreeSet::from_iter(status.hints.iter().cloned());
     let members: Vec<&MemberStatus> = status.known_members().map(|(_, member)| member).collect();
     for (at, member) in members.iter().enumerate() {
@@ -51,7 +51,7 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
             let _ = write!(io::stderr(), "checking {} of {}\r", at + 1, members.len());
         }
         found.extend(
-            of_member(target, &status, member, &mut hints)
+            check_member(target, &status, member, &mut hints)
                 .into_iter()
                 .map(|problem| (status.unique_name(member), problem)),
         );
@@ -67,8 +67,8 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
         let _ = writeln!(text, "\n{}: {what}\n  → {remedy}", names.join(", "));
     }
     hints.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "\nnote: {what}\n  → {remedy}"));
-    if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching()) {
-        let _ = writeln!(text, "\n{}", obstacles::answer(obstacles));
+    if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching_for_cluster()) {
+        let _ = writeln!(text, "\n{}", obstacles::can_add_node_text(obstacles));
         obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
         text.push('\n');
     }
@@ -76,7 +76,7 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     if problems.is_empty() { Ok(()) } else { Err(DoctorError::Problems(problems.len())) }
 }
 
-fn of_member(
+fn check_member(
     target: &Target,
     first: &ClusterStatus,
     member: &MemberStatus,
@@ -124,7 +124,7 @@ fn of_member(
 }
 
 fn check_port((purpose, addr): (&str, SocketAddr)) -> Option<Problem> {
-    let error = TcpStream::connect_timeout(&addr, CONNECT_PATIENCE).err()?;
+    let error = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).err()?;
     let what = format!("its port for {purpose}, {addr}, cannot be reached from here: {error}");
     Some(problem(what, "if it is used from here, open it, or correct the node's --advertise"))
 }

@@ -18,7 +18,7 @@ use clap_complete::Shell;
 use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings, sizes};
 use rondache_request::REDIS_VERSION;
 
-use self::{orders::Order, status::StatusOptions};
+use self::{orders::AdminCommand, status::StatusOptions};
 
 /// The default port of the first node of a demo.
 pub const DEMO_PORT: u16 = 7001;
@@ -31,7 +31,7 @@ const DEMO_PORT_MAX: u16 = u16::MAX - 10_000 - DEMO_NODES_MAX;
 
 /// Options of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Demo {
+pub struct DemoOptions {
     /// The number of nodes at the start.
     pub nodes: u16,
     /// The first node's main port. The other nodes have the next ports.
@@ -46,7 +46,7 @@ pub enum Invocation {
     /// Report why a node could not start with these settings.
     Check(Box<Settings>),
     /// Run a whole cluster in this process.
-    Demo(Demo),
+    Demo(DemoOptions),
     /// Show the status of a cluster.
     Status(StatusOptions),
     /// Check a cluster, and print its problems.
@@ -54,7 +54,7 @@ pub enum Invocation {
     /// Show predictions for other cluster sizes. `true`: as JSON.
     Advise(Target, bool),
     /// Tell a node to leave, or change its weight.
-    Order(Order),
+    Order(AdminCommand),
     /// Copy keys into a cluster, or out of it.
     Transfer(Box<transfer::Transfer>),
     /// Print a new secret for a cluster.
@@ -100,71 +100,84 @@ pub fn parse(
     let args: Vec<OsString> = args.into_iter().collect();
     let environment: Vec<_> = environment.into_iter().collect();
     let first = args.get(1).and_then(|first| first.to_str()).unwrap_or_default();
-    let is_tool = grammar().get_subcommands().any(|it| it.get_name() == first && !["serve", "check"].contains(&first));
-    if let Some(redis) = redis::CommandLine::of(&args, env::file_in(&environment).as_deref()).filter(|_| !is_tool) {
+    let is_tool =
+        clap_command().get_subcommands().any(|it| it.get_name() == first && !["serve", "check"].contains(&first));
+    if let Some(redis) = redis::CommandLine::parse_if_redis_style(&args, env::config_file_path(&environment).as_deref())
+        .filter(|_| !is_tool)
+    {
         match redis.flags.first().map(String::as_str) {
             Some("-v" | "--version") => {
                 let version = format!("Redis server v={REDIS_VERSION} rondache={}\n", env!("CARGO_PKG_VERSION"));
                 return Ok(Invocation::Print(version.into()));
             }
-            Some("-h" | "--help") => return Ok(Invocation::Print(grammar().render_help().to_string().into())),
+            Some("-h" | "--help") => return Ok(Invocation::Print(clap_command().render_help().to_string().into())),
             _ => {}
         }
-        let invocation = if first == serve_cli::CHECK { Invocation::Check } else { Invocation::Serve };
+        let invocation = if first == serve_cli::CHECK_SUBCOMMAND { Invocation::Check } else { Invocation::Serve };
         return Ok(invocation(Box::new(Settings::from_sources(args, environment)?)));
     }
-    let matches = grammar().try_get_matches_from(&args)?;
+    let matches = clap_command().try_get_matches_from(&args)?;
     Ok(match matches.subcommand() {
-        Some(("demo", matches)) => Invocation::Demo(Demo {
+        Some(("demo", matches)) => Invocation::Demo(DemoOptions {
             nodes: matches.get_one("nodes").copied().unwrap_or(DEMO_NODES),
             port: matches.get_one("port").copied().unwrap_or(DEMO_PORT),
         }),
         Some(("status", matches)) => Invocation::Status(StatusOptions {
-            target: target(matches)?,
+            target: parse_target(matches)?,
             watches: matches.get_flag("watch"),
-            wait: matches.get_flag("wait").then(|| timeout(matches)),
+            wait: matches.get_flag("wait").then(|| parse_timeout(matches)),
             is_json: matches.get_flag("json"),
         }),
-        Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
-        Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
-        Some(("leave", matches)) => Invocation::Order(Order::Leave(target(matches)?, timeout(matches))),
-        Some(("stop", matches)) => Invocation::Order(Order::Stop(target(matches)?, timeout(matches))),
+        Some(("doctor", matches)) => Invocation::Doctor(parse_target(matches)?),
+        Some(("advise", matches)) => Invocation::Advise(parse_target(matches)?, matches.get_flag("json")),
+        Some(("leave", matches)) => {
+            Invocation::Order(AdminCommand::Leave(parse_target(matches)?, parse_timeout(matches)))
+        }
+        Some(("stop", matches)) => {
+            Invocation::Order(AdminCommand::Stop(parse_target(matches)?, parse_timeout(matches)))
+        }
         Some((name @ ("import" | "export"), matches)) => {
-            let transfer = transfer::grammar::parse(name == "export", target(matches)?, matches);
+            let transfer = transfer::grammar::parse(name == "export", parse_target(matches)?, matches);
             Invocation::Transfer(Box::new(
-                transfer.map_err(|problem| grammar().error(ErrorKind::InvalidValue, problem))?,
+                transfer.map_err(|problem| clap_command().error(ErrorKind::InvalidValue, problem))?,
             ))
         }
         Some(("forget", matches)) => {
             let members = matches.get_many::<String>("member").into_iter().flatten().cloned().collect();
-            Invocation::Order(Order::Forget { target: target(matches)?, members, is_forced: matches.get_flag("force") })
+            Invocation::Order(AdminCommand::Forget {
+                target: parse_target(matches)?,
+                members,
+                is_forced: matches.get_flag("force"),
+            })
         }
         Some(("weight", matches)) => {
             let weight: Option<&String> = matches.get_one("weight");
-            Invocation::Order(Order::Weight(target(matches)?, weight.cloned()))
+            Invocation::Order(AdminCommand::Weight(parse_target(matches)?, weight.cloned()))
         }
         Some(("secret", _)) => Invocation::Secret,
         Some(("completions", matches)) => {
             let (shell, mut script) = (matches.get_one("shell").copied().unwrap_or(Shell::Bash), Vec::new());
-            clap_complete::generate(shell, &mut grammar(), "rondache", &mut script);
+            clap_complete::generate(shell, &mut clap_command(), "rondache", &mut script);
             Invocation::Print(script)
         }
         Some(("manual", _)) => {
             let mut page = Vec::new();
             // Writing to a Vec cannot fail.
-            let _ = clap_mangen::Man::new(grammar()).render(&mut page);
+            let _ = clap_mangen::Man::new(clap_command()).render(&mut page);
             Invocation::Print(page)
         }
-        Some((serve_cli::CHECK, _)) => Invocation::Check(Box::new(Settings::from_sources(args, environment)?)),
+        Some((serve_cli::CHECK_SUBCOMMAND, _)) => {
+            Invocation::Check(Box::new(Settings::from_sources(args, environment)?))
+        }
         _ => Invocation::Serve(Box::new(Settings::from_sources(args, environment)?)),
     })
 }
 
-fn timeout(matches: &ArgMatches) -> Duration {
+fn parse_timeout(matches: &ArgMatches) -> Duration {
     Duration::from_millis(matches.get_one("timeout").copied().unwrap_or_default())
 }
 
-fn target(matches: &ArgMatches) -> Result<Target, ConfigError> {
+fn parse_target(matches: &ArgMatches) -> Result<Target, ConfigError> {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = |name| text(name).map(PathBuf::from);
     let tls = path("cacert").map(|authorities| TargetTls {
@@ -193,7 +206,7 @@ impl Target {
     }
 }
 
-fn grammar() -> Command {
+fn clap_command() -> Command {
     let nodes_max = i64::from(DEMO_NODES_MAX);
     let demo = Command::new("demo")
         .about("Run a whole cluster in this process, for a first look")
@@ -311,14 +324,14 @@ mod tests {
 
     #[test]
     fn command_line_definition_is_valid() {
-        grammar().debug_assert();
+        clap_command().debug_assert();
     }
 
     #[test]
     fn short_help_fits_on_one_screen_and_long_help_has_no_markdown() {
-        let short = grammar().term_width(80).render_help().to_string();
+        let short = clap_command().term_width(80).render_help().to_string();
         assert!(short.lines().count() <= 24, "{short}");
-        let long = grammar().term_width(0).render_long_help().to_string();
+        let long = clap_command().term_width(0).render_long_help().to_string();
         assert!(long.contains("--ttl-jitter-min-size") && !long.contains('`') && !long.contains("]("), "{long}");
     }
 
@@ -334,9 +347,11 @@ mod tests {
     fn tools_read_node_and_password() {
         let Ok(Invocation::Status(options)) = parsed(&["status", "--node", "h:1", "--watch"]) else { panic!() };
         assert_eq!((options.target.node.as_str(), options.watches), ("h:1", true));
-        let Ok(Invocation::Order(Order::Leave(target, _))) = parsed(&["leave", "--node", "h:1"]) else { panic!() };
+        let Ok(Invocation::Order(AdminCommand::Leave(target, _))) = parsed(&["leave", "--node", "h:1"]) else {
+            panic!()
+        };
         assert_eq!(target.node, "h:1");
-        let Ok(Invocation::Order(Order::Weight(_, weight))) = parsed(&["weight", "2.5"]) else { panic!() };
+        let Ok(Invocation::Order(AdminCommand::Weight(_, weight))) = parsed(&["weight", "2.5"]) else { panic!() };
         assert_eq!(weight.as_deref(), Some("2.5"));
         let Ok(Invocation::Demo(demo)) = parsed(&["demo", "--nodes", "5"]) else { panic!() };
         assert_eq!((demo.nodes, demo.port), (5, 7001));

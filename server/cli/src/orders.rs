@@ -15,11 +15,11 @@ use crate::{
 };
 
 /// Time between two status requests to a node that leaves.
-const INTERVAL: Duration = Duration::from_millis(500);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A command for a running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum AdminCommand {
     /// Hand all slots over, then exit. The tool waits for this long at most.
     Leave(Target, Duration),
     /// Stop all members. The tool waits for this long at most.
@@ -41,28 +41,28 @@ pub enum Order {
 ///
 /// # Errors
 /// The node cannot be reached, refuses, or does not end in time.
-pub fn run(order: &Order) -> Result<(), ClientError> {
+pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
     match order {
-        Order::Leave(target, timeout) => leave(target, *timeout),
-        Order::Stop(target, timeout) => stop(target, *timeout),
-        Order::Forget { target, members, is_forced } => {
+        AdminCommand::Leave(target, timeout) => leave(target, *timeout),
+        AdminCommand::Stop(target, timeout) => stop(target, *timeout),
+        AdminCommand::Forget { target, members, is_forced } => {
             let words: Vec<&str> = ["RONDACHE", "FORGET"]
                 .into_iter()
                 .chain(is_forced.then_some("FORCE"))
                 .chain(members.iter().map(String::as_str))
                 .collect();
-            Client::connect(target)?.ask(&words)?;
-            say(&format!("forgotten: {}; slots that only these held begin empty", members.join(", ")));
+            Client::connect(target)?.query(&words)?;
+            print_line(&format!("forgotten: {}; slots that only these held begin empty", members.join(", ")));
             Ok(())
         }
-        Order::Weight(target, None) => {
-            let reply = Client::connect(target)?.ask(&["RONDACHE", "WEIGHT"])?;
-            say(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()));
+        AdminCommand::Weight(target, None) => {
+            let reply = Client::connect(target)?.query(&["RONDACHE", "WEIGHT"])?;
+            print_line(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()));
             Ok(())
         }
-        Order::Weight(target, Some(weight)) => {
-            Client::connect(target)?.ask(&["RONDACHE", "WEIGHT", weight])?;
-            say(&format!("{} has the weight {weight} now; 'rondache status' shows what moves", target.node));
+        AdminCommand::Weight(target, Some(weight)) => {
+            Client::connect(target)?.query(&["RONDACHE", "WEIGHT", weight])?;
+            print_line(&format!("{} has the weight {weight} now; 'rondache status' shows what moves", target.node));
             Ok(())
         }
     }
@@ -71,7 +71,7 @@ pub fn run(order: &Order) -> Result<(), ClientError> {
 /// Tells the node to leave, and waits until it has exited.
 fn leave(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
-    client.ask(&["RONDACHE", "LEAVE"])?;
+    client.query(&["RONDACHE", "LEAVE"])?;
     let (began, mut told) = (Instant::now(), None);
     loop {
         if began.elapsed() >= timeout {
@@ -79,18 +79,18 @@ fn leave(target: &Target, timeout: Duration) -> Result<(), ClientError> {
         }
         let left = match client.status() {
             Ok(status) => status.me().map_or(0, |me| me.slots_owned + me.slots_copied),
-            Err(error) if error.is_silence() => continue,
+            Err(error) if error.is_io_timeout() => continue,
             // The node has exited, as intended.
             Err(error) if error.is_unreachable() => break,
             Err(error) => return Err(error),
         };
         if told != Some(left) {
-            say(&format!("{} hands its slots over: {left} left", target.node));
+            print_line(&format!("{} hands its slots over: {left} left", target.node));
             told = Some(left);
         }
-        thread::sleep(INTERVAL);
+        thread::sleep(STATUS_POLL_INTERVAL);
     }
-    say(&format!("{} has left", target.node));
+    print_line(&format!("{} has left", target.node));
     Ok(())
 }
 
@@ -99,11 +99,12 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
     let mut running = client.status()?.members;
     running.retain(|member| !member.state.is_gone());
-    let is_running = |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, INTERVAL).is_ok();
+    let is_running =
+        |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, STATUS_POLL_INTERVAL).is_ok();
     let (count, are_visible) = (running.len(), running.iter().all(is_running));
     // A node that is alone may end before it replies.
     client
-        .ask(&["RONDACHE", "STOP"])
+        .query(&["RONDACHE", "STOP"])
         .map(drop)
         .or_else(|error| if error.is_unreachable() { Ok(()) } else { Err(error) })?;
     let (began, mut told) = (Instant::now(), None::<Instant>);
@@ -112,14 +113,14 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
         if began.elapsed() >= timeout {
             return Err(ClientError::TimedOut(format!("still stopping: {names}")));
         }
-        if told.is_none_or(|at| at.elapsed() >= 10 * INTERVAL) {
+        if told.is_none_or(|at| at.elapsed() >= 10 * STATUS_POLL_INTERVAL) {
             told = Some(Instant::now());
-            say(&format!("stopping: {names}"));
+            print_line(&format!("stopping: {names}"));
         }
-        thread::sleep(INTERVAL);
+        thread::sleep(STATUS_POLL_INTERVAL);
         running.retain(is_running);
     }
-    say(&match are_visible {
+    print_line(&match are_visible {
         true => format!("{count} nodes have stopped; the log of each says whether it has saved its keys"),
         false => format!(
             "{count} nodes were told to stop; some may still be saving, because their admin ports cannot be reached"
@@ -128,7 +129,7 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     Ok(())
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     // Ignore a closed output: the command has taken effect anyway.
     let _ = writeln!(io::stdout(), "{line}");
 }

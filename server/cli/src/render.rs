@@ -15,14 +15,14 @@ const BAR_LEN: usize = 20;
 /// The whole report.
 #[must_use]
 pub fn status(status: &ClusterStatus) -> String {
-    if status.is_searching() {
+    if status.is_searching_for_cluster() {
         return format!("{}\n", ClientError::NoCluster);
     }
     let mut text = headline(status);
-    text.push_str(&members(status));
+    text.push_str(&member_tables(status));
     let dead = status.members.iter().filter(|member| member.state == MemberState::Dead);
     let waiting: u32 = dead.clone().map(|member| member.slots_owned).sum();
-    text.extend(progress(&status.rebalancing).filter(|_| status.rebalancing.slots_left > waiting));
+    text.extend(rebalancing_progress(&status.rebalancing).filter(|_| status.rebalancing.slots_left > waiting));
     let reads = || status.members.iter().filter_map(|member| member.reads);
     let (hits, misses) =
         reads().fold((0.0, 0.0), |(hits, misses), of| (hits + of.hits as f64, misses + of.misses as f64));
@@ -92,18 +92,18 @@ fn headline(status: &ClusterStatus) -> String {
     format!("cluster {}{id}: {count}{quorum}, {} {replicas} of each slot\n\n", status.cluster_name, status.replicas)
 }
 
-/// Two tables, because one would not fit into 80 columns.
-fn members(status: &ClusterStatus) -> String {
+/// Formats the members as two tables, because one would not fit into 80 columns.
+fn member_tables(status: &ClusterStatus) -> String {
     let mark = |place| if place == status.myself { "*" } else { "" };
     let has_weights = status.known_members().any(|(_, member)| member.weight != WEIGHT_ONE);
     let identities = status.known_members().map(|(place, member)| identity_row(member, mark(place), has_weights));
-    let contents = status.known_members().map(|(place, member)| content_row(member, mark(place)));
-    columns(["", "MEMBER", "ADDRESS", "STATE", "ZONE", "WEIGHT", "SHARE", "VERSION"], identities)
-        + &columns(["", "MEMBER", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"], contents)
+    let contents = status.known_members().map(|(place, member)| usage_row(member, mark(place)));
+    format_table(["", "MEMBER", "ADDRESS", "STATE", "ZONE", "WEIGHT", "SHARE", "VERSION"], identities)
+        + &format_table(["", "MEMBER", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"], contents)
 }
 
 /// Formats a table with aligned columns, followed by an empty line.
-pub(crate) fn columns<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
+pub(crate) fn format_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
     let rows = Vec::from_iter([heads.map(str::to_owned)].into_iter().chain(rows));
     // Columns that are empty in every row are left out.
     let is_shown = |column: usize| column == 0 || rows[1..].iter().any(|row| !row[column].is_empty());
@@ -134,7 +134,7 @@ fn identity_row(member: &MemberStatus, mark: &str, shows_weight: bool) -> [Strin
     ]
 }
 
-fn content_row(member: &MemberStatus, mark: &str) -> [String; 7] {
+fn usage_row(member: &MemberStatus, mark: &str) -> [String; 7] {
     let planned = if member.slots_planned == member.slots_owned {
         member.slots_owned.to_string()
     } else {
@@ -163,13 +163,14 @@ pub(crate) fn bar(share: f64) -> String {
 
 /// A line about slots that are being moved. `None` if there are none.
 #[must_use]
-pub(crate) fn progress(moving: &Rebalancing) -> Option<String> {
+pub(crate) fn rebalancing_progress(moving: &Rebalancing) -> Option<String> {
     if moving.slots_left == 0 {
         return None;
     }
     let share = moving.share_done();
-    let left =
-        moving.seconds_left().map_or_else(|| "time left unknown".to_owned(), |s| format!("{} left", duration(s)));
+    let left = moving
+        .seconds_left()
+        .map_or_else(|| "time left unknown".to_owned(), |s| format!("{} left", format_duration(s)));
     Some(format!(
         "moving {}: {} {:.0} %, {left}\n  {} slots to go, {} right now, {}/s\n",
         human_size(moving.bytes_done + moving.bytes_left),
@@ -181,7 +182,7 @@ pub(crate) fn progress(moving: &Rebalancing) -> Option<String> {
     ))
 }
 
-pub(crate) fn duration(seconds: u64) -> String {
+pub(crate) fn format_duration(seconds: u64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
         120..=7199 => format!("{} min", seconds / 60),
@@ -191,7 +192,7 @@ pub(crate) fn duration(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rondache_node::peers::status::{Reads, three_nodes};
+    use rondache_node::peers::status::{HitsAndMisses, three_nodes};
 
     use super::*;
 
@@ -244,8 +245,8 @@ mod tests {
     #[test]
     fn hit_ratio_is_that_of_all_members() {
         let mut cluster = three_nodes();
-        cluster.members[0].reads = Some(Reads { hits: 700, misses: 0 });
-        cluster.members[2].reads = Some(Reads { hits: 225, misses: 75 });
+        cluster.members[0].reads = Some(HitsAndMisses { hits: 700, misses: 0 });
+        cluster.members[2].reads = Some(HitsAndMisses { hits: 225, misses: 75 });
         assert!(status(&cluster).contains("hit ratio: 92.5 % of 1000 reads"), "{}", status(&cluster));
     }
 
@@ -266,6 +267,6 @@ mod tests {
 
     #[test]
     fn times_are_rounded_to_their_unit() {
-        assert_eq!([119, 120, 7200].map(duration), ["119 s", "2 min", "2 h"]);
+        assert_eq!([119, 120, 7200].map(format_duration), ["119 s", "2 min", "2 h"]);
     }
 }

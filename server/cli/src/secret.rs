@@ -4,7 +4,7 @@
 ///
 /// # Errors
 /// The system provides no randomness.
-pub fn new() -> Result<String, getrandom::Error> {
+pub fn generate() -> Result<String, getrandom::Error> {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits)?;
     Ok(format!("{:032x}", u128::from_be_bytes(bits)))
@@ -18,7 +18,7 @@ mod tests {
 
     #[test]
     fn secrets_are_long_enough_and_unique() {
-        let (one, other) = (new().unwrap(), new().unwrap());
+        let (one, other) = (generate().unwrap(), generate().unwrap());
         assert!(one.len() >= SECRET_LEN_MIN && one != other);
     }
 }

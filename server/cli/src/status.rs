@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Time between two updates with `--watch`.
-const INTERVAL: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of `rondache status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,30 +36,30 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     if let Some(timeout) = options.wait {
         wait_until_healthy(&options.target, timeout)?;
     }
-    let (mut client, _) = Client::find(&options.target)?;
+    let (mut client, _) = Client::connect_or_find_demo(&options.target)?;
     loop {
         let status = client.status()?;
         let text = match options.is_json {
             true => serde_json::to_string(&status).unwrap_or_default() + "\n",
-            false if status.is_searching() && !options.watches => return Err(ClientError::NoCluster),
+            false if status.is_searching_for_cluster() && !options.watches => return Err(ClientError::NoCluster),
             false => render::status(&status),
         };
         let mut out = io::stdout().lock();
         let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         // A closed output is no error.
         if write!(out, "{begin}{text}").and_then(|()| out.flush()).is_err() || !options.watches {
-            return if status.is_searching() { Err(ClientError::NoCluster) } else { Ok(()) };
+            return if status.is_searching_for_cluster() { Err(ClientError::NoCluster) } else { Ok(()) };
         }
         drop(out);
-        thread::sleep(INTERVAL);
+        thread::sleep(REFRESH_INTERVAL);
     }
 }
 
 /// Also waits for a node that has just been started, and does not listen yet or is loading.
 fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientError> {
-    let trouble = || match Client::find(target).and_then(|(mut client, _)| client.status()) {
+    let trouble = || match Client::connect_or_find_demo(target).and_then(|(mut client, _)| client.status()) {
         Err(error) if error.is_transient() => Ok(Some(error.to_string())),
-        asked => asked.map(|status| status.trouble()),
+        asked => asked.map(|status| status.unhealthy_reason()),
     };
     let (began, mut told) = (Instant::now(), String::new());
     while let Some(trouble) = trouble()? {
@@ -70,7 +70,7 @@ fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientEr
             let _ = writeln!(io::stderr(), "waiting: {trouble}");
             told = trouble;
         }
-        thread::sleep(INTERVAL);
+        thread::sleep(REFRESH_INTERVAL);
     }
     Ok(())
 }

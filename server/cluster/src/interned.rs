@@ -8,7 +8,7 @@ use hashbrown::HashSet;
 #[derive(Debug, Default)]
 pub(crate) struct Interned<T> {
     by_slot: Box<[Arc<T>]>,
-    /// Bound: the values in `by_slot`.
+    /// Each distinct value, once. Bound: the values in `by_slot`.
     distinct: HashSet<Arc<T>>,
 }
 
@@ -33,7 +33,7 @@ impl<T: Default + Eq + Hash> Interned<T> {
         let shared = self.distinct.get(&value).cloned();
         let shared = shared.unwrap_or_else(|| self.distinct.get_or_insert(Arc::new(value)).clone());
         let before = std::mem::replace(&mut self.by_slot[usize::from(slot)], shared);
-        // The other reference is the set's.
+        // Only `before` and `distinct` still refer to the old value, so no slot uses it.
         if Arc::strong_count(&before) == 2 {
             self.distinct.remove(&before);
             self.distinct.shrink_to(4 * self.distinct.len());

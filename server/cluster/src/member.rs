@@ -109,7 +109,7 @@ impl MemberInfo {
     }
 
     /// Whether this node replaces `other`: it started later, with the same address, configured name or `dir`.
-    pub(crate) fn succeeds(&self, other: &Self) -> bool {
+    pub(crate) fn replaces(&self, other: &Self) -> bool {
         self.identity.generation > other.identity.generation
             && self.replacement_keys().any(|mine| other.replacement_keys().any(|its| its == mine))
     }
@@ -233,7 +233,7 @@ impl View {
     /// How many members count for a quorum: the live ones, and the dead ones that have neither left nor were replaced.
     /// Dead members that share an address, configured name or `dir` count as one.
     #[must_use]
-    pub fn counted(&self) -> usize {
+    pub fn quorum_population(&self) -> usize {
         let mut replacement_keys = HashSet::new();
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
         let mut counted = self.live().count();
@@ -249,7 +249,7 @@ impl View {
     /// the result.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
-        self.live().count() * 2 > self.counted()
+        self.live().count() * 2 > self.quorum_population()
     }
 }
 
@@ -270,20 +270,23 @@ mod tests {
     #[test]
     fn dead_members_count_until_they_are_replaced() {
         let alone = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead)]);
-        assert!(alone.counted() == 3 && !alone.has_quorum());
+        assert!(alone.quorum_population() == 3 && !alone.has_quorum());
         let again = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 2, Health::Suspect)]);
-        assert!(again.counted() == 3 && again.has_quorum());
+        assert!(again.quorum_population() == 3 && again.has_quorum());
         let faraway = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 4, Health::Alive)]);
-        assert!(faraway.counted() == 4 && !faraway.has_quorum(), "nobody knows that it replaces one of the dead");
+        assert!(
+            faraway.quorum_population() == 4 && !faraway.has_quorum(),
+            "nobody knows that it replaces one of the dead"
+        );
     }
 
     #[test]
     fn configured_name_replaces_a_dead_member_at_another_address() {
         let mut view = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Alive)]);
         view.members.values_mut().skip(1).for_each(|member| member.info.name = "cache-1".to_owned());
-        assert_eq!(view.counted(), 3, "equal default names mean nothing");
+        assert_eq!(view.quorum_population(), 3, "equal default names mean nothing");
         view.members.values_mut().for_each(|member| member.info.is_name_configured = true);
-        assert_eq!(view.counted(), 2);
+        assert_eq!(view.quorum_population(), 2);
     }
 
     #[test]
@@ -291,16 +294,16 @@ mod tests {
         let mut view =
             view(&[(1, 1, Health::Alive), (2, 2, Health::Dead), (3, 3, Health::Dead), (4, 4, Health::Alive)]);
         view.members.values_mut().skip(1).for_each(|member| member.info.dir_id = Some(7));
-        assert_eq!(view.counted(), 2);
+        assert_eq!(view.quorum_population(), 2);
     }
 
     #[test]
     fn members_that_died_at_the_same_address_count_once() {
         let mut members = vec![(1, 1, Health::Alive), (2, 2, Health::Alive)];
         members.extend((3..9).map(|id| (id, 3, Health::Dead)));
-        assert!(view(&members).counted() == 3 && view(&members).has_quorum());
+        assert!(view(&members).quorum_population() == 3 && view(&members).has_quorum());
         members.push((9, 3, Health::Alive));
-        assert_eq!(view(&members).counted(), 3);
+        assert_eq!(view(&members).quorum_population(), 3);
     }
 
     #[test]
@@ -308,6 +311,6 @@ mod tests {
         let mut view = view(&[(1, 1, Health::Alive), (2, 2, Health::Dead)]);
         assert!(!view.has_quorum());
         view.members.values_mut().for_each(|member| member.info.is_leaving = !member.may_serve());
-        assert!(view.counted() == 1 && view.has_quorum());
+        assert!(view.quorum_population() == 1 && view.has_quorum());
     }
 }

@@ -29,7 +29,7 @@ pub struct SlotBits(Vec<u64>);
 
 impl SlotBits {
     /// The slots for which `contains` returns true.
-    pub fn of(mut contains: impl FnMut(u16) -> bool) -> Self {
+    pub fn from_predicate(mut contains: impl FnMut(u16) -> bool) -> Self {
         let word = |at: u16| (0..64).fold(0, |word, bit| word | u64::from(contains(at * 64 + bit)) << bit);
         Self((0..SLOTS / 64).map(word).collect())
     }
@@ -47,14 +47,14 @@ impl SlotBits {
 
 /// One run of a node: its [`MemberInfo::dir_id`], and its generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Run {
+pub struct NodeRun {
     /// Identifies the node's `dir`.
     pub dir_id: u64,
     /// The node's generation in that run.
     pub generation: u64,
 }
 
-impl Run {
+impl NodeRun {
     /// The member's current run. `None`: the member keeps no files.
     pub fn of(info: &MemberInfo) -> Option<Self> {
         Some(Self { dir_id: info.dir_id?, generation: info.identity.generation })
@@ -63,7 +63,7 @@ impl Run {
 
 /// The metadata of a member's snapshot: its cluster, time, members and slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Header {
+pub struct SnapshotHeader {
     /// The cluster whose keys the file has.
     pub cluster: ClusterId,
     /// When the snapshot was saved (Unix time in ms).
@@ -71,16 +71,16 @@ pub struct Header {
     /// Whether all members had stopped serving. Otherwise clients may have changed its keys since.
     pub is_of_stop: bool,
     /// The members when the snapshot was saved, including this node.
-    pub members: Vec<Run>,
+    pub members: Vec<NodeRun>,
     /// Members that did not take part in the stop, and may have kept serving.
-    pub absent: Vec<Run>,
+    pub absent: Vec<NodeRun>,
     /// The slots whose keys are in the snapshot.
     pub held: SlotBits,
     /// The slots in `held` that the node owned.
     pub owned: SlotBits,
 }
 
-impl Header {
+impl SnapshotHeader {
     /// Whether the node of `offer` may have served clients after this snapshot. Clocks are compared only for a node
     /// that was not a member at the time.
     pub(crate) fn is_outdated_by(&self, offer: &Offer) -> bool {
@@ -90,7 +90,7 @@ impl Header {
                 && !offer.stayed.iter().any(|stayed| self.members.iter().any(|member| member.dir_id == stayed.dir_id))
         };
         let has_run_again =
-            |run: Run| self.absent.iter().filter(|it| it.dir_id == run.dir_id).max().is_some_and(|it| *it < run);
+            |run: NodeRun| self.absent.iter().filter(|it| it.dir_id == run.dir_id).max().is_some_and(|it| *it < run);
         offer.served.is_some_and(|run| match self.members.iter().find(|member| member.dir_id == run.dir_id) {
             Some(member) => run.generation > member.generation,
             None => offer.was_cut_off || has_gone_on(run) || has_run_again(run) || run.generation > self.saved_ms,
@@ -102,13 +102,13 @@ impl Header {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// The node's last run that served clients.
-    pub served: Option<Run>,
+    pub served: Option<NodeRun>,
     /// Whether the run in `served` ended without a quorum, while other members may have been serving.
     pub was_cut_off: bool,
     /// After a planned stop: the members that kept running, or stopped with this node. One of them may have the keys.
-    pub stayed: Vec<Run>,
+    pub stayed: Vec<NodeRun>,
     /// The node's snapshot.
-    pub snapshot: Option<Header>,
+    pub snapshot: Option<SnapshotHeader>,
 }
 
 /// The messages of a stop and of a restart.
@@ -131,34 +131,36 @@ pub enum RestartMessage {
 /// The snapshots that may be used, among the offers of all live members.
 pub struct RestoreSources<'a> {
     offers: &'a BTreeMap<Identity, Offer>,
-    usable: Vec<(Identity, &'a Header)>,
+    usable: Vec<(Identity, &'a SnapshotHeader)>,
 }
 
 impl<'a> RestoreSources<'a> {
     /// Selects the usable snapshots. The snapshot of a planned stop is outdated if any node has served since, because
     /// its clients may have deleted keys.
     pub fn of(offers: &'a BTreeMap<Identity, Offer>) -> Self {
-        let is_void = |header: &Header| offers.values().any(|offer| header.is_outdated_by(offer));
+        let is_void = |header: &SnapshotHeader| offers.values().any(|offer| header.is_outdated_by(offer));
         let headers = offers.iter().filter_map(|(node, offer)| Some((*node, offer.snapshot.as_ref()?)));
         Self { offers, usable: headers.filter(|(_, header)| !header.is_of_stop || !is_void(header)).collect() }
     }
 
     #[cfg(test)]
-    fn uses(&self, node: Identity) -> bool {
+    fn has_usable_snapshot_of(&self, node: Identity) -> bool {
         self.usable.iter().any(|(of, _)| *of == node)
     }
 
     /// The members that the cluster still waits for. A member is known by its `dir`, not by its address.
-    pub fn missing(&self, view: &View) -> BTreeSet<Run> {
+    pub fn missing_members(&self, view: &View) -> BTreeSet<NodeRun> {
         let has_served =
             |info: &MemberInfo| self.offers.get(&info.identity).is_some_and(|offer| offer.served.is_some());
         let is_of_former_member = |bus| view.live().any(|live| live.info.addrs.bus == bus && has_served(&live.info));
-        let mut missing = self.awaited();
+        let mut missing = self.expected_members();
         for (member, standing) in view.standings() {
             missing.retain(|run| match standing {
                 Standing::Alive => member.info.dir_id != Some(run.dir_id),
                 // The member was forgotten, or replaced by a node with a new `dir`.
-                Standing::Gone if !is_of_former_member(member.info.addrs.bus) => Run::of(&member.info) != Some(*run),
+                Standing::Gone if !is_of_former_member(member.info.addrs.bus) => {
+                    NodeRun::of(&member.info) != Some(*run)
+                }
                 _ => true,
             });
         }
@@ -166,7 +168,7 @@ impl<'a> RestoreSources<'a> {
     }
 
     /// The members that may have a snapshot, or know that a snapshot is outdated.
-    pub(crate) fn awaited(&self) -> BTreeSet<Run> {
+    pub(crate) fn expected_members(&self) -> BTreeSet<NodeRun> {
         let knows_stop = self.usable.iter().any(|(_, header)| header.is_of_stop);
         let saved = self.usable.iter().filter(|(_, header)| header.is_of_stop == knows_stop);
         let stayed = self.offers.values().filter(|_| !knows_stop).flat_map(|offer| &offer.stayed);
@@ -192,56 +194,65 @@ mod tests {
         Identity { generation: 1000 + number, id: NodeId(number as u128) }
     }
 
-    const fn run(dir_id: u64, generation: u64) -> Run {
-        Run { dir_id, generation }
+    const fn run(dir_id: u64, generation: u64) -> NodeRun {
+        NodeRun { dir_id, generation }
     }
 
     /// Node 0, 1 or 2 after a stop of these three. It owned the slot with its number, and replicated the next.
-    fn stopped(number: u64) -> (Identity, Offer) {
-        let header = Header {
+    fn offer_after_planned_stop(number: u64) -> (Identity, Offer) {
+        let header = SnapshotHeader {
             cluster: ClusterId(1),
             saved_ms: 500,
             is_of_stop: true,
             members: (0..3).map(|dir_id| run(dir_id, 10)).collect(),
             absent: Vec::new(),
-            held: SlotBits::of(|slot| [number, (number + 1) % 3].contains(&slot.into())),
-            owned: SlotBits::of(|slot| u64::from(slot) == number),
+            held: SlotBits::from_predicate(|slot| [number, (number + 1) % 3].contains(&slot.into())),
+            owned: SlotBits::from_predicate(|slot| u64::from(slot) == number),
         };
         (node(number), Offer { served: Some(run(number, 10)), snapshot: Some(header), ..Offer::default() })
     }
 
     #[test]
     fn slot_goes_to_its_owner_else_to_a_replica_else_to_the_oldest_node() {
-        let offers = BTreeMap::from([stopped(1), stopped(2)]);
+        let offers = BTreeMap::from([offer_after_planned_stop(1), offer_after_planned_stop(2)]);
         let claimants = [0, 1, 2, 3].map(|slot| RestoreSources::of(&offers).claimant(slot).unwrap());
         assert_eq!(claimants, [(node(2), true), (node(1), true), (node(2), true), (node(1), false)]);
-        assert!(RestoreSources::of(&offers).awaited().contains(&run(0, 10)));
+        assert!(RestoreSources::of(&offers).expected_members().contains(&run(0, 10)));
     }
 
     #[test]
     fn node_that_has_served_since_the_stop_voids_its_snapshots() {
         // Clocks are compared only for a node that was not a member (7), not for a member (0).
         for (served, is_used) in [(run(0, 10), true), (run(0, 11), false), (run(7, 499), true), (run(7, 501), false)] {
-            let offers = BTreeMap::from([(node(0), Offer { served: Some(served), ..Offer::default() }), stopped(1)]);
-            assert_eq!(RestoreSources::of(&offers).uses(node(1)), is_used, "{served:?}");
+            let offers = BTreeMap::from([
+                (node(0), Offer { served: Some(served), ..Offer::default() }),
+                offer_after_planned_stop(1),
+            ]);
+            assert_eq!(RestoreSources::of(&offers).has_usable_snapshot_of(node(1)), is_used, "{served:?}");
         }
     }
 
     #[test]
     fn node_that_was_cut_off_voids_a_stop_without_it() {
         let cut_off = |served| Offer { served: Some(served), was_cut_off: true, ..Offer::default() };
-        let uses = |served| RestoreSources::of(&BTreeMap::from([(node(0), cut_off(served)), stopped(1)])).uses(node(1));
+        let uses = |served| {
+            RestoreSources::of(&BTreeMap::from([(node(0), cut_off(served)), offer_after_planned_stop(1)]))
+                .has_usable_snapshot_of(node(1))
+        };
         assert!(!uses(run(7, 5)) && uses(run(0, 10)));
     }
 
     #[test]
     fn absent_member_is_awaited_and_voids_a_stop_if_it_went_on_without_its_members() {
-        let (me, mut offer) = stopped(1);
+        let (me, mut offer) = offer_after_planned_stop(1);
         offer.snapshot.as_mut().unwrap().absent.push(run(7, 5));
-        assert!(RestoreSources::of(&BTreeMap::from([(me, offer.clone())])).awaited().contains(&run(7, 5)));
+        assert!(RestoreSources::of(&BTreeMap::from([(me, offer.clone())])).expected_members().contains(&run(7, 5)));
         for (stayed, is_used) in [(vec![], true), (vec![run(7, 5), run(1, 10)], true), (vec![run(7, 5)], false)] {
             let absent = (node(7), Offer { served: Some(run(7, 5)), stayed, ..Offer::default() });
-            assert_eq!(RestoreSources::of(&BTreeMap::from([(me, offer.clone()), absent])).uses(me), is_used);
+            assert_eq!(
+                RestoreSources::of(&BTreeMap::from([(me, offer.clone()), absent])).has_usable_snapshot_of(me),
+                is_used
+            );
         }
     }
 
@@ -249,7 +260,11 @@ mod tests {
     fn node_that_left_waits_for_those_that_stayed_until_a_stop_is_known() {
         let left =
             (node(7), Offer { served: Some(run(7, 5)), stayed: vec![run(0, 10), run(8, 5)], ..Offer::default() });
-        assert!(RestoreSources::of(&BTreeMap::from([left.clone()])).awaited().contains(&run(8, 5)));
-        assert!(!RestoreSources::of(&BTreeMap::from([left, stopped(0)])).awaited().contains(&run(8, 5)));
+        assert!(RestoreSources::of(&BTreeMap::from([left.clone()])).expected_members().contains(&run(8, 5)));
+        assert!(
+            !RestoreSources::of(&BTreeMap::from([left, offer_after_planned_stop(0)]))
+                .expected_members()
+                .contains(&run(8, 5))
+        );
     }
 }

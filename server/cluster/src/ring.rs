@@ -78,8 +78,8 @@ impl Ring {
     }
 
     /// The nodes in the order in which a slot prefers them, each once. Lazy, so that taking the first few is cheap.
-    pub fn walk(&self, slot: u16) -> impl Iterator<Item = u16> {
-        let start = first_at(&self.points, position_of(slot));
+    pub fn preference_order(&self, slot: u16) -> impl Iterator<Item = u16> {
+        let start = first_point_at_or_after(&self.points, position_of(slot));
         let (before, behind) = self.points.split_at(start);
         let mut is_met = vec![false; self.node_count];
         behind.iter().chain(before).filter_map(move |point| {
@@ -91,7 +91,7 @@ impl Ring {
 
 /// The index of the first point at or after a position. The number of points if there is none before the end.
 #[must_use]
-pub fn first_at(points: &[Point], position: u64) -> usize {
+pub fn first_point_at_or_after(points: &[Point], position: u64) -> usize {
     points.partition_point(|point| point.position < position)
 }
 
@@ -121,7 +121,7 @@ mod tests {
     fn walk_returns_every_node_once() {
         let ring = Ring::new(&nodes(20));
         for slot in [0, 1, 8000, SLOTS - 1] {
-            let mut met: Vec<u16> = ring.walk(slot).collect();
+            let mut met: Vec<u16> = ring.preference_order(slot).collect();
             met.sort_unstable();
             assert_eq!(met, (0..20).collect::<Vec<_>>());
         }
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn walk_on_an_empty_ring_returns_no_node() {
-        assert_eq!(Ring::new(&[]).walk(5).next(), None);
-        assert_eq!(Ring::new(&[(NodeId(1), 0)]).walk(5).next(), None);
+        assert_eq!(Ring::new(&[]).preference_order(5).next(), None);
+        assert_eq!(Ring::new(&[(NodeId(1), 0)]).preference_order(5).next(), None);
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
         all.push((NodeId(1), 1));
         let ring = Ring::new(&all);
         assert!(ring.points().len() as u64 <= POINTS_MAX + 1);
-        assert!(ring.walk(0).any(|node| node == 100), "even the lightest node stands somewhere");
+        assert!(ring.preference_order(0).any(|node| node == 100), "even the lightest node stands somewhere");
     }
 
     #[test]
@@ -155,10 +155,10 @@ mod tests {
         let after = Ring::new(&nodes(11));
         let mut taken = 0;
         for slot in 0..SLOTS {
-            let now: Vec<u16> = after.walk(slot).take(4).collect();
+            let now: Vec<u16> = after.preference_order(slot).take(4).collect();
             taken += usize::from(now.first() == Some(&10));
             let without: Vec<u16> = now.into_iter().filter(|node| *node != 10).take(3).collect();
-            assert_eq!(without, before.walk(slot).take(3).collect::<Vec<_>>(), "slot {slot}");
+            assert_eq!(without, before.preference_order(slot).take(3).collect::<Vec<_>>(), "slot {slot}");
         }
         let fair = usize::from(SLOTS) / 11;
         assert!(taken > fair / 2 && taken < fair * 2, "{taken} of a fair {fair}");
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn ownership_comes_in_long_ranges() {
         let ring = Ring::new(&nodes(3));
-        let first: Vec<_> = (0..SLOTS).map(|slot| ring.walk(slot).next()).collect();
+        let first: Vec<_> = (0..SLOTS).map(|slot| ring.preference_order(slot).next()).collect();
         let runs = first.chunk_by(|a, b| a == b).count();
         assert!(runs < 500, "{runs} runs");
     }

@@ -46,23 +46,23 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
 }
 
 /// The seeds of a scenario begin at a multiple of this number.
-const PER_SCENARIO: u64 = 1_000_000;
+const SEEDS_PER_SCENARIO: u64 = 1_000_000;
 
 /// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise `RONDACHE_SIM_SEEDS` sets their number
 /// (default: `usual`), and `RONDACHE_SIM_FIRST` the offset of the first.
 fn seeds(scenario: u64, usual: u64) -> Vec<u64> {
     let number = |name: &str| env::var(name).ok().and_then(|value| value.parse().ok());
     if let Some(seed) = number("RONDACHE_SIM_SEED") {
-        return if seed / PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
+        return if seed / SEEDS_PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
     }
-    let first = scenario * PER_SCENARIO + number("RONDACHE_SIM_FIRST").unwrap_or(0);
+    let first = scenario * SEEDS_PER_SCENARIO + number("RONDACHE_SIM_FIRST").unwrap_or(0);
     let count = number("RONDACHE_SIM_SEEDS").unwrap_or(usual);
     (first..first + count).collect()
 }
 
 /// Runs all seeds of a scenario, also after a failure. `run` returns a digest of the trace. `RONDACHE_SIM_DIGESTS`
 /// prints them: a change that keeps the behaviour keeps the digests. Returns the number of seeds.
-pub fn run_all(scenario: u64, usual: u64, run: impl Fn(u64) -> u64 + panic::RefUnwindSafe) -> u64 {
+pub fn run_all_seeds(scenario: u64, usual: u64, run: impl Fn(u64) -> u64 + panic::RefUnwindSafe) -> u64 {
     let shows_digests = env::var_os("RONDACHE_SIM_DIGESTS").is_some();
     let fails = |seed: &u64| match panic::catch_unwind(|| run(*seed)) {
         Ok(digest) => {
@@ -80,9 +80,9 @@ pub fn run_all(scenario: u64, usual: u64, run: impl Fn(u64) -> u64 + panic::RefU
 }
 
 /// Whether to print the steps of a run.
-pub fn shows_steps() -> bool {
-    static SHOWS: LazyLock<bool> = LazyLock::new(|| env::var_os("RONDACHE_SIM_TRACE").is_some());
-    *SHOWS
+pub fn is_trace_enabled() -> bool {
+    static IS_TRACE_ENABLED: LazyLock<bool> = LazyLock::new(|| env::var_os("RONDACHE_SIM_TRACE").is_some());
+    *IS_TRACE_ENABLED
 }
 
 /// Places each slot on the nodes with the lowest hashes of slot and node. So few slots move when a node joins or
@@ -106,7 +106,7 @@ impl Placer for RendezvousPlacer {
 
 /// The kinds of messages between two hosts. Messages of one kind stay in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum TrafficKind {
     /// Messages between coordinators.
     Control,
     /// Effects for replicas, and remote requests.
@@ -124,22 +124,22 @@ pub struct Network {
     pub loss: u8,
     /// The percentage of datagrams that arrive late or twice.
     pub disorder: u8,
-    last_ms: BTreeMap<(Kind, usize, usize), u64>,
+    last_ms: BTreeMap<(TrafficKind, usize, usize), u64>,
 }
 
 /// The largest additional delay of a late datagram.
-const LATE_MS_MAX: u64 = 300;
+const LATE_DATAGRAM_DELAY_MS_MAX: u64 = 300;
 
 impl Network {
     /// Returns when a message that is sent now will arrive. `None`: it is lost.
     pub fn arrival_ms(
         &mut self,
         random: &mut fastrand::Rng,
-        kind: Kind,
+        kind: TrafficKind,
         (from, to): (usize, usize),
         now_ms: u64,
     ) -> Option<u64> {
-        let is_lost = kind == Kind::Control && random.u8(..100) < self.loss;
+        let is_lost = kind == TrafficKind::Control && random.u8(..100) < self.loss;
         if self.cut.contains(&(from, to)) || is_lost {
             return None;
         }
@@ -150,14 +150,19 @@ impl Network {
     }
 
     /// Returns when a datagram that is sent now will arrive: never, once or twice, and in any order with others.
-    pub fn datagram_ms(&self, random: &mut fastrand::Rng, (from, to): (usize, usize), now_ms: u64) -> Vec<u64> {
+    pub fn datagram_arrivals_ms(
+        &self,
+        random: &mut fastrand::Rng,
+        (from, to): (usize, usize),
+        now_ms: u64,
+    ) -> Vec<u64> {
         let is_lost = random.u8(..100) < self.loss;
         if self.cut.contains(&(from, to)) || is_lost {
             return Vec::new();
         }
         let mut arrivals = vec![now_ms + self.delay_ms(random, (from, to))];
         if random.u8(..100) < self.disorder {
-            let late_ms = arrivals[0] + random.u64(1..LATE_MS_MAX);
+            let late_ms = arrivals[0] + random.u64(1..LATE_DATAGRAM_DELAY_MS_MAX);
             if random.bool() { arrivals[0] = late_ms } else { arrivals.push(late_ms) }
         }
         arrivals
@@ -174,7 +179,7 @@ impl Network {
     }
 
     /// Whether two hosts reach each other.
-    pub fn is_joined(&self, left: usize, right: usize) -> bool {
+    pub fn is_connected_both_ways(&self, left: usize, right: usize) -> bool {
         !self.is_cut(left, right) && !self.is_cut(right, left)
     }
 

@@ -26,7 +26,7 @@ pub enum Data {
 
 /// A node's data of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Held {
+pub struct HeldData {
     /// How complete and current the data is.
     pub data: Data,
     /// The position of the last effect in the data.
@@ -35,7 +35,7 @@ pub struct Held {
 
 /// The data with which an epoch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum EpochStartData {
     /// The data of the previous epoch: this node was the owner, or the owner has handed the slot off.
     Continued,
     /// The data that this node had when the owner died.
@@ -54,7 +54,7 @@ pub enum Order {
         /// The epoch.
         epoch: u64,
         /// The data with which the epoch begins.
-        start: Start,
+        start: EpochStartData,
         /// The replicas that should have the same data. A replica whose data differs refuses the stream.
         replicas: Vec<Identity>,
     },
@@ -130,15 +130,15 @@ pub enum Event {
 pub trait Storage {
     /// Carries out an order. If another thread holds the slot's shard, that happens later, but before any further order
     /// for the slot.
-    fn order(&mut self, slot: u16, order: Order);
+    fn execute_order(&mut self, slot: u16, order: Order);
 
     /// This node's data of the slot. `None`: another thread holds its shard, or orders for the slot are still queued.
-    fn held(&self, slot: u16) -> Option<Held>;
+    fn local_data_state(&self, slot: u16) -> Option<HeldData>;
 
     /// This node's latest changes of the slot, at most about `len_max`. `None`: another thread holds its shard, or
     /// orders for the slot are still queued.
-    fn changes(&self, slot: u16, len_max: usize) -> Option<ChangeList>;
+    fn change_list(&self, slot: u16, len_max: usize) -> Option<ChangeList>;
 
     /// Members that have acknowledged nothing for some seconds.
-    fn unreachable(&self) -> Vec<Identity>;
+    fn unreachable_members(&self) -> Vec<Identity>;
 }

@@ -6,9 +6,9 @@ use clap::{Arg, ArgAction, ArgMatches, Command, builder::PathBufValueParser};
 
 use crate::{
     parameters,
-    parameters::{Form, Parameter},
+    parameters::{Parameter, ValueFormat},
     settings::Settings,
-    source::{ConfigError, Given, Origin},
+    source::{ConfigError, RawSetting, SettingSource},
 };
 
 /// A parsed command line.
@@ -16,25 +16,29 @@ use crate::{
 pub(crate) struct CommandLine {
     /// `--config`
     pub(crate) file: Option<PathBuf>,
-    pub(crate) given: Vec<Given>,
+    pub(crate) given: Vec<RawSetting>,
 }
 
 /// Parses a command line, which starts with the program's name.
 pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Result<CommandLine, ConfigError> {
     let matches = command().try_get_matches_from(args)?;
     let matches = matches.subcommand().map_or(&matches, |(_, matches)| matches);
-    let given = parameters::all().filter_map(|parameter| given(parameter, matches)).collect();
+    let given = parameters::all().filter_map(|parameter| value_from_flag(parameter, matches)).collect();
     Ok(CommandLine { file: matches.get_one("config").cloned(), given })
 }
 
-fn given(parameter: &'static Parameter, matches: &ArgMatches) -> Option<Given> {
+fn value_from_flag(parameter: &'static Parameter, matches: &ArgMatches) -> Option<RawSetting> {
     let values: Vec<&str> = matches.get_many::<String>(parameter.name)?.map(String::as_str).collect();
-    let separator = if matches!(parameter.form, Form::Lines(_)) { "\n" } else { " " };
-    Some(Given { name: parameter.name.to_owned(), value: values.join(separator), origin: Origin::CommandLine })
+    let separator = if matches!(parameter.form, ValueFormat::Lines(_)) { "\n" } else { " " };
+    Some(RawSetting {
+        name: parameter.name.to_owned(),
+        value: values.join(separator),
+        origin: SettingSource::CommandLine,
+    })
 }
 
-/// The settings that `-h` shows, each with the name of its value and one line.
-const COMMON: [(&str, &str, &str); 5] = [
+/// The settings that `-h` shows, as (name, value placeholder, help text).
+const SHORT_HELP_SETTINGS: [(&str, &str, &str); 5] = [
     ("listen", "ADDRESS:PORT", "Where clients connect [default: 127.0.0.1:6379]"),
     ("requirepass", "PASSWORD", "The password of clients"),
     ("join", "HOST[:PORT]", "A node of the cluster to join"),
@@ -43,9 +47,9 @@ const COMMON: [(&str, &str, &str); 5] = [
 ];
 
 /// The subcommand that runs a node.
-const SERVE: &str = "serve";
+const SERVE_SUBCOMMAND: &str = "serve";
 /// The subcommand that only checks the settings.
-pub const CHECK: &str = "check";
+pub const CHECK_SUBCOMMAND: &str = "check";
 
 /// The definition of the command line.
 pub fn command() -> Command {
@@ -72,8 +76,12 @@ pub fn command() -> Command {
         )
         .args_conflicts_with_subcommands(true)
         .disable_help_subcommand(true)
-        .subcommand(with_flags(Command::new(SERVE)).about("Run a node, as without a command").hide(true))
-        .subcommand(with_flags(Command::new(CHECK)).about("Read the settings, and report mistakes").display_order(50))
+        .subcommand(with_flags(Command::new(SERVE_SUBCOMMAND)).about("Run a node, as without a command").hide(true))
+        .subcommand(
+            with_flags(Command::new(CHECK_SUBCOMMAND))
+                .about("Read the settings, and report mistakes")
+                .display_order(50),
+        )
 }
 
 fn flags() -> Vec<Arg> {
@@ -101,19 +109,20 @@ fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Setting
     // Omit these two defaults: they depend on the machine that generates the help text.
     let default = if ["threads", "dir"].contains(&parameter.name) { String::new() } else { parameter.get(defaults) };
     let default = if default.is_empty() { default } else { format!("; default: {default}") };
-    let action = if matches!(parameter.form, Form::Lines(_)) { ArgAction::Append } else { ArgAction::Set };
+    let action = if matches!(parameter.form, ValueFormat::Lines(_)) { ArgAction::Append } else { ArgAction::Set };
     let arg = Arg::new(parameter.name)
         .long(parameter.name)
         .action(action)
         .allow_negative_numbers(true)
-        .hide(parameter.is_accepted_only())
+        .hide(parameter.has_no_effect())
         .long_help(without_markdown(&format!("{}\n\nValue: {}{default}", parameter.doc, parameter.form.describe())));
-    let arg = match COMMON.iter().find(|(name, ..)| *name == parameter.name) {
+    let arg = match SHORT_HELP_SETTINGS.iter().find(|(name, ..)| *name == parameter.name) {
         Some((_, value, line)) => arg.value_name(value).help(line),
         None => arg.value_name("VALUE").help_heading(heading).hide_short_help(true),
     };
     // A switch without a value means `yes`.
-    let arg = if parameter.form == Form::Switch { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
+    let arg =
+        if parameter.form == ValueFormat::Switch { arg.num_args(0..=1).default_missing_value("yes") } else { arg };
     let arg = if ["save", "replicaof"].contains(&parameter.name) { arg.num_args(1..) } else { arg };
     match parameter.alias {
         Some(alias) => arg.alias(alias),

@@ -18,7 +18,7 @@ use crate::{secret_file::SecretFile, settings::Settings};
 pub(crate) const REQUEST_DEADLINE_MAX_MS: u64 = 60_000;
 
 /// Within this time, in ms, an entry node detects the loss of an owner.
-pub const LOSS_NOTICED_MS: u64 = 5000;
+pub const FAILURE_DETECTION_MAX_MS: u64 = 5000;
 
 /// Whether a node without a quorum serves writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,8 +61,8 @@ pub struct ClusterSettings {
     pub advertised_port: Option<u16>,
     /// The bus port in `advertise`, which overrides the usual offset.
     pub advertised_bus_port: Option<u16>,
-    /// The IP address that other nodes and clients should use for this node, if the start has determined one: from
-    /// `advertise`, or as other nodes see a node that listens on all interfaces.
+    /// The IP address that other nodes and clients should use for this node, if one was found at startup. It comes from
+    /// `advertise`. For a node that listens on all interfaces, it is the address that other nodes see.
     pub advertised_ip: Option<IpAddr>,
     /// `join`: the seeds, as `HOST:PORT` of their main ports. One that answers is sufficient.
     pub join: Vec<String>,
@@ -70,7 +70,8 @@ pub struct ClusterSettings {
     pub nodes_expected: usize,
     /// `new-cluster`: whether the node forgets the cluster that it was in before.
     pub is_new: bool,
-    /// `whole-databases`. The node that starts a cluster chooses them.
+    /// `whole-databases`: the databases that each keep all their keys in one slot. The node that starts a cluster
+    /// chooses them.
     pub whole_databases: WholeDatabases,
     /// `sentinel-port`. 0: none.
     pub sentinel_port: u16,
@@ -108,14 +109,15 @@ pub struct ClusterSettings {
     pub probe_interval_ms: u64,
     /// `suspicion-timeout`: how long a suspect member has to refute its death, in ms.
     pub suspicion_ms: u64,
-    /// `forget-after`: how long a dead member counts for the quorum, in ms, unless a new member takes its place. 0: for
-    /// ever.
+    /// `forget-after`: how long a dead member counts for the quorum, in ms, unless a new member takes its place. 0: no
+    /// time limit.
     pub forget_after_ms: u64,
-    /// `upgrade-delay`. `None`: never.
+    /// `upgrade-delay`: how long all members must run a newer release before the cluster version rises. `None`: it
+    /// never rises.
     pub upgrade_delay_ms: Option<u64>,
     /// The cluster version, from the catalog. 0: not known yet.
     pub version: u16,
-    /// The cluster versions that this program speaks.
+    /// The lowest and the highest cluster version that this program supports.
     pub versions: (u16, u16),
 }
 
@@ -172,8 +174,8 @@ impl ClusterSettings {
     /// How long owners remember writes for their retries. That is longer than an entry node retries a request,
     /// including the requests queued behind it, plus the time it takes to detect the owner's loss.
     #[must_use]
-    pub fn retention(&self, now_boot_ms: u64) -> Retention {
-        Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * LOSS_NOTICED_MS }
+    pub fn write_id_retention(&self, now_boot_ms: u64) -> Retention {
+        Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }
     }
 }
 
@@ -182,7 +184,7 @@ impl ClusterSettings {
     ///
     /// # Errors
     /// The change would cut the node off. The text says what to do instead.
-    pub fn check_secrets_after(&self, before: &Self) -> Result<(), &'static str> {
+    pub fn check_secret_change_from(&self, before: &Self) -> Result<(), &'static str> {
         let is_swap = self.secret == before.second_secret && self.second_secret == before.secret;
         if self.secret.is_empty() != before.secret.is_empty() {
             Err("a running node can neither get its first secret nor lose its last one")
@@ -198,8 +200,8 @@ impl Settings {
     /// Whether only clients on this machine may connect, because anyone can log in as the default user. The cluster's
     /// settings do not matter here.
     #[must_use]
-    pub fn is_protected(&self) -> bool {
-        self.protected_mode && self.users.default_user().is_open()
+    pub fn is_protected_mode_active(&self) -> bool {
+        self.protected_mode && self.users.default_user().allows_login_without_password()
     }
 
     /// Whether a node at `peer` may be a member of the same cluster. Applies to both directions, to connections and to
@@ -207,10 +209,10 @@ impl Settings {
     ///
     /// # Errors
     /// The node is not admitted. The refusal names the missing setting.
-    pub fn admits_node(&self, peer: IpAddr) -> Result<(), Refusal> {
+    pub fn check_peer_allowed(&self, peer: IpAddr) -> Result<(), Refusal> {
         if !self.cluster.secret.is_empty() {
             Ok(())
-        } else if !self.users.are_unrestricted() {
+        } else if !self.users.allow_everything_without_login() {
             // A member can read every key, and would so bypass the passwords and permissions.
             Err(Refusal::PasswordWithoutSecret)
         } else if peer.to_canonical().is_loopback() {
@@ -235,25 +237,25 @@ impl Settings {
     /// Chooses from `addrs`, all addresses of this node, the one that a client can reach. `local` is the IP address
     /// that the client has connected to.
     #[must_use]
-    pub fn reached_at(&self, addrs: &[SocketAddr], local: IpAddr) -> SocketAddr {
+    pub fn addr_reachable_by_client(&self, addrs: &[SocketAddr], local: IpAddr) -> SocketAddr {
         let listens =
             |addr: &&SocketAddr| addr.ip() == local || addr.ip().is_unspecified() && addr.is_ipv4() == local.is_ipv4();
         match addrs.iter().find(listens) {
             // The client has just used this address, so it works for that client.
             Some(addr) if self.cluster.advertise.is_empty() => SocketAddr::new(local, addr.port()),
-            _ => self.advertised(addrs.first().copied().unwrap_or_else(|| SocketAddr::new(local, 0))),
+            _ => self.advertised_addr(addrs.first().copied().unwrap_or_else(|| SocketAddr::new(local, 0))),
         }
     }
 
-    /// The address by which others reach `addr` of this node. The host is the one that the start has determined.
-    /// Without one, it is loopback for a node that listens on all interfaces.
+    /// The address to advertise for the listening address `addr`. It uses the advertised IP that was found at startup.
+    /// If none was found, an unspecified address becomes loopback.
     #[must_use]
-    pub fn advertised(&self, addr: SocketAddr) -> SocketAddr {
+    pub fn advertised_addr(&self, addr: SocketAddr) -> SocketAddr {
         let is_named = !self.cluster.advertise.is_empty();
         if let Some(ip) = self.cluster.advertised_ip.filter(|_| is_named || addr.ip().is_unspecified()) {
             return SocketAddr::new(ip, self.advertised_port(addr));
         }
-        or_loopback(addr)
+        loopback_if_unspecified(addr)
     }
 
     fn advertised_port(&self, addr: SocketAddr) -> u16 {
@@ -265,7 +267,7 @@ impl Settings {
 }
 
 /// The address, or loopback if it stands for all interfaces.
-pub fn or_loopback(addr: SocketAddr) -> SocketAddr {
+pub fn loopback_if_unspecified(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -278,7 +280,7 @@ pub fn or_loopback(addr: SocketAddr) -> SocketAddr {
 mod tests {
     use super::*;
 
-    fn listening(addr: &str) -> Settings {
+    fn settings_listening_on(addr: &str) -> Settings {
         Settings { listen: vec![addr.parse().unwrap()], ..Settings::default() }
     }
 
@@ -287,12 +289,12 @@ mod tests {
         let mut settings = Settings::default();
         settings.cluster.secret = "s".to_owned();
         settings.cluster.join = vec!["a:1".to_owned()];
-        assert!(settings.is_protected());
+        assert!(settings.is_protected_mode_active());
         settings.protected_mode = false;
-        assert!(!settings.is_protected());
+        assert!(!settings.is_protected_mode_active());
         settings.protected_mode = true;
         settings.set_password("p").unwrap();
-        assert!(!settings.is_protected());
+        assert!(!settings.is_protected_mode_active());
     }
 
     #[test]
@@ -300,22 +302,25 @@ mod tests {
         let (here, faraway) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1]));
         let mut settings = Settings { protected_mode: false, ..Settings::default() };
         settings.cluster.join = vec!["a:1".to_owned()];
-        assert_eq!((settings.admits_node(here), settings.admits_node(faraway)), (Ok(()), Err(Refusal::NoSecret)));
+        assert_eq!(
+            (settings.check_peer_allowed(here), settings.check_peer_allowed(faraway)),
+            (Ok(()), Err(Refusal::NoSecret))
+        );
         settings.set_password("p").unwrap();
         for peer in [here, faraway] {
-            assert_eq!(settings.admits_node(peer), Err(Refusal::PasswordWithoutSecret));
+            assert_eq!(settings.check_peer_allowed(peer), Err(Refusal::PasswordWithoutSecret));
         }
         settings.cluster.secret = "s".to_owned();
-        assert_eq!((settings.admits_node(here), settings.admits_node(faraway)), (Ok(()), Ok(())));
+        assert_eq!((settings.check_peer_allowed(here), settings.check_peer_allowed(faraway)), (Ok(()), Ok(())));
     }
 
     #[test]
     fn advertised_ports_keep_their_distances() {
-        let mut settings = listening("0.0.0.0:6379");
+        let mut settings = settings_listening_on("0.0.0.0:6379");
         settings.cluster.advertise = "host".to_owned();
         (settings.cluster.advertised_ip, settings.cluster.advertised_port) = (Some([10, 1, 2, 3].into()), Some(7001));
         let ports = |settings: &Settings| {
-            [6379, 7379, 16379].map(|port| settings.advertised(([0, 0, 0, 0], port).into()).port())
+            [6379, 7379, 16379].map(|port| settings.advertised_addr(([0, 0, 0, 0], port).into()).port())
         };
         assert_eq!(ports(&settings), [7001, 8001, 17001]);
         settings.cluster.advertised_bus_port = Some(30_000);
@@ -324,14 +329,14 @@ mod tests {
 
     #[test]
     fn advertised_address_replaces_the_host_but_not_the_port() {
-        let mut settings = listening("0.0.0.0:7001");
+        let mut settings = settings_listening_on("0.0.0.0:7001");
         let addr = settings.listen[0];
-        assert_eq!(settings.advertised(addr), "127.0.0.1:7001".parse().unwrap());
+        assert_eq!(settings.advertised_addr(addr), "127.0.0.1:7001".parse().unwrap());
         settings.cluster.advertised_ip = Some(IpAddr::from([10, 1, 2, 3]));
-        assert_eq!(settings.advertised(addr), "10.1.2.3:7001".parse().unwrap());
+        assert_eq!(settings.advertised_addr(addr), "10.1.2.3:7001".parse().unwrap());
         let one = "127.0.0.1:7001".parse().unwrap();
-        assert_eq!(settings.advertised(one), one, "where it listens is an address");
+        assert_eq!(settings.advertised_addr(one), one, "where it listens is an address");
         settings.cluster.advertise = "host".to_owned();
-        assert_eq!(settings.advertised(one), "10.1.2.3:7001".parse().unwrap());
+        assert_eq!(settings.advertised_addr(one), "10.1.2.3:7001".parse().unwrap());
     }
 }

@@ -2,26 +2,26 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use crate::source::{Given, Origin};
+use crate::source::{RawSetting, SettingSource};
 
 const PREFIX: &str = "RONDACHE_";
-const FILE: &str = "CONFIG";
+const CONFIG_FILE_SUFFIX: &str = "CONFIG";
 
 /// The settings in an environment.
 #[derive(Debug, Default)]
 pub(crate) struct Environment {
     /// `RONDACHE_CONFIG`
     pub(crate) file: Option<PathBuf>,
-    pub(crate) given: Vec<Given>,
+    pub(crate) given: Vec<RawSetting>,
 }
 
-/// The variable of a parameter.
-pub(crate) fn variable(name: &str) -> String {
+/// The name of a parameter's environment variable, such as `RONDACHE_TTL_JITTER`.
+pub(crate) fn variable_name(name: &str) -> String {
     format!("{PREFIX}{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
 /// The configuration file that `RONDACHE_CONFIG` names.
-pub fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
+pub fn config_file_path(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
     read(variables.iter().cloned()).file
 }
 
@@ -30,22 +30,22 @@ pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
     let mut environment = Environment::default();
     for (variable, value) in variables {
         let Some(name) = variable.to_str().and_then(|variable| variable.strip_prefix(PREFIX)) else { continue };
-        if name == FILE {
+        if name == CONFIG_FILE_SUFFIX {
             environment.file = Some(value.into());
             continue;
         }
         let value = value.to_string_lossy().into_owned();
-        if is_service_link(name, &value) {
+        if is_kubernetes_service_variable(name, &value) {
             continue;
         }
         let name = name.to_ascii_lowercase().replace('_', "-");
-        environment.given.push(Given { name, value, origin: Origin::Environment });
+        environment.given.push(RawSetting { name, value, origin: SettingSource::Environment });
     }
     environment
 }
 
 /// Whether Kubernetes has set the variable. It does so in every pod if there is a service named `rondache`.
-fn is_service_link(name: &str, value: &str) -> bool {
+fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     name == "SERVICE_HOST"
         || name.starts_with("SERVICE_PORT")
         || name.ends_with("PORT") && value.contains("://")

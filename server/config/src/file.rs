@@ -6,20 +6,20 @@ use toml::de::{DeTable, DeValue};
 
 use crate::{
     parameters,
-    parameters::Form,
-    source::{ConfigError, Given, Origin},
+    parameters::ValueFormat,
+    source::{ConfigError, RawSetting, SettingSource},
 };
 
 /// Reads the settings of a file.
-pub(crate) fn read(path: &Path) -> Result<Vec<Given>, ConfigError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<RawSetting>, ConfigError> {
     let text = std::fs::read_to_string(path).map_err(|source| ConfigError::File { path: path.to_owned(), source })?;
     parse(&text, path)
 }
 
-pub(crate) fn parse(text: &str, path: &Path) -> Result<Vec<Given>, ConfigError> {
+pub(crate) fn parse(text: &str, path: &Path) -> Result<Vec<RawSetting>, ConfigError> {
     let syntax = |span: Range<usize>, problem: &str| ConfigError::Syntax {
         path: path.to_owned(),
-        line: line_of(text, span.start),
+        line: line_number_at(text, span.start),
         problem: problem.trim_end().to_owned(),
     };
     let table =
@@ -27,19 +27,20 @@ pub(crate) fn parse(text: &str, path: &Path) -> Result<Vec<Given>, ConfigError> 
     let mut given = Vec::new();
     for (key, value) in &table {
         let name = key.get_ref().to_string();
-        let is_lines = parameters::lookup(&name).is_some_and(|parameter| matches!(parameter.form, Form::Lines(_)));
-        let Some(value) = plain(value.get_ref(), if is_lines { "\n" } else { " " }) else {
+        let is_lines =
+            parameters::lookup(&name).is_some_and(|parameter| matches!(parameter.form, ValueFormat::Lines(_)));
+        let Some(value) = to_flag_value(value.get_ref(), if is_lines { "\n" } else { " " }) else {
             let problem = format!("{name}: must be a string, a number, true or false, or a list of these");
             return Err(syntax(key.span(), &problem));
         };
-        let origin = Origin::File { path: path.to_owned(), line: line_of(text, key.span().start) };
-        given.push(Given { name, value, origin });
+        let origin = SettingSource::File { path: path.to_owned(), line: line_number_at(text, key.span().start) };
+        given.push(RawSetting { name, value, origin });
     }
     Ok(given)
 }
 
 /// The value in the form that the command line uses. `separator` joins the items of a list.
-fn plain(value: &DeValue<'_>, separator: &str) -> Option<String> {
+fn to_flag_value(value: &DeValue<'_>, separator: &str) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) if number.radix() == 10 => Some(number.as_str().to_owned()),
@@ -48,14 +49,14 @@ fn plain(value: &DeValue<'_>, separator: &str) -> Option<String> {
         DeValue::Boolean(true) => Some("yes".to_owned()),
         DeValue::Boolean(false) => Some("no".to_owned()),
         DeValue::Array(items) => {
-            let items: Option<Vec<_>> = items.iter().map(|item| plain(item.get_ref(), separator)).collect();
+            let items: Option<Vec<_>> = items.iter().map(|item| to_flag_value(item.get_ref(), separator)).collect();
             Some(items?.join(separator))
         }
         DeValue::Datetime(_) | DeValue::Table(_) => None,
     }
 }
 
-fn line_of(text: &str, offset: usize) -> usize {
+fn line_number_at(text: &str, offset: usize) -> usize {
     text.as_bytes()[..offset.min(text.len())].iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
@@ -63,7 +64,7 @@ fn line_of(text: &str, offset: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn values(text: &str) -> Vec<(String, String)> {
+    fn parse_name_value_pairs(text: &str) -> Vec<(String, String)> {
         parse(text, Path::new("x.toml")).unwrap().into_iter().map(|given| (given.name, given.value)).collect()
     }
 
@@ -71,14 +72,17 @@ mod tests {
     fn values_of_every_toml_type_read_as_on_the_command_line() {
         let text = "a = 1_000\nb = true\nc = \"10s\"\nd = [\"x:1\", \"y:2\"]\ne = 0x10\n";
         let expected = [("a", "1000"), ("b", "yes"), ("c", "10s"), ("d", "x:1 y:2"), ("e", "16")];
-        let mut values = values(text);
+        let mut values = parse_name_value_pairs(text);
         values.sort();
         assert_eq!(values, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 
     #[test]
-    fn users_stay_apart() {
-        assert_eq!(values("user = [\"a on\", \"b off\"]\n"), [("user".to_owned(), "a on\nb off".to_owned())]);
+    fn user_list_items_become_separate_lines() {
+        assert_eq!(
+            parse_name_value_pairs("user = [\"a on\", \"b off\"]\n"),
+            [("user".to_owned(), "a on\nb off".to_owned())]
+        );
     }
 
     #[test]

@@ -79,8 +79,8 @@ impl ClientPorts {
         if main.is_empty() {
             return Self::default();
         }
-        let redirect = given_or_offset(redirect, &main, REDIRECT_OFFSET);
-        let replica = given_or_offset(replica, &main, REPLICA_OFFSET);
+        let redirect = configured_or_derived_addrs(redirect, &main, REDIRECT_OFFSET);
+        let replica = configured_or_derived_addrs(replica, &main, REPLICA_OFFSET);
         Self { main, redirect, replica }
     }
 }
@@ -119,7 +119,7 @@ impl Settings {
     /// The addresses for other nodes: connections, and gossip datagrams.
     #[must_use]
     pub fn bus_addrs(&self) -> Vec<SocketAddr> {
-        given_or_offset(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
+        configured_or_derived_addrs(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
     }
 
     /// The addresses for clients of Sentinel. They use TLS if the node has any port with TLS.
@@ -132,12 +132,12 @@ impl Settings {
     /// The addresses of the admin HTTP server.
     #[must_use]
     pub fn admin_addrs(&self) -> Vec<SocketAddr> {
-        given_or_offset(&self.cluster.admin_listen, &self.main_addrs(), ADMIN_OFFSET)
+        configured_or_derived_addrs(&self.cluster.admin_listen, &self.main_addrs(), ADMIN_OFFSET)
     }
 }
 
 /// The given addresses. If there are none, those of the main port, with the port that is `offset` above.
-fn given_or_offset(given: &[SocketAddr], main: &[SocketAddr], offset: u16) -> Vec<SocketAddr> {
+fn configured_or_derived_addrs(given: &[SocketAddr], main: &[SocketAddr], offset: u16) -> Vec<SocketAddr> {
     if !given.is_empty() {
         return given.to_vec();
     }
@@ -160,13 +160,13 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn listening(addr: &str) -> Settings {
+    fn settings_listening_on(addr: &str) -> Settings {
         Settings { listen: addrs(&[addr]), ..Settings::default() }
     }
 
     #[test]
     fn other_ports_follow_from_the_main_port() {
-        let settings = listening("127.0.0.1:7001");
+        let settings = settings_listening_on("127.0.0.1:7001");
         let ports = settings.plain_ports();
         assert_eq!(ports.redirect, addrs(&["127.0.0.1:8001"]));
         assert_eq!(ports.replica, addrs(&["127.0.0.1:10001"]));
@@ -177,20 +177,20 @@ mod tests {
 
     #[test]
     fn free_port_is_used_if_the_offset_port_does_not_exist() {
-        assert_eq!(listening("127.0.0.1:0").plain_ports().redirect, addrs(&["127.0.0.1:0"]));
-        assert_eq!(listening("[::1]:60000").bus_addrs(), addrs(&["[::1]:0"]));
+        assert_eq!(settings_listening_on("127.0.0.1:0").plain_ports().redirect, addrs(&["127.0.0.1:0"]));
+        assert_eq!(settings_listening_on("[::1]:60000").bus_addrs(), addrs(&["[::1]:0"]));
     }
 
     #[test]
     fn explicit_address_is_kept() {
-        let mut settings = listening("127.0.0.1:7001");
+        let mut settings = settings_listening_on("127.0.0.1:7001");
         settings.cluster.redirect_listen = addrs(&["127.0.0.1:5"]);
         assert_eq!(settings.plain_ports().redirect, addrs(&["127.0.0.1:5"]));
     }
 
     #[test]
     fn tls_port_has_the_addresses_of_the_plain_port() {
-        let mut settings = listening("10.0.0.1:7001");
+        let mut settings = settings_listening_on("10.0.0.1:7001");
         settings.tls.port = 7100;
         let ports = settings.tls_ports();
         assert_eq!((ports.main, ports.redirect), (addrs(&["10.0.0.1:7100"]), addrs(&["10.0.0.1:8100"])));
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn without_a_plain_port_no_client_port_is_plain() {
-        let mut settings = Settings { has_plain_port: false, ..listening("10.0.0.1:7001") };
+        let mut settings = Settings { has_plain_port: false, ..settings_listening_on("10.0.0.1:7001") };
         settings.cluster.redirect_listen = addrs(&["10.0.0.1:5"]);
         settings.tls.port = 7100;
         assert_eq!(settings.plain_ports(), ClientPorts::default());

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rondache_acl::rules::absent::is_absent;
+use rondache_acl::rules::absent::is_unsupported_name;
 use rondache_protocol::resp::inline::split_words;
 use rondache_store::{DATABASES, rdb::Format, util::glob};
 
@@ -15,21 +15,21 @@ use crate::{
     parameters,
     parameters::Parameter,
     settings::{EvictionPolicy, RedisCompat, Settings},
-    source::{ConfigError, Given, Origin, nearest},
+    source::{ConfigError, RawSetting, SettingSource, most_similar_name},
 };
 
 /// Files may include others up to this depth.
-const INCLUDES_MAX: usize = 16;
+const INCLUDE_DEPTH_MAX: usize = 16;
 /// Redis's default save points, as (seconds, changes).
-const POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)];
-/// A save point that only a shutdown reaches.
-const AT_SHUTDOWN: (u64, u64) = (u32::MAX as u64, 1);
+const DEFAULT_SAVE_POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)];
+/// A save point whose interval never passes. Its only effect is that the node saves at shutdown.
+const SHUTDOWN_ONLY_SAVE_POINT: (u64, u64) = (u32::MAX as u64, 1);
 
 /// A line of a file, or a flag with its values.
 struct Directive {
     name: String,
     words: Vec<String>,
-    origin: Origin,
+    origin: SettingSource,
 }
 
 /// A command line in the manner of Redis: a file, and then directives as flags.
@@ -40,14 +40,14 @@ pub struct CommandLine {
     pub flags: Vec<String>,
 }
 
-pub(crate) fn is_conf(path: &Path) -> bool {
+pub(crate) fn has_conf_extension(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "conf")
 }
 
 impl CommandLine {
     /// Recognises a Redis-style command line. `None`: the program is not named `redis-server` or `valkey-server`, and
     /// has no `.conf` file. `named` is the file in `RONDACHE_CONFIG`.
-    pub fn of(args: &[OsString], named: Option<&Path>) -> Option<Self> {
+    pub fn parse_if_redis_style(args: &[OsString], named: Option<&Path>) -> Option<Self> {
         let mut words: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
         let program = Path::new(&words.drain(..1.min(words.len())).next()?).file_name()?.to_owned();
         let is_called = program == "redis-server" || program == "valkey-server";
@@ -60,32 +60,32 @@ impl CommandLine {
             _ => named.map(Path::to_owned),
         };
         let format = if program == "valkey-server" { Format::Valkey } else { Format::Redis };
-        (is_called || file.as_deref().is_some_and(is_conf)).then_some(Self { format, file, flags: words })
+        (is_called || file.as_deref().is_some_and(has_conf_extension)).then_some(Self { format, file, flags: words })
     }
 
     /// Gives `settings` the defaults of Redis, and returns the values of file and flags.
-    pub(crate) fn read(self, base: &Path, settings: &mut Settings) -> Result<Vec<Given>, ConfigError> {
+    pub(crate) fn read(self, base: &Path, settings: &mut Settings) -> Result<Vec<RawSetting>, ConfigError> {
         settings.file = self.file.map(|path| base.join(path));
         let mut directives = Vec::new();
         if let Some(path) = &settings.file {
             read_file(path, base, 0, &mut directives)?;
         }
         for directive in read_flags(&self.flags)? {
-            add(directive, base, 0, &mut directives)?;
+            add_or_expand_include(directive, base, 0, &mut directives)?;
         }
         (settings.maxmemory_policy, settings.ttl_jitter_percent) = (EvictionPolicy::NoEviction, 0);
-        settings.snapshots.points = POINTS.to_vec();
+        settings.snapshots.points = DEFAULT_SAVE_POINTS.to_vec();
         settings.listen = parameters::read_bind("* -::*", &settings.listen).unwrap_or_default();
         let mut redis = RedisCompat { format: self.format, ignored: Vec::new(), renamed: Vec::new() };
-        let mut given: Vec<Given> = Vec::new();
+        let mut given: Vec<RawSetting> = Vec::new();
         for directive in directives {
             let refused = |problem| ConfigError::Refused {
                 name: directive.name.clone(),
                 origin: directive.origin.clone(),
                 problem,
             };
-            if translate(&directive, &mut redis).map_err(refused)? {
-                merge(directive, &mut given);
+            if apply_compat_rules(&directive, &mut redis).map_err(refused)? {
+                merge_directive(directive, &mut given);
             }
         }
         redis.ignored.sort_unstable();
@@ -96,30 +96,31 @@ impl CommandLine {
 }
 
 /// Adds a value. Repeated lines of `save` and `user` add up.
-fn merge(Directive { name, words, origin }: Directive, given: &mut Vec<Given>) {
+fn merge_directive(Directive { name, words, origin }: Directive, given: &mut Vec<RawSetting>) {
     let value = words.join(" ");
     match given.iter_mut().find(|earlier| earlier.name == name) {
         Some(earlier) if name == "user" => earlier.value = format!("{}\n{value}", earlier.value),
         Some(earlier) if name == "save" && !value.is_empty() => earlier.value = format!("{} {value}", earlier.value),
-        Some(earlier) if name != "client-output-buffer-limit" => *earlier = Given { name, value, origin },
-        _ => given.push(Given { name, value, origin }),
+        Some(earlier) if name != "client-output-buffer-limit" => *earlier = RawSetting { name, value, origin },
+        _ => given.push(RawSetting { name, value, origin }),
     }
 }
 
-/// Returns whether the directive sets a parameter.
+/// Records a renamed command or an ignored directive in `redis`. Returns `true` if the directive sets a parameter
+/// instead.
 ///
 /// # Errors
 /// The directive is unsupported, and ignoring it would lose data or security. The text names the remedy.
-fn translate(Directive { name, words, .. }: &Directive, redis: &mut RedisCompat) -> Result<bool, String> {
+fn apply_compat_rules(Directive { name, words, .. }: &Directive, redis: &mut RedisCompat) -> Result<bool, String> {
     let value = words.join(" ").to_ascii_lowercase();
     let is_ignored = match (name.as_str(), words.as_slice()) {
         ("rename-command", [old, new]) => {
-            match redis.command(old.as_bytes()) {
+            match redis.command_index(old.as_bytes()) {
                 Some(index) => {
                     redis.renamed.retain(|(earlier, _)| *earlier != index);
                     redis.renamed.push((index, new.clone()));
                 }
-                None if is_absent(old) => redis.ignored.push(format!("rename-command {old}")),
+                None if is_unsupported_name(old) => redis.ignored.push(format!("rename-command {old}")),
                 None => return Err(format!("there is no command '{old}'")),
             }
             return Ok(false);
@@ -144,10 +145,10 @@ fn translate(Directive { name, words, .. }: &Directive, redis: &mut RedisCompat)
             Some(parameter) if words.is_empty() && parameter.name != "save" => {
                 return Err("wrong number of arguments".to_owned());
             }
-            Some(parameter) => parameter.is_accepted_only() && parameter.set(&mut Settings::default(), &value).is_err(),
+            Some(parameter) => parameter.has_no_effect() && parameter.set(&mut Settings::default(), &value).is_err(),
             // Ignore unknown directives: Redis has hundreds, and adds more in each version. But reject likely typos, so
             // that a misspelt `requirepass` does not leave the node open.
-            None => match nearest(name, parameters::all().filter(|it| !it.is_accepted_only()).map(|it| it.name)) {
+            None => match most_similar_name(name, parameters::all().filter(|it| !it.has_no_effect()).map(|it| it.name)) {
                 Some(near) if strsim::damerau_levenshtein(name, near) <= 2 => {
                     return Err(format!("unknown parameter (did you mean '{near}'?)"));
                 }
@@ -175,36 +176,42 @@ fn read_file(path: &Path, base: &Path, depth: usize, directives: &mut Vec<Direct
         if words.get(1).is_some_and(|word| word == "=") {
             return Err(syntax("this is TOML, and a file whose name ends in .conf is read as a redis.conf"));
         }
-        let (name, origin) = (words.remove(0).to_ascii_lowercase(), Origin::File { path: path.to_owned(), line });
-        add(Directive { name, words, origin }, base, depth, directives)?;
+        let (name, origin) =
+            (words.remove(0).to_ascii_lowercase(), SettingSource::File { path: path.to_owned(), line });
+        add_or_expand_include(Directive { name, words, origin }, base, depth, directives)?;
     }
     Ok(())
 }
 
 /// Adds a directive, or those of the files that it includes.
-fn add(directive: Directive, base: &Path, depth: usize, directives: &mut Vec<Directive>) -> Result<(), ConfigError> {
+fn add_or_expand_include(
+    directive: Directive,
+    base: &Path,
+    depth: usize,
+    directives: &mut Vec<Directive>,
+) -> Result<(), ConfigError> {
     let Directive { name, words, origin } = &directive;
     if name != "include" {
         directives.push(directive);
         return Ok(());
     }
-    if depth >= INCLUDES_MAX {
+    if depth >= INCLUDE_DEPTH_MAX {
         let problem = "the files include each other".to_owned();
         return Err(ConfigError::Refused { name: name.clone(), origin: origin.clone(), problem });
     }
     // Resolve includes against `dir`: Redis changes to that directory as soon as it reads the line.
     let dir = directives.iter().rfind(|earlier| earlier.name == "dir").map(|dir| dir.words.join(" "));
     let path = base.join(dir.unwrap_or_default()).join(words.join(" "));
-    expand(&path).iter().try_for_each(|path| read_file(path, base, depth + 1, directives))
+    expand_glob(&path).iter().try_for_each(|path| read_file(path, base, depth + 1, directives))
 }
 
 /// The paths that match a pattern, in order. A path without wildcards stands for itself.
-fn expand(pattern: &Path) -> Vec<PathBuf> {
+fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
     let has_wildcards = |path: &Path| path.to_string_lossy().contains(['*', '?', '[']);
     let (true, Some(folder), Some(name)) = (has_wildcards(pattern), pattern.parent(), pattern.file_name()) else {
         return vec![pattern.to_owned()];
     };
-    let entries = expand(folder).into_iter().flat_map(fs::read_dir).flatten().flatten();
+    let entries = expand_glob(folder).into_iter().flat_map(fs::read_dir).flatten().flatten();
     let matches = |found: &[u8]| !found.starts_with(b".") && glob::matches(name.as_encoded_bytes(), found, false);
     let mut paths: Vec<_> =
         entries.filter(|entry| matches(entry.file_name().as_encoded_bytes())).map(|entry| entry.path()).collect();
@@ -217,10 +224,10 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
 fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
     let mut directives: Vec<Directive> = Vec::new();
     for arg in args {
-        let origin = Origin::CommandLine;
+        let origin = SettingSource::CommandLine;
         let refused = |name: &str, problem: &str| ConfigError::Refused {
             name: name.to_owned(),
-            origin: Origin::CommandLine,
+            origin: SettingSource::CommandLine,
             problem: problem.to_owned(),
         };
         let wants_value = directives.last().is_some_and(|last| last.words.is_empty() && last.name != "save");
@@ -244,13 +251,13 @@ fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
 ///
 /// Redis opens one port, and firewalls rely on that. So the node's other ports listen on loopback with random numbers,
 /// unless they are configured or the node is meant for a cluster.
-pub(crate) fn finish(settings: &mut Settings) {
+pub(crate) fn finalize_settings(settings: &mut Settings) {
     let asks_to_save =
         |name| settings.accepted.get(name).is_some_and(|words| words.split(' ').any(|word| word == "save"));
     if settings.snapshots.points.is_empty()
         && (asks_to_save("shutdown-on-sigterm") || asks_to_save("shutdown-on-sigint"))
     {
-        settings.snapshots.points.push(AT_SHUTDOWN);
+        settings.snapshots.points.push(SHUTDOWN_ONLY_SAVE_POINT);
     }
     if !settings.is_standalone_redis() {
         return;
@@ -267,7 +274,7 @@ pub(crate) fn finish(settings: &mut Settings) {
 }
 
 /// CONFIG REWRITE: replaces the lines of the parameters whose values differ from those in `started`.
-pub(crate) fn rewritten(text: &str, started: &Settings, settings: &Settings) -> String {
+pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Settings) -> String {
     let may_change = |it: &&Parameter| (!it.is_fixed || it.name == "user") && !it.name.starts_with("cluster-");
     let changed: Vec<_> =
         parameters::all().filter(may_change).filter(|it| it.get(started) != it.get(settings)).collect();
@@ -293,23 +300,23 @@ pub(crate) fn rewritten(text: &str, started: &Settings, settings: &Settings) -> 
 mod tests {
     use super::*;
 
-    fn started(files: &[(&str, &str)], args: &[&str]) -> Result<Settings, String> {
+    fn settings_from(files: &[(&str, &str)], args: &[&str]) -> Result<Settings, String> {
         let dir = tempfile::tempdir().unwrap();
         files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
         Settings::from_sources_in(dir.path(), args.iter().map(OsString::from), []).map_err(|error| error.to_string())
     }
 
-    fn get(settings: &Settings, name: &str) -> String {
+    fn parameter_value(settings: &Settings, name: &str) -> String {
         parameters::lookup(name).unwrap().get(settings)
     }
 
     #[test]
     fn program_with_the_name_of_redis_has_its_defaults_and_one_public_port() {
-        let settings = started(&[], &["/usr/bin/redis-server"]).unwrap();
-        let values = ["maxmemory-policy", "ttl-jitter", "save"].map(|name| get(&settings, name));
+        let settings = settings_from(&[], &["/usr/bin/redis-server"]).unwrap();
+        let values = ["maxmemory-policy", "ttl-jitter", "save"].map(|name| parameter_value(&settings, name));
         assert_eq!(values, ["noeviction", "0", "3600 1 300 100 60 10000"]);
         assert!(settings.listen[0].ip().is_unspecified() && settings.admin_addrs()[0].ip().is_loopback());
-        assert!(started(&[], &["rondache", "--save", "60", "1"]).unwrap().as_redis.is_none());
+        assert!(settings_from(&[], &["rondache", "--save", "60", "1"]).unwrap().as_redis.is_none());
     }
 
     #[test]
@@ -319,17 +326,17 @@ mod tests {
                     client-output-buffer-limit normal 1 0 0\nclient-output-buffer-limit pubsub 2 0 0\n\
                     user a on nopass +get\nuser b off\n";
         let files = [("redis.conf", main), ("1.part", "maxmemory 1mb"), ("2.part", "maxmemory 2mb")];
-        let settings = started(&files, &["rondache", "redis.conf"]).unwrap();
-        let values = ["listen", "save", "maxmemory"].map(|name| get(&settings, name));
+        let settings = settings_from(&files, &["rondache", "redis.conf"]).unwrap();
+        let values = ["listen", "save", "maxmemory"].map(|name| parameter_value(&settings, name));
         assert_eq!(values, ["127.0.0.1:7000", "900 1 300 10", "2097152"]);
         assert!(
-            settings.users.has_password("a b!")
+            settings.users.is_default_user_password("a b!")
                 && settings.users.get("a").is_some()
                 && settings.users.get("b").is_some()
         );
         assert_eq!((settings.output_limits.normal.hard_bytes, settings.output_limits.pubsub.hard_bytes), (1, 2));
         assert_eq!(
-            (settings.command(b"keys"), settings.command(b"get")),
+            (settings.command_index(b"keys"), settings.command_index(b"get")),
             (None, rondache_protocol::command::lookup(b"get"))
         );
         assert_eq!(settings.as_redis.unwrap().ignored, ["hz", "oom-score-adj"]);
@@ -338,11 +345,15 @@ mod tests {
     #[test]
     fn flags_have_several_words_or_are_one_word() {
         let args = ["valkey-server", "--save", "60", "1", "--loglevel warning", "--requirepass", "--x", "--port=1"];
-        let settings = started(&[], &args).unwrap();
-        assert_eq!(["save", "loglevel", "port"].map(|name| get(&settings, name)), ["60 1", "warning", "1"]);
-        assert!(settings.users.has_password("--x"));
+        let settings = settings_from(&[], &args).unwrap();
+        assert_eq!(["save", "loglevel", "port"].map(|name| parameter_value(&settings, name)), ["60 1", "warning", "1"]);
+        assert!(settings.users.is_default_user_password("--x"));
         for args in [&["--save", ""][..], &["--save", "--port", "1"], &["--save 1 1", "--save \"\""]] {
-            assert_eq!(get(&started(&[], &[&["redis-server"], args].concat()).unwrap(), "save"), "", "{args:?}");
+            assert_eq!(
+                parameter_value(&settings_from(&[], &[&["redis-server"], args].concat()).unwrap(), "save"),
+                "",
+                "{args:?}"
+            );
         }
     }
 
@@ -360,7 +371,8 @@ mod tests {
             ("rename-command FLUSHAL \"\"", "no command 'FLUSHAL'"),
             ("include redis.conf", "include each other"),
         ] {
-            let error = started(&[("redis.conf", &format!("\n{line}"))], &["rondache", "redis.conf"]).unwrap_err();
+            let error =
+                settings_from(&[("redis.conf", &format!("\n{line}"))], &["rondache", "redis.conf"]).unwrap_err();
             assert!(error.contains("redis.conf:2") && error.contains(remedy) && !error.contains("secret"), "{error}");
         }
     }
@@ -368,14 +380,18 @@ mod tests {
     #[test]
     fn rewritten_file_keeps_other_lines_and_gives_the_same_settings() {
         let (text, args) = ("# mine\nsave 1 1\nsave 2 2\nsyslog-enabled no\n", ["rondache", "redis.conf"]);
-        let before = started(&[("redis.conf", text)], &args).unwrap();
+        let before = settings_from(&[("redis.conf", text)], &args).unwrap();
         let mut after = before.clone();
         for (name, value) in [("save", ""), ("timeout", "7"), ("requirepass", "a \"b")] {
             parameters::lookup(name).unwrap().set(&mut after, value).unwrap();
         }
-        let text = rewritten(text, &before, &after);
+        let text = rewritten_conf_text(text, &before, &after);
         assert!(text.starts_with("# mine\nsyslog-enabled no\n"), "{text}");
-        let again = started(&[("redis.conf", &text)], &args).unwrap();
-        assert!(again.snapshots.points.is_empty() && again.idle_timeout_s == 7 && again.users.has_password("a \"b"));
+        let again = settings_from(&[("redis.conf", &text)], &args).unwrap();
+        assert!(
+            again.snapshots.points.is_empty()
+                && again.idle_timeout_s == 7
+                && again.users.is_default_user_password("a \"b")
+        );
     }
 }

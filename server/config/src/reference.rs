@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::{env, parameters, parameters::Parameter, settings::Settings};
 
-const HEAD: &str = "\
+const PAGE_INTRO: &str = "\
 # Configuration
 
 Every parameter can be set in three ways: as a flag (`--ttl-jitter 5`), as an environment variable (`RONDACHE_TTL_JITTER=5`), and in
@@ -24,7 +24,7 @@ settings, such as `timeout`, are plain numbers in Redis's units.
 <!-- Made from the parameter table: UPDATE_DOCS=1 cargo test --workspace reference -->
 ";
 
-const ACCEPTED: &str = "\
+const NO_EFFECT_SECTION_INTRO: &str = "\
 Parameters of Redis that have no effect here. Clients and tools set them, so their values are checked, stored and shown. None of
 them concerns security.
 ";
@@ -33,16 +33,21 @@ them concerns security.
 #[must_use]
 pub(crate) fn markdown() -> String {
     let defaults = Settings::default();
-    let mut page = HEAD.to_owned();
+    let mut page = PAGE_INTRO.to_owned();
     for (heading, parameters) in parameters::SECTIONS {
         // Writing to a String cannot fail.
         let _ = write!(page, "\n## {heading}\n\n");
-        if parameters.iter().all(Parameter::is_accepted_only) {
-            page.push_str(ACCEPTED);
+        if parameters.iter().all(Parameter::has_no_effect) {
+            page.push_str(NO_EFFECT_SECTION_INTRO);
             page.push_str("\n| name | values | default |\n|---|---|---|\n");
             for parameter in parameters {
                 let form = parameter.form.describe();
-                let _ = writeln!(page, "| {} | {form} | {} |", names(parameter), shown(parameter, &defaults));
+                let _ = writeln!(
+                    page,
+                    "| {} | {form} | {} |",
+                    format_name_and_alias(parameter),
+                    format_default(parameter, &defaults)
+                );
             }
         } else {
             for parameter in parameters {
@@ -62,15 +67,15 @@ fn describe(page: &mut String, parameter: &Parameter, defaults: &Settings) {
     let _ = write!(
         page,
         "### {}\n\n{}\n\n{}; default {}; {when}; `{}`\n\n",
-        names(parameter),
+        format_name_and_alias(parameter),
         parameter.doc,
         capitalised(&parameter.form.describe()),
-        shown(parameter, defaults),
-        env::variable(parameter.name)
+        format_default(parameter, defaults),
+        env::variable_name(parameter.name)
     );
 }
 
-fn names(parameter: &Parameter) -> String {
+fn format_name_and_alias(parameter: &Parameter) -> String {
     match parameter.alias {
         Some(alias) => format!("`{}` (also `{alias}`)", parameter.name),
         None => format!("`{}`", parameter.name),
@@ -78,7 +83,7 @@ fn names(parameter: &Parameter) -> String {
 }
 
 /// The default, unless it depends on the machine.
-fn shown(parameter: &Parameter, defaults: &Settings) -> String {
+fn format_default(parameter: &Parameter, defaults: &Settings) -> String {
     match parameter.name {
         "threads" => "the number of processors".to_owned(),
         "dir" => "where the node was started".to_owned(),

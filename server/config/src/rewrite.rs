@@ -11,13 +11,13 @@ use toml_edit::{DocumentMut, TomlError};
 
 use crate::{
     parameters,
-    parameters::{Form, Parameter},
+    parameters::{Parameter, ValueFormat},
     redis,
     settings::Settings,
 };
 
 /// The mode of a file that contains a secret.
-const SECRET_MODE: u32 = 0o600;
+const SECRET_FILE_MODE: u32 = 0o600;
 
 /// Rewrites the file. Lines whose parameter has a new value are replaced. All others stay, including comments.
 /// Parameters that the file does not contain are appended if they differ from the default.
@@ -28,16 +28,20 @@ pub fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     let text = std::fs::read_to_string(path)?;
     let rewritten = if settings.as_redis.is_some() {
         let (base, args) = (Path::new(&settings.dir), ["redis-server".into(), path.into()]);
-        redis::rewritten(&text, &Settings::from_sources_in(base, args, []).map_err(io::Error::other)?, settings)
+        redis::rewritten_conf_text(
+            &text,
+            &Settings::from_sources_in(base, args, []).map_err(io::Error::other)?,
+            settings,
+        )
     } else {
-        rewritten(&text, settings).map_err(io::Error::other)?
+        rewritten_toml_text(&text, settings).map_err(io::Error::other)?
     };
     // Write a second file and rename it, so that a crash leaves either the old or the new one complete.
     let beside = path.with_extension("toml.new");
     let holds_secret = parameters::all().any(|parameter| {
         parameter.is_secret && !parameter.get(settings).is_empty() && !is_in_secret_file(parameter, settings)
     });
-    let replaced = replace(path, &beside, &rewritten, holds_secret);
+    let replaced = replace_file_atomically(path, &beside, &rewritten, holds_secret);
     if replaced.is_err() {
         // Remove what was written before the disk was full. The file may not exist.
         let _ = std::fs::remove_file(&beside);
@@ -45,25 +49,25 @@ pub fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     replaced
 }
 
-fn replace(path: &Path, beside: &Path, text: &str, holds_secret: bool) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(SECRET_MODE).open(beside)?;
+fn replace_file_atomically(path: &Path, beside: &Path, text: &str, holds_secret: bool) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(SECRET_FILE_MODE).open(beside)?;
     file.write_all(text.as_bytes())?;
     let mode = std::fs::metadata(path)?.permissions().mode();
-    file.set_permissions(Permissions::from_mode(if holds_secret { mode & SECRET_MODE } else { mode }))?;
+    file.set_permissions(Permissions::from_mode(if holds_secret { mode & SECRET_FILE_MODE } else { mode }))?;
     // Some file systems report a full disk only here.
     file.sync_all()?;
     std::fs::rename(beside, path)
 }
 
-fn rewritten(text: &str, settings: &Settings) -> Result<String, TomlError> {
+fn rewritten_toml_text(text: &str, settings: &Settings) -> Result<String, TomlError> {
     let (mut document, defaults) = (text.parse::<DocumentMut>()?, Settings::default());
     let mut named = Vec::new();
     for (name, item) in document.iter_mut() {
         let Some(parameter) = parameters::lookup(name.get()) else { continue };
         named.push(parameter.name);
         let line = format!("{} = {item}", parameter.name);
-        if !is_in_force(&line, parameter, settings) && !is_in_secret_file(parameter, settings) {
-            *item = item_of(parameter, settings);
+        if !line_has_current_value(&line, parameter, settings) && !is_in_secret_file(parameter, settings) {
+            *item = current_value_as_toml(parameter, settings);
         }
     }
     for parameter in parameters::all().filter(|parameter| !named.contains(&parameter.name)) {
@@ -74,7 +78,7 @@ fn rewritten(text: &str, settings: &Settings) -> Result<String, TomlError> {
         };
         let is_changed = parameter.get(settings) != parameter.get(&defaults);
         if is_changed && !is_derived && !is_in_secret_file(parameter, settings) {
-            document[parameter.name] = item_of(parameter, settings);
+            document[parameter.name] = current_value_as_toml(parameter, settings);
         }
     }
     Ok(document.to_string())
@@ -85,25 +89,27 @@ fn is_in_secret_file(parameter: &Parameter, settings: &Settings) -> bool {
     match parameter.name {
         "requirepass" => {
             let file = &settings.password_file;
-            !file.path().is_empty() && settings.users.has_password(file.secret())
+            !file.path().is_empty() && settings.users.is_default_user_password(file.secret())
         }
-        "cluster-secret" | "cluster-second-secret" => settings.cluster.secret_file.holds(&parameter.get(settings)),
+        "cluster-secret" | "cluster-second-secret" => {
+            settings.cluster.secret_file.contains_secret(&parameter.get(settings))
+        }
         _ => false,
     }
 }
 
 /// Whether the line already has the value in force, in any notation.
-fn is_in_force(line: &str, parameter: &Parameter, settings: &Settings) -> bool {
+fn line_has_current_value(line: &str, parameter: &Parameter, settings: &Settings) -> bool {
     let Ok(given) = super::file::parse(line, Path::new("")) else { return false };
     let mut after = settings.clone();
     given.iter().all(|given| parameter.set(&mut after, &given.value).is_ok())
         && parameter.get(&after) == parameter.get(settings)
 }
 
-fn item_of(parameter: &Parameter, settings: &Settings) -> toml_edit::Item {
+fn current_value_as_toml(parameter: &Parameter, settings: &Settings) -> toml_edit::Item {
     let value = parameter.get(settings);
     match parameter.form {
-        Form::Lines(_) => toml_edit::value(toml_edit::Array::from_iter(value.lines())),
+        ValueFormat::Lines(_) => toml_edit::value(toml_edit::Array::from_iter(value.lines())),
         _ => toml_edit::value(value),
     }
 }
@@ -124,7 +130,7 @@ mod tests {
         };
         let expected = "# mine\nmaxmemory = \"1gb\"   # keep\nttl-jitter = \"7\"\n\nlisten = [\n  \"127.0.0.1:1\",\n]\n\
                         timeout = \"9\"\n";
-        assert_eq!(rewritten(text, &settings).unwrap(), expected);
+        assert_eq!(rewritten_toml_text(text, &settings).unwrap(), expected);
     }
 
     #[test]
@@ -173,10 +179,13 @@ mod tests {
             parameters::lookup(name).unwrap().set(settings, value).unwrap();
         };
         set(&mut settings, "requirepass-file", secret.path().to_str().unwrap());
-        assert!(settings.users.has_password("hush"));
-        assert_eq!(rewritten("", &settings).unwrap(), format!("requirepass-file = \"{}\"\n", secret.path().display()));
+        assert!(settings.users.is_default_user_password("hush"));
+        assert_eq!(
+            rewritten_toml_text("", &settings).unwrap(),
+            format!("requirepass-file = \"{}\"\n", secret.path().display())
+        );
         set(&mut settings, "requirepass", "changed");
-        assert!(rewritten("", &settings).unwrap().contains("\nrequirepass = \"#"));
+        assert!(rewritten_toml_text("", &settings).unwrap().contains("\nrequirepass = \"#"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf};
 
-/// A secret and the file that it was read from. By default neither.
+/// A secret and the file that it was read from. The default has an empty path and an empty secret.
 #[derive(Clone, Default)]
 pub struct SecretFile {
     path: String,
@@ -58,7 +58,7 @@ impl SecretFile {
 
     /// Whether `secret` is a line of the file.
     #[must_use]
-    pub fn holds(&self, secret: &str) -> bool {
+    pub fn contains_secret(&self, secret: &str) -> bool {
         self.secret.lines().any(|line| line == secret)
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rondache_acl::users::{Users, UsersError};
 use rondache_protocol::command;
 use rondache_store::{
-    evict::kept::Keep, keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules,
+    evict::kept::EvictionExemptions, keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules,
     types::limits::EncodingLimits,
 };
 
@@ -49,12 +49,12 @@ pub enum EvictionPolicy {
 
 impl EvictionPolicy {
     /// Whether keys without a TTL are evicted, too.
-    pub const fn evicts_all(self) -> bool {
+    pub const fn is_allkeys(self) -> bool {
         matches!(self, Self::AllKeysS3Fifo | Self::AllKeysLru | Self::AllKeysLfu | Self::AllKeysRandom)
     }
 
     /// Every policy with its name, as `maxmemory-policy` has it.
-    pub const NAMED: [(Self, &'static str); 10] = [
+    pub const ALL_WITH_NAMES: [(Self, &'static str); 10] = [
         (Self::AllKeysS3Fifo, "allkeys-s3fifo"),
         (Self::VolatileS3Fifo, "volatile-s3fifo"),
         (Self::AllKeysLru, "allkeys-lru"),
@@ -70,7 +70,7 @@ impl EvictionPolicy {
     /// The name, as `maxmemory-policy` has it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        Self::NAMED.iter().find(|(policy, _)| *policy == self).map_or("", |(_, name)| name)
+        Self::ALL_WITH_NAMES.iter().find(|(policy, _)| *policy == self).map_or("", |(_, name)| name)
     }
 
     /// Whether the policy uses the frequency of accesses.
@@ -115,7 +115,7 @@ impl Default for OutputLimits {
 
 /// Which clients may use DEBUG, whose subcommands can harm the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DebugCommand {
+pub enum DebugCommandAccess {
     /// No client.
     #[default]
     No,
@@ -213,7 +213,7 @@ pub struct Settings {
     /// `protected-mode`
     pub protected_mode: bool,
     /// `enable-debug-command`
-    pub debug_command: DebugCommand,
+    pub debug_command: DebugCommandAccess,
     /// `admin-hosts`: glob patterns of further names that the admin port accepts in a `Host` header.
     pub admin_hosts: Vec<String>,
     /// `proto-max-bulk-len` in bytes.
@@ -223,11 +223,11 @@ pub struct Settings {
     /// `notify-keyspace-events`
     pub notify_events: EventClass,
     /// `slowlog-log-slower-than` in µs, and `slowlog-max-len`.
-    pub slow_log: LogLimits,
+    pub slow_log: CommandLogLimits,
     /// `commandlog-request-larger-than` in bytes, and `commandlog-large-request-max-len`.
-    pub request_log: LogLimits,
+    pub request_log: CommandLogLimits,
     /// `commandlog-reply-larger-than` in bytes, and `commandlog-large-reply-max-len`.
-    pub reply_log: LogLimits,
+    pub reply_log: CommandLogLimits,
     /// `busy-reply-threshold`: after this many ms a script can be killed, and causes BUSY errors; 0: off.
     pub busy_reply_ms: u64,
     /// `latency-monitor-threshold` in ms; 0: off.
@@ -235,11 +235,11 @@ pub struct Settings {
     /// `compression`: whether strings are compressed when memory is nearly full.
     pub compresses: bool,
     /// The keys that are never evicted.
-    pub keep: Keep,
+    pub keep: EvictionExemptions,
     /// `lazyfree-lazy-expire`: whether large expired keys are freed in the background.
     pub frees_expired_lazily: bool,
     /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
-    pub payload_checks: rdb::Checks,
+    pub payload_checks: rdb::RestoreChecks,
     /// `hll-sparse-max-bytes`
     pub hll_sparse_bytes_max: usize,
     /// Thresholds of the compact encodings.
@@ -252,7 +252,7 @@ pub struct Settings {
     pub process: ProcessSettings,
     /// Set if the node was started as `redis-server`, as `valkey-server`, or with a redis.conf.
     pub as_redis: Option<RedisCompat>,
-    /// Values of the file that were accepted, but may not mean what their author thinks.
+    /// Warnings about values in the configuration file that were accepted, but may be mistakes.
     pub warnings: Vec<String>,
 }
 
@@ -288,7 +288,7 @@ pub struct ProcessSettings {
 /// The extra settings of a node that was started as `redis-server`, as `valkey-server`, or with a redis.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisCompat {
-    /// The format of the node's snapshots, if they have hashes with field deadlines.
+    /// Whether snapshots encode hashes with field TTLs in the format of Redis or of Valkey.
     pub format: rdb::Format,
     /// The directives that have no meaning here.
     pub ignored: Vec<String>,
@@ -298,7 +298,7 @@ pub struct RedisCompat {
 
 impl RedisCompat {
     #[inline(never)]
-    pub(crate) fn command(&self, name: &[u8]) -> Option<u16> {
+    pub(crate) fn command_index(&self, name: &[u8]) -> Option<u16> {
         let renamed = self.renamed.iter().find(|(_, new)| !new.is_empty() && new.as_bytes().eq_ignore_ascii_case(name));
         let is_kept = |index: &u16| self.renamed.iter().all(|(old, _)| old != index);
         renamed.map(|(index, _)| *index).or_else(|| command::lookup(name).filter(is_kept))
@@ -318,10 +318,10 @@ pub(crate) const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning
 impl Settings {
     /// The table index of the command that clients call by this name, after `rename-command`. `None`: there is none.
     #[inline]
-    pub fn command(&self, name: &[u8]) -> Option<u16> {
+    pub fn command_index(&self, name: &[u8]) -> Option<u16> {
         match &self.as_redis {
             None => command::lookup(name),
-            Some(redis) => redis.command(name),
+            Some(redis) => redis.command_index(name),
         }
     }
 
@@ -332,14 +332,14 @@ impl Settings {
 
     /// The memory limit of all clients' buffers, in bytes. 0: no limit.
     #[must_use]
-    pub fn client_bytes_max(&self) -> u64 {
+    pub fn client_buffers_bytes_max(&self) -> u64 {
         /// Below this no client could connect to raise the limit.
-        const BYTES_MIN: u64 = 128 * 1024;
+        const CLIENT_BUFFERS_BYTES_MIN: u64 = 128 * 1024;
         let bytes = match u64::try_from(self.maxmemory_clients) {
             Ok(bytes) => bytes,
             Err(_) => (self.maxmemory_bytes / 100).saturating_mul(self.maxmemory_clients.unsigned_abs()),
         };
-        if bytes == 0 { 0 } else { bytes.max(BYTES_MIN) }
+        if bytes == 0 { 0 } else { bytes.max(CLIENT_BUFFERS_BYTES_MIN) }
     }
 
     /// Sets the password of the default user, which clients without a user name log in with. Empty: none is needed.
@@ -347,7 +347,7 @@ impl Settings {
     /// # Errors
     /// There are too many rules.
     pub fn set_password(&mut self, password: &str) -> Result<(), UsersError> {
-        Arc::make_mut(&mut self.users).set_password(password)
+        Arc::make_mut(&mut self.users).set_default_password(password)
     }
 
     /// What the store records for each access to a key, under the current eviction policy.
@@ -363,18 +363,18 @@ impl Settings {
 
 /// The limits of a log of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogLimits {
+pub struct CommandLogLimits {
     /// The duration or size from which a command is logged. Negative: none is.
     pub threshold: i64,
     /// The largest number of entries.
     pub len_max: usize,
 }
 
-impl LogLimits {
-    /// The threshold, or a number that no command reaches.
+impl CommandLogLimits {
+    /// The threshold, or `u64::MAX` if the log is off.
     #[inline]
     #[must_use]
-    pub fn amount_min(self) -> u64 {
+    pub fn effective_threshold(self) -> u64 {
         u64::try_from(self.threshold).unwrap_or(u64::MAX)
     }
 }
@@ -419,20 +419,20 @@ impl Default for Settings {
             audit_log: String::new(),
             audits_keys: false,
             protected_mode: true,
-            debug_command: DebugCommand::No,
+            debug_command: DebugCommandAccess::No,
             admin_hosts: Vec::new(),
             bulk_len_max: 512 * 1024 * 1024,
             query_buffer_len_max: 1024 * 1024 * 1024,
             notify_events: EventClass::empty(),
-            slow_log: LogLimits { threshold: 10_000, len_max: 128 },
-            request_log: LogLimits { threshold: 1 << 20, len_max: 128 },
-            reply_log: LogLimits { threshold: 1 << 20, len_max: 128 },
+            slow_log: CommandLogLimits { threshold: 10_000, len_max: 128 },
+            request_log: CommandLogLimits { threshold: 1 << 20, len_max: 128 },
+            reply_log: CommandLogLimits { threshold: 1 << 20, len_max: 128 },
             busy_reply_ms: 5000,
             latency_threshold_ms: 0,
             compresses: true,
-            keep: Keep::default(),
+            keep: EvictionExemptions::default(),
             frees_expired_lazily: true,
-            payload_checks: rdb::Checks::ALL,
+            payload_checks: rdb::RestoreChecks::ALL,
             hll_sparse_bytes_max: 3000,
             encoding: EncodingLimits::default(),
             cluster: ClusterSettings::default(),
@@ -451,22 +451,23 @@ impl Default for Settings {
     }
 }
 
-/// The settings in force. `load` takes a lock, so workers keep a `SettingsView`, which one relaxed load validates.
+/// The current settings, shared by all threads. `load` takes a lock, so workers cache a `SettingsView`, and compare its
+/// version to notice changes.
 #[derive(Debug)]
 pub struct SettingsCell {
     version: AtomicU64,
     /// Guards the snapshot. Held only to clone or replace the `Arc`, and while listeners are called after a change.
     current: Mutex<Arc<Settings>>,
-    listeners: Mutex<Listeners>,
+    listeners: Mutex<ChangeListeners>,
 }
 
 /// Callbacks of components that keep their own copy of some settings, because they need them very often.
 #[derive(Default)]
-struct Listeners(Vec<Listener>);
+struct ChangeListeners(Vec<ChangeListener>);
 
-type Listener = Box<dyn Fn(&Settings) + Send>;
+type ChangeListener = Box<dyn Fn(&Settings) + Send>;
 
-impl std::fmt::Debug for Listeners {
+impl std::fmt::Debug for ChangeListeners {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} listeners", self.0.len())
     }

@@ -13,7 +13,7 @@ const DAY_MS: u32 = 24 * 3600 * 1000;
 
 /// The form of an option's value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unit {
+enum OptionUnit {
     /// A duration in ms.
     Ms,
     /// A duration in ms, or `auto`.
@@ -22,56 +22,68 @@ enum Unit {
 }
 
 /// An option of a rule. The value `None` is `auto`.
-struct Field {
+struct RuleOption {
     name: &'static str,
-    unit: Unit,
+    unit: OptionUnit,
     max: u32,
     get: fn(&Options) -> Option<u32>,
     set: fn(&mut Options, Option<u32>),
 }
 
-const FIELDS: [Field; 7] = [
-    Field {
+const RULE_OPTIONS: [RuleOption; 7] = [
+    RuleOption {
         name: "EARLY",
-        unit: Unit::Ms,
+        unit: OptionUnit::Ms,
         max: DAY_MS,
         get: |o| Some(o.early_ms),
         set: |o, ms| o.early_ms = ms.unwrap_or(0),
     },
-    Field { name: "WAIT", unit: Unit::MsOrAuto, max: LEASE_MS_MAX, get: |o| o.wait_ms, set: |o, ms| o.wait_ms = ms },
-    Field { name: "LEASE", unit: Unit::MsOrAuto, max: LEASE_MS_MAX, get: |o| o.lease_ms, set: |o, ms| o.lease_ms = ms },
-    Field {
+    RuleOption {
+        name: "WAIT",
+        unit: OptionUnit::MsOrAuto,
+        max: LEASE_MS_MAX,
+        get: |o| o.wait_ms,
+        set: |o, ms| o.wait_ms = ms,
+    },
+    RuleOption {
+        name: "LEASE",
+        unit: OptionUnit::MsOrAuto,
+        max: LEASE_MS_MAX,
+        get: |o| o.lease_ms,
+        set: |o, ms| o.lease_ms = ms,
+    },
+    RuleOption {
         name: "STALE",
-        unit: Unit::Ms,
+        unit: OptionUnit::Ms,
         max: DAY_MS,
         get: |o| Some(o.stale_ms),
         set: |o, ms| o.stale_ms = ms.unwrap_or(0),
     },
-    Field {
+    RuleOption {
         name: "LOADS",
-        unit: Unit::Count,
+        unit: OptionUnit::Count,
         max: 1_000_000,
         get: |o| Some(o.loads_max),
         set: |o, max| o.loads_max = max.unwrap_or(0),
     },
-    Field {
+    RuleOption {
         name: "JITTER",
-        unit: Unit::Count,
+        unit: OptionUnit::Count,
         max: 100,
         get: |o| Some(o.jitter_percent.into()),
         set: |o, percent| o.jitter_percent = percent.unwrap_or(0) as u8,
     },
-    Field {
+    RuleOption {
         name: "LAG",
-        unit: Unit::Ms,
+        unit: OptionUnit::Ms,
         max: LAG_MS_MAX,
         get: |o| Some(o.lag_ms),
         set: |o, ms| o.lag_ms = ms.unwrap_or(0),
     },
 ];
 
-fn field(word: &str) -> Option<&'static Field> {
-    FIELDS.iter().find(|field| field.name.eq_ignore_ascii_case(word))
+fn find_rule_option(word: &str) -> Option<&'static RuleOption> {
+    RULE_OPTIONS.iter().find(|field| field.name.eq_ignore_ascii_case(word))
 }
 
 /// Sets one option of a rule.
@@ -79,20 +91,20 @@ fn field(word: &str) -> Option<&'static Field> {
 /// # Errors
 /// There is no such option, or its value is invalid.
 pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), String> {
-    let field = field(name).ok_or_else(|| {
-        format!("unknown option '{name}', must be one of {}", FIELDS.map(|field| field.name).join(", "))
+    let field = find_rule_option(name).ok_or_else(|| {
+        format!("unknown option '{name}', must be one of {}", RULE_OPTIONS.map(|field| field.name).join(", "))
     })?;
     let parsed = match field.unit {
-        Unit::MsOrAuto if value.eq_ignore_ascii_case("auto") => {
+        OptionUnit::MsOrAuto if value.eq_ignore_ascii_case("auto") => {
             (field.set)(options, None);
             return Ok(());
         }
-        Unit::Count => value.parse().ok(),
+        OptionUnit::Count => value.parse().ok(),
         _ => sizes::parse_duration_ms(value),
     };
     let parsed = parsed.and_then(|number| u32::try_from(number).ok()).filter(|number| *number <= field.max);
     let number = parsed.ok_or_else(|| match field.unit {
-        Unit::Count => format!("{} must be a number from 0 to {}", field.name, field.max),
+        OptionUnit::Count => format!("{} must be a number from 0 to {}", field.name, field.max),
         _ => {
             format!("{} must be a duration with a unit, such as 500ms or 10s, up to {}s", field.name, field.max / 1000)
         }
@@ -102,15 +114,15 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
 }
 
 /// The names and values of all options.
-pub fn options_shown(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
+pub fn formatted_options(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
     let options = *options;
-    FIELDS.iter().map(move |field| (field.name, show(field, (field.get)(&options))))
+    RULE_OPTIONS.iter().map(move |field| (field.name, show_option_value(field, (field.get)(&options))))
 }
 
-fn show(field: &Field, number: Option<u32>) -> String {
+fn show_option_value(field: &RuleOption, number: Option<u32>) -> String {
     match number {
         None => "auto".to_owned(),
-        Some(number) if field.unit == Unit::Count => number.to_string(),
+        Some(number) if field.unit == OptionUnit::Count => number.to_string(),
         Some(ms) if ms > 0 && ms.is_multiple_of(1000) => format!("{}s", ms / 1000),
         Some(ms) => format!("{ms}ms"),
     }
@@ -120,7 +132,7 @@ fn show(field: &Field, number: Option<u32>) -> String {
 ///
 /// # Errors
 /// The prefix contains `*`.
-pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
+pub fn check_no_wildcard(prefix: &[u8]) -> Result<(), String> {
     match prefix.iter().position(|byte| *byte == b'*') {
         Some(at) => Err(format!("a prefix is not a pattern: write \"{}\", without the *", prefix[..at].escape_ascii())),
         None => Ok(()),
@@ -131,7 +143,7 @@ pub fn check_no_pattern(prefix: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// The prefix is too long.
-pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+pub fn check_prefix_len(prefix: &[u8]) -> Result<(), String> {
     match prefix.len() > PREFIX_LEN_MAX {
         true => Err(format!("a prefix may have {PREFIX_LEN_MAX} bytes at most")),
         false => Ok(()),
@@ -142,7 +154,7 @@ pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// A rule has a `LAG`, which a node of version 1 would take for a prefix.
-pub fn check_version(rules: &Rules, version: u16) -> Result<(), &'static str> {
+pub fn check_cluster_supports_rules(rules: &Rules, version: u16) -> Result<(), &'static str> {
     match version == 1 && rules.has_lag() {
         true => Err("LAG needs cluster version 2; see 'rondache status'"),
         false => Ok(()),
@@ -153,7 +165,7 @@ pub fn check_version(rules: &Rules, version: u16) -> Result<(), &'static str> {
 ///
 /// # Errors
 /// There are too many rules.
-pub fn replaced(wanted: Vec<(Box<[u8]>, Options)>, before: &Rules) -> Result<Rules, String> {
+pub fn rebuild_rules(wanted: Vec<(Box<[u8]>, Options)>, before: &Rules) -> Result<Rules, String> {
     let rules = Rules::new(wanted, before);
     match rules.len() > RULES_MAX {
         true => Err(format!("there may be {RULES_MAX} rules at most")),
@@ -172,9 +184,9 @@ pub(crate) fn read_rules(text: &str, before: &Rules) -> Result<Rules, String> {
         if word == "DOUBT" {
             return Err("there is no option DOUBT any more: LEASE says how long a value in doubt lives".to_owned());
         }
-        if field(word).is_none() {
+        if find_rule_option(word).is_none() {
             let prefix = read_prefix(word)?;
-            check_prefix(&prefix)?;
+            check_prefix_len(&prefix)?;
             wanted.push((prefix, Options::default()));
             continue;
         }
@@ -183,27 +195,29 @@ pub(crate) fn read_rules(text: &str, before: &Rules) -> Result<Rules, String> {
         };
         set_option(options, word, words.next().unwrap_or_default())?;
     }
-    replaced(wanted, before)
+    rebuild_rules(wanted, before)
 }
 
 /// Prints rules.
 pub(crate) fn show_rules(rules: &Rules) -> String {
-    Vec::from_iter(each_rule(rules).map(|(prefix, options)| prefix + &options)).join(" ")
+    Vec::from_iter(rules_as_text(rules).map(|(prefix, options)| prefix + &options)).join(" ")
 }
 
-/// Each rule's prefix, and its options with a blank before each word.
-pub fn each_rule(rules: &Rules) -> impl Iterator<Item = (String, String)> {
+/// Each rule as text: its prefix, and its non-default options, such as `" LOADS 20"` with the leading blank.
+pub fn rules_as_text(rules: &Rules) -> impl Iterator<Item = (String, String)> {
     rules.iter().map(|rule| {
-        let differing = FIELDS.iter().filter(|field| (field.get)(&rule.options) != (field.get)(&Options::default()));
-        let options = differing.map(|field| format!(" {} {}", field.name, show(field, (field.get)(&rule.options))));
+        let differing =
+            RULE_OPTIONS.iter().filter(|field| (field.get)(&rule.options) != (field.get)(&Options::default()));
+        let options =
+            differing.map(|field| format!(" {} {}", field.name, show_option_value(field, (field.get)(&rule.options))));
         (show_prefix(&rule.prefix), options.collect())
     })
 }
 
-/// Returns the rules with the rule for `prefix` set, or deleted if `options` is `None`. Both are in the notation of
-/// [`each_rule`].
+/// Returns the rules with the rule for `prefix` set, or deleted if `options` is `None`. `prefix` and `options` are in
+/// the notation of `rules_as_text`.
 pub fn with_rule(rules: &Rules, prefix: &str, options: Option<&str>) -> Result<Rules, String> {
-    let others = each_rule(rules).filter(|(other, _)| other != prefix).map(|(prefix, options)| prefix + &options);
+    let others = rules_as_text(rules).filter(|(other, _)| other != prefix).map(|(prefix, options)| prefix + &options);
     read_rules(&Vec::from_iter(others.chain(options.map(|options| format!("{prefix}{options}")))).join(" "), rules)
 }
 
@@ -211,7 +225,7 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
     if word == "*" {
         return Ok(Box::default());
     }
-    check_no_pattern(word.as_bytes())?;
+    check_no_wildcard(word.as_bytes())?;
     let (mut prefix, mut rest) = (Vec::new(), word);
     while let Some((plain, escaped)) = rest.split_once('\\') {
         prefix.extend_from_slice(plain.as_bytes());
@@ -229,7 +243,8 @@ pub fn show_prefix(prefix: &[u8]) -> String {
     if prefix.is_empty() {
         return "*".to_owned();
     }
-    let is_ambiguous = std::str::from_utf8(prefix).is_ok_and(|word| field(word).is_some() || word == "DOUBT");
+    let is_ambiguous =
+        std::str::from_utf8(prefix).is_ok_and(|word| find_rule_option(word).is_some() || word == "DOUBT");
     let mut shown = String::new();
     for (index, byte) in prefix.iter().enumerate() {
         match byte {
@@ -254,7 +269,7 @@ mod tests {
     fn only_options_that_differ_from_the_defaults_are_shown() {
         let rules = read("user:  early 10s loads 20\npage: WAIT 1s jitter 0 * LEASE 0").unwrap();
         assert_eq!(show_rules(&rules), "* LEASE 0ms page: WAIT 1s JITTER 0 user: LOADS 20");
-        assert_eq!(rules.of(b"page:1").unwrap().options.wait_ms, Some(1000));
+        assert_eq!(rules.matching_rule(b"page:1").unwrap().options.wait_ms, Some(1000));
     }
 
     #[test]

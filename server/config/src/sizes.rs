@@ -18,13 +18,13 @@ const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000),
 /// A size in bytes, such as `1048576`, `100mb` or `1g`; units are in any case.
 #[must_use]
 pub(crate) fn parse_size(text: &str) -> Option<u64> {
-    parse(text, &SIZE_UNITS)
+    parse_with_unit(text, &SIZE_UNITS)
 }
 
 /// A duration in ms, such as `500ms`, `10s` or `5m`. Only 0 needs no unit, because `3600` could mean seconds or ms.
 #[must_use]
 pub fn parse_duration_ms(text: &str) -> Option<u64> {
-    if text == "0" { Some(0) } else { parse(text, &DURATION_UNITS) }
+    if text == "0" { Some(0) } else { parse_with_unit(text, &DURATION_UNITS) }
 }
 
 /// A duration in the longest unit that keeps it exact.
@@ -33,7 +33,7 @@ pub(crate) fn show_duration(ms: u64) -> String {
     unit.map_or_else(|| "0".to_owned(), |(name, factor)| format!("{}{name}", ms / factor))
 }
 
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+fn parse_with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let digits_end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(digits_end);
     let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;

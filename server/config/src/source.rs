@@ -10,7 +10,7 @@ use crate::{cli, env, file, parameters, parameters::Parameter, redis, settings::
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingSource {
     /// A flag of the command line.
     CommandLine,
     /// An environment variable.
@@ -26,36 +26,36 @@ pub enum Origin {
 
 /// A value that was given but not parsed yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Given {
+pub(crate) struct RawSetting {
     pub(crate) name: String,
     pub(crate) value: String,
-    pub(crate) origin: Origin,
+    pub(crate) origin: SettingSource,
 }
 
 /// Why the configuration cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// No parameter has this name.
-    #[error("{}: unknown parameter{}", At(origin, name), hint(name, parameters::names()))]
+    #[error("{}: unknown parameter{}", ParameterInSource(origin, name), did_you_mean_hint(name, parameters::names()))]
     Unknown {
         /// The name.
         name: String,
         /// Where the name was given.
-        origin: Origin,
+        origin: SettingSource,
     },
     /// A Redis directive is unsupported or invalid.
-    #[error("{}: {problem}", At(origin, name))]
+    #[error("{}: {problem}", ParameterInSource(origin, name))]
     Refused {
         /// The directive's name.
         name: String,
         /// The directive's source.
-        origin: Origin,
+        origin: SettingSource,
         /// The reason, and the remedy.
         problem: String,
     },
     /// A value is invalid.
     #[error(transparent)]
-    Unreadable(Box<Unreadable>),
+    Unreadable(Box<InvalidValue>),
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
     File {
@@ -81,12 +81,12 @@ pub enum ConfigError {
 
 /// An invalid value.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {problem} (expected {expected}, got '{got}')", At(origin, name))]
-pub struct Unreadable {
+#[error("{}: {problem} (expected {expected}, got '{got}')", ParameterInSource(origin, name))]
+pub struct InvalidValue {
     /// The parameter.
     pub name: String,
     /// The value's source.
-    pub(crate) origin: Origin,
+    pub(crate) origin: SettingSource,
     /// Why the value is invalid.
     pub(crate) problem: String,
     /// The expected form.
@@ -96,14 +96,14 @@ pub struct Unreadable {
 }
 
 /// A parameter's name, in the notation of its source.
-struct At<'a>(&'a Origin, &'a str);
+struct ParameterInSource<'a>(&'a SettingSource, &'a str);
 
-impl fmt::Display for At<'_> {
+impl fmt::Display for ParameterInSource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Origin::CommandLine => write!(f, "--{}", self.1),
-            Origin::Environment => write!(f, "{}", env::variable(self.1)),
-            Origin::File { path, line } => write!(f, "{}:{line}: {}", path.display(), self.1),
+            SettingSource::CommandLine => write!(f, "--{}", self.1),
+            SettingSource::Environment => write!(f, "{}", env::variable_name(self.1)),
+            SettingSource::File { path, line } => write!(f, "{}:{line}: {}", path.display(), self.1),
         }
     }
 }
@@ -131,7 +131,7 @@ impl Settings {
     ) -> Result<Self, ConfigError> {
         let (args, environment) = (Vec::from_iter(args), env::read(environment));
         let mut settings = Self::default();
-        let sources = match redis::CommandLine::of(&args, environment.file.as_deref()) {
+        let sources = match redis::CommandLine::parse_if_redis_style(&args, environment.file.as_deref()) {
             // With a Redis-style command line the file overrides the environment: a container image's default variables
             // must not override the file's `bind`.
             Some(command_line) => vec![environment.given, command_line.read(base, &mut settings)?],
@@ -145,14 +145,15 @@ impl Settings {
         for mut given in sources {
             // Resolve these paths against the start directory: they are used before the node changes to `dir`.
             let is_path = |name: &str| ["dir", "requirepass-file", "cluster-secret-file"].contains(&name);
-            for Given { value, .. } in given.iter_mut().filter(|given| is_path(&given.name) && !given.value.is_empty())
+            for RawSetting { value, .. } in
+                given.iter_mut().filter(|given| is_path(&given.name) && !given.value.is_empty())
             {
                 *value = base.join(&value).to_string_lossy().into_owned();
             }
             settings.apply(given)?;
         }
         if settings.as_redis.is_some() {
-            redis::finish(&mut settings);
+            redis::finalize_settings(&mut settings);
         }
         Ok(settings)
     }
@@ -168,21 +169,22 @@ impl Settings {
         Ok(())
     }
 
-    fn apply(&mut self, mut given: Vec<Given>) -> Result<(), ConfigError> {
+    fn apply(&mut self, mut given: Vec<RawSetting>) -> Result<(), ConfigError> {
         // Apply the values in the table's order, so that `port` and `bind` change `listen` and not the other way round.
-        given.sort_by_key(|given| parameters::all().position(|parameter| is_named(parameter, &given.name)));
-        for Given { name, mut value, origin } in given {
+        given.sort_by_key(|given| parameters::all().position(|parameter| has_name_or_alias(parameter, &given.name)));
+        for RawSetting { name, mut value, origin } in given {
             let Some(parameter) = parameters::lookup(&name) else { return Err(ConfigError::Unknown { name, origin }) };
             // CONFIG REWRITE of version 0.1 writes durations as numbers of ms.
-            if let (Origin::File { .. }, Some(duration)) = (&origin, parameter.with_unit(&value)) {
-                let at = At(&origin, &name);
+            if let (SettingSource::File { .. }, Some(duration)) = (&origin, parameter.add_missing_duration_unit(&value))
+            {
+                let at = ParameterInSource(&origin, &name);
                 self.warnings.push(format!("{at}: {value} has no unit, and is read as {duration}; add the unit"));
                 value = duration;
             }
             if let Err(problem) = parameter.set(self, &value) {
                 let got = if parameter.is_secret { "(hidden)".to_owned() } else { value };
                 let expected = parameter.form.describe();
-                let unreadable = Unreadable { name, origin, problem, expected, got };
+                let unreadable = InvalidValue { name, origin, problem, expected, got };
                 return Err(ConfigError::Unreadable(Box::new(unreadable)));
             }
             self.cluster.configured.push(parameter.name);
@@ -191,7 +193,7 @@ impl Settings {
     }
 }
 
-fn is_named(parameter: &Parameter, name: &str) -> bool {
+fn has_name_or_alias(parameter: &Parameter, name: &str) -> bool {
     parameter.names().any(|known| known.eq_ignore_ascii_case(name))
 }
 
@@ -199,11 +201,11 @@ fn is_named(parameter: &Parameter, name: &str) -> bool {
 ///
 /// A third of the letters may differ. Two swapped letters are always accepted.
 #[must_use]
-pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn most_similar_name<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer inputs are not typing mistakes, and the cost grows with the product of the lengths.
-    const LEN_MAX: usize = 64;
+    const NAME_LEN_MAX: usize = 64;
     let length = name.chars().count();
-    if length > LEN_MAX {
+    if length > NAME_LEN_MAX {
         return None;
     }
     let name = name.to_ascii_lowercase();
@@ -224,8 +226,8 @@ pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a s
 
 /// Returns a "did you mean" suffix for an error message, or an empty string.
 #[must_use]
-pub fn hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
-    nearest(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))
+pub fn did_you_mean_hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+    most_similar_name(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))
 }
 
 #[cfg(test)]
@@ -234,7 +236,7 @@ mod tests {
 
     use super::*;
 
-    fn from(args: &[&str], environment: &[(&str, &str)]) -> Result<Settings, ConfigError> {
+    fn settings_from(args: &[&str], environment: &[(&str, &str)]) -> Result<Settings, ConfigError> {
         let args = std::iter::once("rondache").chain(args.iter().copied()).map(OsString::from);
         Settings::from_sources(args, environment.iter().map(|(name, value)| (name.into(), value.into())))
     }
@@ -249,9 +251,11 @@ mod tests {
     fn precedence_is_command_line_then_environment_then_file() {
         let file = file_with("maxclients = 1\ntimeout = 1\nhz = 1\n");
         let path = file.path().to_str().unwrap();
-        let settings =
-            from(&["--config", path, "--maxclients", "3"], &[("RONDACHE_MAXCLIENTS", "2"), ("RONDACHE_TIMEOUT", "2")])
-                .unwrap();
+        let settings = settings_from(
+            &["--config", path, "--maxclients", "3"],
+            &[("RONDACHE_MAXCLIENTS", "2"), ("RONDACHE_TIMEOUT", "2")],
+        )
+        .unwrap();
         assert_eq!((settings.clients_max, settings.idle_timeout_s), (3, 2));
         assert_eq!(parameters::lookup("hz").unwrap().get(&settings), "1");
         assert_eq!(settings.ttl_jitter_percent, Settings::default().ttl_jitter_percent);
@@ -260,7 +264,7 @@ mod tests {
     #[test]
     fn invalid_value_in_the_file_is_reported_with_line_and_key() {
         let file = file_with("# a comment\nmaxclients = 10\n\nttl-jitter = 300\n");
-        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
+        let error = settings_from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
         let expected = format!(
             "{}:4: ttl-jitter: argument must be between 0 and 100 inclusive (expected an integer from 0 to 100, got '300')",
             file.path().display()
@@ -271,22 +275,22 @@ mod tests {
     #[test]
     fn unknown_key_in_the_file_suggests_a_similar_one() {
         let file = file_with("maxclients = 10\nmaxmemry = \"1gb\"\n");
-        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
+        let error = settings_from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
         assert!(error.ends_with(":2: maxmemry: unknown parameter (did you mean 'maxmemory'?)"), "{error}");
     }
 
     #[test]
     fn syntax_error_in_the_file_is_reported_with_its_line() {
         let file = file_with("maxclients = 10\nmaxmemory 1gb\n");
-        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err();
+        let error = settings_from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err();
         assert!(matches!(error, ConfigError::Syntax { line: 2, .. }), "{error}");
     }
 
     #[test]
     fn invalid_variable_is_reported_by_its_name() {
-        let error = from(&[], &[("RONDACHE_TTL_JITTER", "x")]).unwrap_err().to_string();
+        let error = settings_from(&[], &[("RONDACHE_TTL_JITTER", "x")]).unwrap_err().to_string();
         assert!(error.starts_with("RONDACHE_TTL_JITTER: "), "{error}");
-        let error = from(&[], &[("RONDACHE_TTL_JITER", "1")]).unwrap_err().to_string();
+        let error = settings_from(&[], &[("RONDACHE_TTL_JITER", "1")]).unwrap_err().to_string();
         assert_eq!(error, "RONDACHE_TTL_JITER: unknown parameter (did you mean 'ttl-jitter'?)");
     }
 
@@ -299,42 +303,42 @@ mod tests {
             ("RONDACHE_PORT", "tcp://10.0.0.1:6379"),
             ("RONDACHE_PORT_6379_TCP_ADDR", "10.0.0.1"),
         ];
-        assert_eq!(from(&[], &injected).unwrap().listen, Settings::default().listen);
+        assert_eq!(settings_from(&[], &injected).unwrap().listen, Settings::default().listen);
     }
 
     #[test]
     fn errors_do_not_contain_secrets() {
         let file = file_with("requirepass = [\"top\", { secret = 1 }]\n");
-        let error = from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
+        let error = settings_from(&["--config", file.path().to_str().unwrap()], &[]).unwrap_err().to_string();
         assert!(!error.contains("secret"), "{error}");
     }
 
     #[test]
     fn port_changes_the_listen_address() {
-        let settings = from(&["--port", "7000", "--listen", "127.0.0.2:1"], &[]).unwrap();
+        let settings = settings_from(&["--port", "7000", "--listen", "127.0.0.2:1"], &[]).unwrap();
         assert_eq!(settings.listen, ["127.0.0.2:7000".parse().unwrap()]);
     }
 
     #[test]
     fn serve_is_optional() {
-        assert_eq!(from(&["serve", "--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
-        assert_eq!(from(&["--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
-        assert!(from(&["sreve"], &[]).is_err());
+        assert_eq!(settings_from(&["serve", "--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
+        assert_eq!(settings_from(&["--ttl-jitter", "0"], &[]).unwrap().ttl_jitter_percent, 0);
+        assert!(settings_from(&["sreve"], &[]).is_err());
     }
 
     const NAMES: [&str; 4] = ["maxmemory", "maxmemory-policy", "maxclients", "ttl-jitter"];
 
     #[test]
     fn typing_mistake_finds_the_intended_name() {
-        assert_eq!(nearest("maxmemry", NAMES), Some("maxmemory"));
-        assert_eq!(nearest("TTL-JITER", NAMES), Some("ttl-jitter"));
-        assert_eq!(nearest("maxmemory-polcy", NAMES), Some("maxmemory-policy"));
+        assert_eq!(most_similar_name("maxmemry", NAMES), Some("maxmemory"));
+        assert_eq!(most_similar_name("TTL-JITER", NAMES), Some("ttl-jitter"));
+        assert_eq!(most_similar_name("maxmemory-polcy", NAMES), Some("maxmemory-policy"));
     }
 
     #[test]
     fn unrelated_name_finds_nothing() {
-        assert_eq!(nearest("colour", NAMES), None);
-        assert_eq!(nearest("x", ["y", "z"]), None);
-        assert_eq!(nearest(&"m".repeat(1000), NAMES), None);
+        assert_eq!(most_similar_name("colour", NAMES), None);
+        assert_eq!(most_similar_name("x", ["y", "z"]), None);
+        assert_eq!(most_similar_name(&"m".repeat(1000), NAMES), None);
     }
 }

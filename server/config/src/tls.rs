@@ -6,7 +6,7 @@ use crate::settings::Settings;
 
 /// Whether clients need a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ClientCertificates {
+pub enum ClientCertPolicy {
     /// Clients are not asked for a certificate.
     Ignored,
     /// Without a valid certificate the connection is closed.
@@ -18,7 +18,7 @@ pub enum ClientCertificates {
 
 /// The field of a client's certificate that names its user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UserField {
+pub enum CertUserField {
     /// None: a certificate does not replace the password.
     Off,
     /// The subject's CN.
@@ -71,11 +71,11 @@ pub struct TlsSettings {
     /// `tls-ca-cert-dir`
     pub ca_cert_dir: String,
     /// `tls-auth-clients`
-    pub client_certificates: ClientCertificates,
+    pub client_certificates: ClientCertPolicy,
     /// `tls-protocols`
     pub versions: TlsVersions,
     /// `tls-auth-clients-user`
-    pub user_field: UserField,
+    pub user_field: CertUserField,
     /// `tls-ciphers`; empty: all.
     pub ciphers_1_2: String,
     /// `tls-ciphersuites`; empty: all.
@@ -101,9 +101,9 @@ impl Default for TlsSettings {
             key_password: KeyPassword::default(),
             ca_cert_file: String::new(),
             ca_cert_dir: String::new(),
-            client_certificates: ClientCertificates::default(),
+            client_certificates: ClientCertPolicy::default(),
             versions: TlsVersions { has_1_2: true, has_1_3: true },
-            user_field: UserField::Off,
+            user_field: CertUserField::Off,
             ciphers_1_2: String::new(),
             ciphers_1_3: String::new(),
             prefers_own_ciphers: false,

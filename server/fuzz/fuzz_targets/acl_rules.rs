@@ -20,9 +20,9 @@ fuzz_target!(|input: &[u8]| {
     let all_channels = first % 2 == 1;
     let mut user = User::new("app", all_channels);
     let rules: Vec<&[u8]> = text.split(|byte| *byte == u8::MAX).collect();
-    if rules::change(&mut user, &rules, all_channels).is_ok() {
+    if rules::apply_rules(&mut user, &rules, all_channels).is_ok() {
         // Other nodes and the ACL file get the user in this way.
         let described = rules::describe(&user);
-        assert_eq!(rules::read("app", &described, false), Ok(user), "{described}");
+        assert_eq!(rules::parse_user("app", &described, false), Ok(user), "{described}");
     }
 });

@@ -7,7 +7,7 @@ use libfuzzer_sys::fuzz_target;
 use rondache_cluster::{
     coordinator::{Coordinator, Io, placement::BalancedPlacer, settings::Settings},
     member::{Health, Member, View},
-    storage::{Held, Order, Storage},
+    storage::{HeldData, Order, Storage},
 };
 use rondache_fuzz::{member, pieces};
 use rondache_node::peers::bus::control::{Answer, Control, Question};
@@ -21,14 +21,14 @@ const SLOTS: u16 = 16;
 struct AcceptingStorage;
 
 impl Storage for AcceptingStorage {
-    fn order(&mut self, _: u16, _: Order) {}
-    fn held(&self, _: u16) -> Option<Held> {
-        Some(Held::default())
+    fn execute_order(&mut self, _: u16, _: Order) {}
+    fn local_data_state(&self, _: u16) -> Option<HeldData> {
+        Some(HeldData::default())
     }
-    fn changes(&self, _: u16, _: usize) -> Option<ChangeList> {
+    fn change_list(&self, _: u16, _: usize) -> Option<ChangeList> {
         Some(ChangeList::default())
     }
-    fn unreachable(&self) -> Vec<Identity> {
+    fn unreachable_members(&self) -> Vec<Identity> {
         Vec::new()
     }
 }
@@ -49,13 +49,13 @@ fuzz_target!(|input: &[u8]| {
     let mut coordinator = Coordinator::new(me.identity, settings, Box::new(BalancedPlacer), 1);
     let (mut storage, mut now_ms) = (AcceptingStorage, 1_000_000);
     let io = &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() };
-    coordinator.claim_vacant(io, 0..SLOTS, rondache_cluster::coordinator::Founding::First);
+    coordinator.claim_vacant(io, 0..SLOTS, rondache_cluster::coordinator::FirstClaimKind::First);
     coordinator.view_changed(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, view);
     for piece in pieces(input) {
         read::<Question>(piece);
         read::<Answer>(piece);
         if let Some(Control::Coordinator(message)) = read(piece) {
-            coordinator.message(
+            coordinator.on_message(
                 &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() },
                 peer.identity,
                 message,

@@ -19,7 +19,7 @@ fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
     };
     let mut payload = Vec::new();
     let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
-    encoder.request(&mut payload, manner, 1, requests);
+    encoder.push_request(&mut payload, manner, 1, requests);
     encoder.finish(&mut payload);
     payload
 }
@@ -32,9 +32,9 @@ fuzz_target!(|input: &[u8]| {
             // a well-formed frame.
             let frame_kind = 0x10 | (head & 0x07);
             let is_taken = match head >> 6 {
-                0 => world.wire.take_requests(frame_kind, payload).is_ok(),
-                1 => world.wire.take_requests(kind::FORWARD, &frame_of(head & 0x3f, payload)).is_ok(),
-                _ => world.wire.take_replies(frame_kind, payload).is_ok(),
+                0 => world.wire.handle_request_frame(frame_kind, payload).is_ok(),
+                1 => world.wire.handle_request_frame(kind::FORWARD, &frame_of(head & 0x3f, payload)).is_ok(),
+                _ => world.wire.handle_reply_frame(frame_kind, payload).is_ok(),
             };
             if !is_taken {
                 break;

@@ -11,7 +11,7 @@ fuzz_target!(|input: &[u8]| {
     membership.on_joiner(now_ms, member(2));
     for payload in pieces(input) {
         // Invalid data is dropped. The caller counts it.
-        let _ = membership.on_payload(now_ms, payload);
+        let _ = membership.on_gossip_payload(now_ms, payload);
         now_ms += 100;
         membership.tick(now_ms);
         membership.take_outputs();

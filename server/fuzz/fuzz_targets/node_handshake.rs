@@ -5,12 +5,12 @@ use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{changed, member};
 use rondache_protocol::bus::{
     frame::{self, Frame},
-    hello::{Accepter, Dialer, HELLO_LEN_MAX, HelloError, Local, Purpose, VERSIONS},
+    hello::{Accepter, Dialer, HELLO_LEN_MAX, HelloError, LocalCredentials, Purpose, VERSIONS},
     secret::ClusterKey,
 };
 
-fn local(id: u128) -> Local {
-    Local { identity: member(id).identity, cluster: None, versions: VERSIONS, key: ClusterKey::new("shop", "secret") }
+fn local(id: u128) -> LocalCredentials {
+    LocalCredentials { identity: member(id).identity, cluster: None, versions: VERSIONS, key: ClusterKey::new("shop", "secret") }
 }
 
 fn dialer() -> Dialer {

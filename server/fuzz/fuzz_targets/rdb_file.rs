@@ -4,7 +4,7 @@
 use libfuzzer_sys::fuzz_target;
 use rondache_store::{
     rdb::{
-        Checks, dump,
+        RestoreChecks, dump,
         file::{FileError, Record, read},
         restore,
     },
@@ -18,7 +18,7 @@ fuzz_target!(|input: &[u8]| {
             if let Record::Key { value, .. } = record
                 && let Some(payload) = dump(value.as_value(), 0)
             {
-                restore(&payload, &limits, Checks::ALL).expect("it was written here");
+                restore(&payload, &limits, RestoreChecks::ALL).expect("it was written here");
             }
             Ok::<_, FileError>(())
         });

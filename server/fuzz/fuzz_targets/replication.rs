@@ -4,9 +4,9 @@
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{KEY_OF_PEER, World, pieces};
 use rondache_protocol::{
-    bus::changes::History,
+    bus::changes::EpochHistory,
     bus::replicate::{
-        EffectHead, Fill, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end,
+        EffectHead, SlotCopyStart, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end,
     },
     slot::slot_of,
 };
@@ -26,7 +26,7 @@ fuzz_target!(|input: &[u8]| {
             let Some((kind, rest)) = piece.split_first() else { continue };
             let mut frame = position.to_le_bytes().to_vec();
             match kind {
-                0 => put_fill_begin(&mut frame, &Fill { slot, at, history: History(vec![at]), rejoin: None }),
+                0 => put_fill_begin(&mut frame, &SlotCopyStart { slot, at, history: EpochHistory(vec![at]), rejoin: None }),
                 1 => put_fill_end(&mut frame, slot, at),
                 // A value of a replica that is being filled.
                 2 => {

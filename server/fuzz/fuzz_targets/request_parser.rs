@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rondache_protocol::resp::request::{ProtocolError, RequestLimits, RequestParser, Step};
+use rondache_protocol::resp::request::{ProtocolError, RequestLimits, RequestParser, ParseStep};
 
 /// Small enough that inputs can reach every limit.
 const LIMITS: RequestLimits = RequestLimits { bulk_len_max: 200, args_max: 50, inline_len_max: 100 };
@@ -18,18 +18,18 @@ fn parse(stream: &[u8], piece_len: usize) -> Outcome {
         loop {
             args.clear();
             let behind = match parser.next(&buf, from, &mut args) {
-                Ok(Step::Request { argc, end }) => {
+                Ok(ParseStep::Request { argc, end }) => {
                     assert_eq!(argc, args.len());
                     if argc > 0 {
                         requests.push(args.iter().map(|arg| arg.of(&buf).to_vec()).collect());
                     }
                     end
                 }
-                Ok(Step::Inline { args, end }) => {
+                Ok(ParseStep::Inline { args, end }) => {
                     requests.push(args);
                     end
                 }
-                Ok(Step::Incomplete) => break,
+                Ok(ParseStep::Incomplete) => break,
                 Err(error) => return (requests, Some(error)),
             };
             assert!(behind > from && behind <= buf.len(), "no progress");

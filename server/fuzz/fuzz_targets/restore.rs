@@ -3,17 +3,17 @@
 
 use libfuzzer_sys::fuzz_target;
 use rondache_store::{
-    rdb::{Checks, Restored, dump, restore},
+    rdb::{RestoreChecks, RestoredValue, dump, restore},
     types::limits::EncodingLimits,
     util::crc64,
 };
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// The version that has the most types.
+/// The RDB version that supports the most value types.
 const VERSION: u16 = 14;
 
-fn dump_of(restored: &Restored<'_>) -> Option<Vec<u8>> {
+fn dump_of(restored: &RestoredValue<'_>) -> Option<Vec<u8>> {
     dump(restored.as_value(), NOW_MS)
 }
 
@@ -23,9 +23,9 @@ fuzz_target!(|input: &[u8]| {
     payload.extend_from_slice(&VERSION.to_le_bytes());
     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());
     let limits = EncodingLimits::default();
-    let Ok(restored) = restore(&payload, &limits, Checks::ALL) else { return };
+    let Ok(restored) = restore(&payload, &limits, RestoreChecks::ALL) else { return };
     // A hash whose fields have all expired has no payload.
     let Some(written) = dump_of(&restored) else { return };
-    let again = restore(&written, &limits, Checks::ALL).expect("it was written here");
+    let again = restore(&written, &limits, RestoreChecks::ALL).expect("it was written here");
     assert_eq!(dump_of(&again), Some(written));
 });

@@ -19,7 +19,7 @@ static CONFIG: LazyLock<Arc<ServerConfig>> = LazyLock::new(|| {
     Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.into()], key).unwrap())
 });
 
-/// The first message of a real client, for each version.
+/// A real ClientHello for TLS 1.2, and one for TLS 1.3.
 static HELLOS: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
     [&TLS12, &TLS13].map(|version| {
         // With P-384, the key exchange would take most of the time.

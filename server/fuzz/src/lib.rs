@@ -16,12 +16,12 @@ use rondache_protocol::{
 };
 use rondache_server::{
     Settings,
-    testing::{NodeStorage, Outlets, Replication, Wire},
+    testing::{NodeStorage, ReplicationReceivers, Replication, SocketlessLink},
 };
 use tokio::runtime::{Builder, Runtime};
 
-/// The number of inputs per node. Each input starts with the state that the previous ones have left. The limit keeps
-/// the memory bounded.
+/// After this many inputs the node is replaced, which bounds its memory. Until then each input sees the state that
+/// earlier inputs have left.
 const INPUTS_PER_NODE: u64 = 10_000;
 
 /// The longest string value. With the default of 512 MiB, a few SETRANGE would take most of the time.
@@ -38,13 +38,13 @@ pub struct World {
     /// Receives the streams of effects from a peer.
     pub replication: Arc<Replication>,
     /// A connection for remote requests.
-    pub wire: Wire,
+    pub wire: SocketlessLink,
     /// The peer.
     pub peer: Identity,
     /// Accepts the tasks of blocked commands, and never runs them.
     runtime: Runtime,
     /// Receives the node's reports, which are ignored.
-    _outlets: Outlets,
+    _outlets: ReplicationReceivers,
     inputs: u64,
 }
 
@@ -68,7 +68,7 @@ impl World {
         });
     }
 
-    /// A different number for each input.
+    /// The number of inputs that this node has got so far, including the current one.
     pub fn number(&self) -> u64 {
         self.inputs
     }
@@ -81,11 +81,11 @@ impl World {
         let (replication, outlets) = Replication::new(node.clone(), 1);
         let mut storage = NodeStorage::new(replication.clone());
         for slot in SLOTS / 2..SLOTS {
-            storage.order(slot, Order::Follow { epoch: 0, owner: Some(peer), is_replica: false });
-            storage.order(slot, Order::Discard);
+            storage.execute_order(slot, Order::Follow { epoch: 0, owner: Some(peer), is_replica: false });
+            storage.execute_order(slot, Order::Discard);
         }
         let runtime = Builder::new_current_thread().enable_time().build().expect("a timer");
-        Self { replication, wire: Wire::new(&node), peer, runtime, _outlets: outlets, inputs: 0 }
+        Self { replication, wire: SocketlessLink::new(&node), peer, runtime, _outlets: outlets, inputs: 0 }
     }
 }
 
@@ -97,9 +97,9 @@ pub fn check_in_lua(script: &str, arguments: &[&[u8]]) {
     World::with(|world| {
         let mut payload = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
-        encoder.request(&mut payload, RequestOptions::default(), world.number(), &request);
+        encoder.push_request(&mut payload, RequestOptions::default(), world.number(), &request);
         encoder.finish(&mut payload);
-        let reply = world.wire.take_requests(kind::FORWARD, &payload).expect("a well-formed frame");
+        let reply = world.wire.handle_request_frame(kind::FORWARD, &payload).expect("a well-formed frame");
         assert!(reply.ends_with(b"it holds\r\n"), "{}", reply.escape_ascii());
     });
 }

@@ -22,7 +22,7 @@ pub struct LongArg {
 
 impl LongArg {
     /// The range that represents the long argument in the list of ranges. No buffer contains it.
-    pub const RANGE: ArgRange = ArgRange { start: u32::MAX, end: u32::MAX };
+    pub const PLACEHOLDER_RANGE: ArgRange = ArgRange { start: u32::MAX, end: u32::MAX };
 
     /// `index` is the argument's position in its request.
     pub fn new(index: usize, string: SharedString) -> Self {
@@ -60,7 +60,7 @@ impl<'a> Args<'a> {
         Self { buf, ranges, long: None }
     }
 
-    /// As [`new`](Self::new), for a list in which one argument is at [`LongArg::RANGE`].
+    /// Attaches the long argument, for which the list of ranges holds only a placeholder.
     #[inline]
     pub const fn with_long(self, long: Option<&'a LongArg>) -> Self {
         Self { long, ..self }
@@ -77,17 +77,17 @@ impl<'a> Args<'a> {
     #[inline]
     #[must_use]
     pub fn get(&self, index: usize) -> &'a [u8] {
-        self.ranges.get(index).map_or(&[], |range| self.at(*range))
+        self.ranges.get(index).map_or(&[], |range| self.bytes_in_range(*range))
     }
 
     /// The length of the argument at `index`. Unlike [`Args::get`], it never joins the pieces of a long one.
     #[inline]
     pub fn len_of(&self, index: usize) -> usize {
-        self.storable(index).map_or_else(|| self.get(index).len(), |string| string.len())
+        self.long_arg_at(index).map_or_else(|| self.get(index).len(), |string| string.len())
     }
 
     #[inline]
-    fn at(&self, range: ArgRange) -> &'a [u8] {
+    fn bytes_in_range(&self, range: ArgRange) -> &'a [u8] {
         match self.buf.get(range.start as usize..range.end as usize) {
             Some(bytes) => bytes,
             None => self.long.map_or(&[], LongArg::bytes),
@@ -96,7 +96,7 @@ impl<'a> Args<'a> {
 
     /// The argument at `index`, if it can be stored without a copy.
     #[inline]
-    pub fn storable(&self, index: usize) -> Option<&'a SharedString> {
+    pub fn long_arg_at(&self, index: usize) -> Option<&'a SharedString> {
         self.long.filter(|long| long.index == index).map(|long| &long.string)
     }
 
@@ -106,7 +106,7 @@ impl<'a> Args<'a> {
         index: usize,
     ) -> impl ExactSizeIterator<Item = &'a [u8]> + DoubleEndedIterator + Clone + use<'a> {
         let args = *self;
-        self.ranges.get(index..).unwrap_or_default().iter().map(move |range| args.at(*range))
+        self.ranges.get(index..).unwrap_or_default().iter().map(move |range| args.bytes_in_range(*range))
     }
 
     /// Whether the argument at `index` is `word`, in any case.
@@ -142,7 +142,7 @@ impl<'a> Args<'a> {
     ///
     /// # Errors
     /// `refusal`.
-    pub fn integer_from(&self, index: usize, min: i64, refusal: &'static str) -> Result<i64, CommandError> {
+    pub fn integer_at_least(&self, index: usize, min: i64, refusal: &'static str) -> Result<i64, CommandError> {
         number::parse_i64(self.get(index)).filter(|&value| value >= min).ok_or(CommandError::coded(refusal))
     }
 
@@ -163,7 +163,7 @@ impl<'a> Args<'a> {
     /// The length of the request in RESP, in bytes.
     pub fn encoded_len(&self) -> usize {
         let header_len = |number: usize| itoa::Buffer::new().format(number).len() + 3;
-        let len = |index| self.storable(index).map_or_else(|| self.get(index).len(), |long| long.len());
+        let len = |index| self.long_arg_at(index).map_or_else(|| self.get(index).len(), |long| long.len());
         header_len(self.len()) + (0..self.len()).map(len).map(|len| header_len(len) + len + 2).sum::<usize>()
     }
 

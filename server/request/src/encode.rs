@@ -2,7 +2,7 @@
 
 use rondache_protocol::{
     command,
-    resp::request::{RequestLimits, RequestParser, Step},
+    resp::request::{ParseStep, RequestLimits, RequestParser},
 };
 
 use crate::{args::Args, keys::Split, timeout};
@@ -10,7 +10,7 @@ use crate::{args::Args, keys::Split, timeout};
 /// Encodes words as a request.
 pub fn write_request<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
     write_header(b'*', words.len(), out);
-    words.for_each(|word| write_word(word, out));
+    words.for_each(|word| write_bulk_string(word, out));
 }
 
 fn write_header(kind: u8, count: usize, out: &mut Vec<u8>) {
@@ -19,29 +19,29 @@ fn write_header(kind: u8, count: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn write_word(word: &[u8], out: &mut Vec<u8>) {
+fn write_bulk_string(word: &[u8], out: &mut Vec<u8>) {
     write_header(b'$', word.len(), out);
     out.extend_from_slice(word);
     out.extend_from_slice(b"\r\n");
 }
 
 /// Encodes the part of a command for one slot, whose keys are `of_slot`: see `keys_by_slot`.
-pub fn write_split(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
+pub fn write_subrequest_for_slot(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
     let keys = split.key_args(args);
     write_header(b'*', args.len() - keys.len() + of_slot.len() * split.step, out);
-    write_word(args.get(0), out);
+    write_bulk_string(args.get(0), out);
     if split.count.is_some() {
-        write_word(itoa::Buffer::new().format(of_slot.len()).as_bytes(), out);
+        write_bulk_string(itoa::Buffer::new().format(of_slot.len()).as_bytes(), out);
     }
     for (_, key) in of_slot {
         let first = keys.start + *key as usize * split.step;
-        (first..first + split.step).for_each(|index| write_word(args.get(index), out));
+        (first..first + split.step).for_each(|index| write_bulk_string(args.get(index), out));
     }
-    args.from(keys.end).for_each(|option| write_word(option, out));
+    args.from(keys.end).for_each(|option| write_bulk_string(option, out));
 }
 
 /// The number in a reply's first line, and what follows the line.
-pub fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
+pub fn parse_reply_header(reply: &[u8]) -> Option<(i64, &[u8])> {
     let end = memchr::memchr(b'\r', reply)?;
     let number = std::str::from_utf8(reply.get(1..end)?).ok()?.parse().ok()?;
     Some((number, reply.get(end + 2..)?))
@@ -53,7 +53,7 @@ pub const FRAME_LEN_MAX: usize = 1 << 31;
 /// Encodes a blocking command as a request with another timeout. `None`: for ever.
 pub fn request_with_timeout(command: u16, args: &Args<'_>, timeout_ms: Option<u64>) -> Vec<u8> {
     let spec = command::spec(command);
-    let at = spec.timeout_at(args.len(), |index| args.get(index));
+    let at = spec.timeout_index(args.len(), |index| args.get(index));
     let timeout = timeout::timeout_text(spec, timeout_ms);
     let words = args.from(0).enumerate().map(|(index, word)| if Some(index) == at { timeout.as_bytes() } else { word });
     let mut request = Vec::new();
@@ -62,10 +62,10 @@ pub fn request_with_timeout(command: u16, args: &Args<'_>, timeout_ms: Option<u6
 }
 
 /// Re-encodes a blocking request with another timeout. Returns `None` if the request is invalid.
-pub fn with_timeout(request: &[u8], timeout_ms: u64) -> Option<Vec<u8>> {
+pub fn reencode_with_timeout(request: &[u8], timeout_ms: u64) -> Option<Vec<u8>> {
     let mut ranges = Vec::new();
     let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
-    let Ok(Step::Request { .. }) = parsed else { return None };
+    let Ok(ParseStep::Request { .. }) = parsed else { return None };
     let args = Args::new(request, &ranges);
     Some(request_with_timeout(command::lookup(args.get(0))?, &args, Some(timeout_ms)))
 }

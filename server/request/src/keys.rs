@@ -13,30 +13,30 @@ use crate::{args::Args, error::CommandError};
 pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, mut visit: impl FnMut(u16)) {
     // A container command has no keys, but its subcommand may: MEMORY USAGE has one.
     let spec = named_subcommand(spec, args);
-    if let Some(slot) = slot_of_database(db, spec) {
+    if let Some(slot) = whole_database_slot_for(db, spec) {
         return visit(slot);
     }
     let mut last = None;
     let arg = |index| args.get(index);
     let _ = for_each_key(spec, args.len(), arg, |key| visit(db.slot_of(last.insert(arg(key.index)))));
     // MOVE and COPY write their last key to another database.
-    spec.databases.for_each(args.len(), arg, |index| {
-        if let (Some(key), Ok(other)) = (last, database(args, index)) {
-            visit(db.other(other).slot_of(key));
+    spec.databases.for_each_index(args.len(), arg, |index| {
+        if let (Some(key), Ok(other)) = (last, parse_db_index(args, index)) {
+            visit(db.sibling_database(other).slot_of(key));
         }
     });
 }
 
 /// The slot of a whole database, if the command may use any of its keys.
-pub fn slot_of_database(db: Database, spec: &CommandSpec) -> Option<u16> {
-    db.whole_slot().filter(|_| spec.reaches_whole_database())
+pub fn whole_database_slot_for(db: Database, spec: &CommandSpec) -> Option<u16> {
+    db.whole_slot().filter(|_| spec.may_use_unnamed_keys())
 }
 
 /// Whether a call may use keys of any slot, without naming them.
 pub fn uses_all_slots(db: Database, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
     let named = named_subcommand(spec, args);
     (spec.flags | named.flags).contains(Flags::WHOLE_KEYSPACE)
-        && slot_of_database(db, named).is_none()
+        && whole_database_slot_for(db, named).is_none()
         && (!named.has_keys() || reads_unnamed_keys(args))
 }
 
@@ -146,8 +146,8 @@ pub fn keys_by_slot(db: Database, args: &Args<'_>, split: Split) -> Vec<(u16, u3
     keys
 }
 
-/// Marks the slots of a divided command, so that later requests for them wait.
-pub fn hold_back(refused: &mut SlotSet, keys: &[(u16, u32)]) {
+/// Adds the slots of a split command's keys to `refused`, so that later requests for these slots wait.
+pub fn mark_slots_refused(refused: &mut SlotSet, keys: &[(u16, u32)]) {
     keys.iter().filter(|(slot, _)| *slot < SLOTS).for_each(|(slot, _)| refused.insert(*slot));
 }
 
@@ -233,7 +233,7 @@ impl HashedKeys<'_> {
 ///
 /// # Errors
 /// It is not an integer, or there is no such database.
-pub fn database(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
+pub fn parse_db_index(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
     let number = args.integer(index)?;
     usize::try_from(number)
         .ok()
@@ -244,11 +244,11 @@ pub fn database(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
 /// Whether a SORT with these arguments reads keys that the arguments do not name. Then all shards must be locked. An
 /// argument that only looks like an option may give `true` as well, which costs time but is safe.
 pub(crate) fn reads_unnamed_keys(args: &Args<'_>) -> bool {
-    pattern_at(args).is_some()
+    sort_pattern_index(args).is_some()
 }
 
 /// The index of SORT's first `BY` or `GET` option whose pattern contains `*`.
-pub fn pattern_at(args: &Args<'_>) -> Option<usize> {
+pub fn sort_pattern_index(args: &Args<'_>) -> Option<usize> {
     (2..args.len()).find(|at| (args.is(*at, "by") || args.is(*at, "get")) && args.get(at + 1).contains(&b'*'))
 }
 

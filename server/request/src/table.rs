@@ -7,7 +7,7 @@ use rondache_protocol::command::{self, CommandSpec};
 use crate::args::Args;
 
 /// The index of the first counter of each command's subcommands. The last entry is the end.
-static SUBCOMMAND_COUNTERS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
+static SUBCOMMAND_COUNTER_OFFSETS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
     let mut next = command::all().count() as u16;
     let firsts = command::all().map(|spec| {
         let first = next;
@@ -21,15 +21,15 @@ static SUBCOMMAND_COUNTERS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
 
 /// The number of counters: one per command and one per subcommand.
 #[must_use]
-pub fn counters() -> usize {
-    SUBCOMMAND_COUNTERS.last().copied().map_or(0, usize::from)
+pub fn command_counter_count() -> usize {
+    SUBCOMMAND_COUNTER_OFFSETS.last().copied().map_or(0, usize::from)
 }
 
 /// The indexes of the counters of a command's subcommands, in their order in the command table.
 #[must_use]
 pub fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
     let at = usize::from(index);
-    match SUBCOMMAND_COUNTERS.get(at..at + 2) {
+    match SUBCOMMAND_COUNTER_OFFSETS.get(at..at + 2) {
         Some([first, next]) => *first..*next,
         _ => 0..0,
     }
@@ -38,7 +38,7 @@ pub fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
 /// The index of a subcommand's counter, or of the command's counter if there is no such subcommand.
 #[must_use]
 pub(crate) fn subcommand_counter(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
-    match (spec.subcommand(name), SUBCOMMAND_COUNTERS.get(usize::from(index))) {
+    match (spec.subcommand(name), SUBCOMMAND_COUNTER_OFFSETS.get(usize::from(index))) {
         (Some((place, _)), Some(first)) => first + place as u16,
         _ => index,
     }
@@ -56,7 +56,7 @@ pub fn counter_names() -> impl Iterator<Item = (usize, String)> {
 
 /// The index of a call's counter: that of its subcommand, if it has one.
 #[inline]
-pub fn counter_of(index: u16, spec: &CommandSpec, args: &Args<'_>) -> u16 {
+pub fn counter_index_of(index: u16, spec: &CommandSpec, args: &Args<'_>) -> u16 {
     if spec.subcommands.is_empty() { index } else { subcommand_counter(index, spec, args.get(1)) }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondache_protocol::{
-    command::{CommandSpec, Timeout},
+    command::{CommandSpec, TimeoutArg},
     resp::writer::ReplyWriter,
 };
 use rondache_store::util::number;
@@ -14,13 +14,13 @@ use crate::{
 };
 
 const OUT_OF_RANGE: CommandError = CommandError::coded("ERR timeout is out of range");
-const NEGATIVE: CommandError = CommandError::coded("ERR timeout is negative");
+const NEGATIVE_TIMEOUT: CommandError = CommandError::coded("ERR timeout is negative");
 
 /// A blocking command's timeout in ms. The argument is in seconds, with fractions. `None`: wait for ever.
 ///
 /// # Errors
 /// It is not a number, negative, or too large for a deadline.
-pub fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub fn parse_seconds_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
     let seconds =
         number::parse_f64(args.get(index)).ok_or(CommandError::coded("ERR timeout is not a float or out of range"))?;
     let timeout_ms = (seconds * 1000.0).ceil();
@@ -28,10 +28,10 @@ pub fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u
         return Err(OUT_OF_RANGE);
     }
     if timeout_ms < 0.0 {
-        return Err(NEGATIVE);
+        return Err(NEGATIVE_TIMEOUT);
     }
     // In range by the checks above. A fraction of a millisecond is rounded up.
-    with_deadline(timeout_ms as u64, now_ms)
+    checked_timeout_ms(timeout_ms as u64, now_ms)
 }
 
 /// As [`timeout_ms`], for an argument in milliseconds.
@@ -41,10 +41,10 @@ pub fn timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u
 pub fn integer_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
     let timeout_ms =
         args.integer(index).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
-    with_deadline(u64::try_from(timeout_ms).map_err(|_| NEGATIVE)?, now_ms)
+    checked_timeout_ms(u64::try_from(timeout_ms).map_err(|_| NEGATIVE_TIMEOUT)?, now_ms)
 }
 
-fn with_deadline(timeout_ms: u64, now_ms: u64) -> Result<Option<u64>, CommandError> {
+fn checked_timeout_ms(timeout_ms: u64, now_ms: u64) -> Result<Option<u64>, CommandError> {
     if timeout_ms.checked_add(now_ms).is_none_or(|deadline_ms| deadline_ms > i64::MAX as u64) {
         return Err(OUT_OF_RANGE);
     }
@@ -52,15 +52,15 @@ fn with_deadline(timeout_ms: u64, now_ms: u64) -> Result<Option<u64>, CommandErr
 }
 
 /// Whether a call may wait for its keys.
-pub fn may_wait(spec: &CommandSpec, args: &Args<'_>) -> bool {
-    spec.timeout_at(args.len(), |index| args.get(index)).is_some()
+pub fn may_block(spec: &CommandSpec, args: &Args<'_>) -> bool {
+    spec.timeout_index(args.len(), |index| args.get(index)).is_some()
 }
 
 /// The timeout of a blocking command. `None` if it has no timeout, or an invalid one.
 pub fn timeout(spec: &CommandSpec, args: &Args<'_>) -> Option<Duration> {
-    let index = spec.timeout_at(args.len(), |index| args.get(index))?;
+    let index = spec.timeout_index(args.len(), |index| args.get(index))?;
     let timeout_ms = match spec.timeout {
-        Timeout::Seconds(_) => timeout_ms(args, index, 0),
+        TimeoutArg::Seconds(_) => parse_seconds_timeout_ms(args, index, 0),
         _ => integer_timeout_ms(args, index, 0),
     };
     timeout_ms.ok()?.map(Duration::from_millis)
@@ -71,7 +71,7 @@ pub(crate) fn timeout_text(spec: &CommandSpec, timeout_ms: Option<u64>) -> Strin
     // Never 0, because that would mean for ever.
     match (timeout_ms.map(|timeout_ms| timeout_ms.max(1)), spec.timeout) {
         (None, _) => "0".to_owned(),
-        (Some(timeout_ms), Timeout::Seconds(_)) => format!("{:.3}", timeout_ms as f64 / 1000.0),
+        (Some(timeout_ms), TimeoutArg::Seconds(_)) => format!("{:.3}", timeout_ms as f64 / 1000.0),
         (Some(timeout_ms), _) => timeout_ms.to_string(),
     }
 }
@@ -120,7 +120,7 @@ mod tests {
     const NOW_MS: u64 = 1_700_000_000_000;
 
     fn parse(text: &str) -> Result<Option<u64>, String> {
-        timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS).map_err(|error| error.to_string())
+        parse_seconds_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
     fn whole_timeouts_have_their_own_text() {
         let parse = |text| integer_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS);
         assert_eq!((parse("0"), parse("20")), (Ok(None), Ok(Some(20))));
-        assert_eq!(parse("-1"), Err(NEGATIVE));
+        assert_eq!(parse("-1"), Err(NEGATIVE_TIMEOUT));
         assert_eq!(parse("9223372036854775807"), Err(OUT_OF_RANGE));
         assert_eq!(parse("1.5").unwrap_err().to_string(), "ERR timeout is not an integer or out of range");
     }

@@ -8,9 +8,12 @@ use rondache_request::{REDIS_VERSION, args::Args};
 use rondache_store::util::number::write_f64;
 
 use crate::{
-    convert::{Names, ReplyReader},
+    convert::{ReplyFieldNames, ReplyReader},
     functions, host,
-    host::{Budget, Failure, LEVELS_MAX, Returned, answering, fallible, one, place, room, with_host},
+    host::{
+        Budget, CallbackResult, Failure, SEARCHED_STACK_FRAMES_MAX, available_memory, create_raising_function,
+        create_redis_api_function, return_one, script_source_location, with_host,
+    },
     json, msgpack, numbers, structs,
     texts::{ScriptCache, hex},
 };
@@ -34,7 +37,7 @@ impl Buffers {
     ///
     /// # Errors
     /// The arguments are longer than `room` bytes.
-    fn fill(&mut self, values: &MultiValue, room: usize) -> Result<bool, Failure> {
+    fn set_args(&mut self, values: &MultiValue, room: usize) -> Result<bool, Failure> {
         self.args.clear();
         self.ranges.clear();
         self.reply.clear();
@@ -63,13 +66,18 @@ impl Buffers {
 }
 
 /// Runs a command for a script. Returns its reply and nil, or nil and its error.
-fn call(lua: &Lua, names: &Names, buffers: &mut Buffers, args: &MultiValue) -> Result<(Value, Value), Failure> {
-    let refusal = |text: &[u8]| Ok((Value::Nil, names.error(lua, text)?));
+fn run_command(
+    lua: &Lua,
+    names: &ReplyFieldNames,
+    buffers: &mut Buffers,
+    args: &MultiValue,
+) -> Result<(Value, Value), Failure> {
+    let refusal = |text: &[u8]| Ok((Value::Nil, names.counted_error_table(lua, text)?));
     if args.is_empty() {
         return refusal(b"ERR Please specify at least one argument for this call");
     }
-    let room = room(lua);
-    if !buffers.fill(args, room)? {
+    let room = available_memory(lua);
+    if !buffers.set_args(args, room)? {
         return refusal(b"ERR Command arguments must be strings or integers");
     }
     let Buffers { args, ranges, reply } = buffers;
@@ -78,14 +86,14 @@ fn call(lua: &Lua, names: &Names, buffers: &mut Buffers, args: &MultiValue) -> R
     if !has_run {
         return refusal(b"ERR commands can be called by running scripts only");
     }
-    host::without_limit(lua, || {
+    host::without_memory_limit(lua, || {
         let value = ReplyReader { lua, names, rest: reply, budget: Budget::new(lua) }.read(0)?;
         Ok(if reply.starts_with(b"-") { (Value::Nil, value) } else { (value, Value::Nil) })
     })
 }
 
 /// `redis.log`
-fn log(lua: &Lua, args: MultiValue) -> Returned {
+fn log(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.len() < 2 {
         return Err("server.log() requires two arguments or more.".into());
     }
@@ -109,7 +117,7 @@ fn log(lua: &Lua, args: MultiValue) -> Returned {
     Ok(MultiValue::new())
 }
 
-fn set_resp(lua: &Lua, args: MultiValue) -> Returned {
+fn set_resp(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.len() != 1 {
         return Err("server.setresp() requires one argument.".into());
     }
@@ -123,7 +131,7 @@ fn set_resp(lua: &Lua, args: MultiValue) -> Returned {
 }
 
 /// `redis.set_repl` checks its argument and does nothing else, because all effects are always replicated.
-fn set_repl(lua: &Lua, args: MultiValue) -> Returned {
+fn set_repl(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.len() != 1 {
         return Err("server.set_repl() requires one argument.".into());
     }
@@ -133,25 +141,25 @@ fn set_repl(lua: &Lua, args: MultiValue) -> Returned {
     }
 }
 
-fn sha1hex(lua: &Lua, args: MultiValue) -> Returned {
+fn sha1hex(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.len() != 1 {
         return Err("wrong number of arguments".into());
     }
     let text = lua.coerce_string(args[0].clone())?;
     let digest = ScriptCache::digest_of(text.as_ref().map(|text| text.as_bytes()).as_deref().unwrap_or_default());
-    one(Value::String(lua.create_string(hex(&digest))?))
+    return_one(Value::String(lua.create_string(hex(&digest))?))
 }
 
-fn acl_check_cmd(lua: &Lua, args: MultiValue) -> Returned {
+fn acl_check_cmd(lua: &Lua, args: MultiValue) -> CallbackResult {
     let mut buffers = Buffers::default();
     if args.is_empty() {
         return Err("Please specify at least one argument for this call".into());
     }
-    if !buffers.fill(&args, room(lua))? {
+    if !buffers.set_args(&args, available_memory(lua))? {
         return Err("Command arguments must be strings or integers".into());
     }
     match with_host(|host| host.may_call(&Args::new(&buffers.args, &buffers.ranges))).flatten() {
-        Some(may_call) => one(Value::Boolean(may_call)),
+        Some(may_call) => return_one(Value::Boolean(may_call)),
         None => Err("Invalid command passed to server.acl_check_cmd()".into()),
     }
 }
@@ -186,8 +194,8 @@ fn status_reply(lua: &Lua, args: &MultiValue) -> mlua::Result<Table> {
 /// The options that a script can set. They last until its end.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
-    json: json::Shared,
-    random: numbers::Seeded,
+    json: json::SharedOptions,
+    random: numbers::SeededRngState,
 }
 
 impl Options {
@@ -198,35 +206,44 @@ impl Options {
 }
 
 /// Creates the table from which `prelude.lua` builds the sandbox.
-pub(crate) fn functions(lua: &Lua, names: &Rc<Names>, options: &Options) -> mlua::Result<Table> {
+pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, options: &Options) -> mlua::Result<Table> {
     let host = lua.create_table()?;
     let buffers = Rc::new(RefCell::new(Buffers::default()));
     for (name, raises) in [("call", true), ("pcall", false)] {
         let (buffers, names) = (buffers.clone(), names.clone());
         let run = move |lua: &Lua, args: MultiValue| {
             let mut buffers = buffers.borrow_mut();
-            let outcome = call(lua, &names, &mut buffers, &args);
+            let outcome = run_command(lua, &names, &mut buffers, &args);
             buffers.shrink();
             match outcome? {
-                (reply, Value::Nil) => reuse(args, reply),
+                (reply, Value::Nil) => return_reusing_args(args, reply),
                 (_, error) if raises => Err(Failure::Value(error)),
-                (_, error) => one(error),
+                (_, error) => return_one(error),
             }
         };
-        host.raw_set(name, fallible(lua, run)?)?;
+        host.raw_set(name, create_raising_function(lua, run)?)?;
     }
-    host.raw_set("error_reply", fallible(lua, |lua, args| one(Value::Table(error_reply(lua, &args)?)))?)?;
-    host.raw_set("status_reply", fallible(lua, |lua, args| one(Value::Table(status_reply(lua, &args)?)))?)?;
-    host.raw_set("where", lua.create_function(|lua, ()| Ok(place(lua, LEVELS_MAX).unzip()))?)?;
-    host.raw_set("log", answering(lua, names, log)?)?;
-    host.raw_set("setresp", answering(lua, names, set_resp)?)?;
-    host.raw_set("set_repl", answering(lua, names, set_repl)?)?;
-    host.raw_set("sha1hex", answering(lua, names, sha1hex)?)?;
-    host.raw_set("acl_check_cmd", answering(lua, names, acl_check_cmd)?)?;
-    host.raw_set("register_function", answering(lua, names, functions::register)?)?;
+    host.raw_set(
+        "error_reply",
+        create_raising_function(lua, |lua, args| return_one(Value::Table(error_reply(lua, &args)?)))?,
+    )?;
+    host.raw_set(
+        "status_reply",
+        create_raising_function(lua, |lua, args| return_one(Value::Table(status_reply(lua, &args)?)))?,
+    )?;
+    host.raw_set(
+        "where",
+        lua.create_function(|lua, ()| Ok(script_source_location(lua, SEARCHED_STACK_FRAMES_MAX).unzip()))?,
+    )?;
+    host.raw_set("log", create_redis_api_function(lua, names, log)?)?;
+    host.raw_set("setresp", create_redis_api_function(lua, names, set_resp)?)?;
+    host.raw_set("set_repl", create_redis_api_function(lua, names, set_repl)?)?;
+    host.raw_set("sha1hex", create_redis_api_function(lua, names, sha1hex)?)?;
+    host.raw_set("acl_check_cmd", create_redis_api_function(lua, names, acl_check_cmd)?)?;
+    host.raw_set("register_function", create_redis_api_function(lua, names, functions::register)?)?;
     host.raw_set("constants", lua.create_function(|lua, ()| constants(lua))?)?;
-    numbers::add_random(lua, &host, &options.random)?;
-    host.raw_set("bit", numbers::bit(lua)?)?;
+    numbers::add_random_functions(lua, &host, &options.random)?;
+    host.raw_set("bit", numbers::bit_library(lua)?)?;
     host.raw_set("cjson", json::library(lua, &options.json)?)?;
     host.raw_set("cmsgpack", msgpack::library(lua)?)?;
     host.raw_set("struct", structs::library(lua)?)?;
@@ -234,7 +251,7 @@ pub(crate) fn functions(lua: &Lua, names: &Rc<Names>, options: &Options) -> mlua
 }
 
 /// Returns one value, and reuses the allocation of `args` for it.
-fn reuse(mut args: MultiValue, value: Value) -> Returned {
+fn return_reusing_args(mut args: MultiValue, value: Value) -> CallbackResult {
     args.clear();
     args.push_back(value);
     Ok(args)

@@ -21,7 +21,7 @@ use rondache_request::{args::OwnedArgs, error::CommandError};
 use serde::{Deserialize, Serialize};
 
 /// How long after the cluster layer has killed a script the matching KILL command still reports success.
-const REQUEST_LAG_MAX: Duration = Duration::from_secs(5);
+const KILL_COMMAND_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// A script or a function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub enum Kind {
 
 impl Kind {
     /// The `BUSY` error for commands that would have to wait for the script or function.
-    pub const fn refusal(self) -> CommandError {
+    pub const fn busy_error(self) -> CommandError {
         CommandError::coded(match self {
             Self::Script => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
             Self::Function => {
@@ -44,7 +44,7 @@ impl Kind {
     }
 
     /// The error that the caller of a killed script or function gets.
-    pub const fn killed(self) -> &'static str {
+    pub const fn killed_message(self) -> &'static str {
         match self {
             Self::Script => "ERR Script killed by user with SCRIPT KILL.",
             Self::Function => "ERR Script killed by user with FUNCTION KILL.",
@@ -54,7 +54,7 @@ impl Kind {
 
 /// A script that has run for too long.
 #[derive(Debug)]
-pub struct Overdue {
+pub struct OverdueScript {
     /// Whether it is a script or a function.
     pub kind: Kind,
     /// The script's digest, or the function's name.
@@ -73,15 +73,15 @@ pub struct Overdue {
 
 /// The scripts that run for too long.
 #[derive(Debug, Default)]
-pub struct Busy {
+pub struct BusyScripts {
     /// The length of `list`, which every command can check without taking the lock.
     len: AtomicUsize,
-    list: Mutex<Vec<Arc<Overdue>>>,
+    list: Mutex<Vec<Arc<OverdueScript>>>,
     /// The last kill by the cluster layer whose matching KILL command has not arrived yet. Lock order: after `list`.
     killed_ahead: Mutex<Option<(Kind, Instant)>>,
 }
 
-impl Busy {
+impl BusyScripts {
     /// Whether any script is running longer than `busy-reply-threshold`.
     #[inline]
     pub fn is_busy(&self) -> bool {
@@ -91,41 +91,42 @@ impl Busy {
     /// The error for a command with these flags. If no script holds all shards, a command with keys can run if its own
     /// shards are free. Further scripts are refused, or they could occupy one thread after the other.
     #[cold]
-    pub fn refusal(&self, flags: Flags) -> Option<CommandError> {
+    pub fn busy_error_for(&self, flags: Flags) -> Option<CommandError> {
         if !self.is_busy() || flags.contains(Flags::ALLOW_BUSY) {
             return None;
         }
         let is_refused = flags.intersects(Flags::WHOLE_KEYSPACE | Flags::RUNS_COMMANDS);
-        self.list.lock().iter().find(|overdue| is_refused || overdue.holds_all).map(|overdue| overdue.kind.refusal())
+        self.list.lock().iter().find(|overdue| is_refused || overdue.holds_all).map(|overdue| overdue.kind.busy_error())
     }
 
     /// The error for a command that has waited too long for a shard.
     #[cold]
     pub fn shard_busy_error(&self) -> CommandError {
-        self.list.lock().first().map_or(Kind::Script, |overdue| overdue.kind).refusal()
+        self.list.lock().first().map_or(Kind::Script, |overdue| overdue.kind).busy_error()
     }
 
     /// Registers a script that has exceeded `busy-reply-threshold`.
-    pub fn begin(&self, overdue: Arc<Overdue>) {
+    pub fn register(&self, overdue: Arc<OverdueScript>) {
         let mut list = self.list.lock();
         list.push(overdue);
         self.len.store(list.len(), Relaxed);
     }
 
     /// Removes a script that has ended.
-    pub fn end(&self, overdue: &Arc<Overdue>) {
+    pub fn unregister(&self, overdue: &Arc<OverdueScript>) {
         let mut list = self.list.lock();
         list.retain(|other| !Arc::ptr_eq(other, overdue));
         self.len.store(list.len(), Relaxed);
     }
 
     /// The overdue script that was registered first.
-    pub fn first(&self) -> Option<Arc<Overdue>> {
+    pub fn first(&self) -> Option<Arc<OverdueScript>> {
         self.list.lock().first().cloned()
     }
 
-    /// As [`Busy::kill`], for a message of the cluster layer. The KILL command that follows it reports the success.
-    pub fn kill_before_command(&self, kind: Kind) {
+    /// As [`BusyScripts::kill`], for a message of the cluster layer. The KILL command that follows it reports the
+    /// success.
+    pub fn kill_on_cluster_message(&self, kind: Kind) {
         for overdue in self.list.lock().iter() {
             if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {
                 *self.killed_ahead.lock() = Some((kind, Instant::now()));
@@ -140,7 +141,7 @@ impl Busy {
     pub fn kill(&self, kind: Kind) -> Result<(), CommandError> {
         let list = self.list.lock();
         let ahead = self.killed_ahead.lock().take_if(|(killed, _)| *killed == kind);
-        if list.is_empty() && ahead.is_some_and(|(_, at)| at.elapsed() < REQUEST_LAG_MAX) {
+        if list.is_empty() && ahead.is_some_and(|(_, at)| at.elapsed() < KILL_COMMAND_LAG_MAX) {
             return Ok(());
         }
         let Some(first) = list.first() else {
@@ -148,7 +149,7 @@ impl Busy {
         };
         let mut of_kind = list.iter().filter(|overdue| overdue.kind == kind).peekable();
         if of_kind.peek().is_none() {
-            return Err(first.kind.refusal());
+            return Err(first.kind.busy_error());
         }
         let killed = of_kind
             .filter(|overdue| !overdue.has_written.load(Relaxed))

@@ -18,11 +18,11 @@ use crate::host::{Budget, Failure};
 const DEPTH_MAX: usize = 200;
 
 /// The number of values that are written between two checks whether the script was killed.
-const VALUES_PER_CHECK: u32 = 4096;
+const VALUES_PER_KILL_CHECK: u32 = 4096;
 
 /// The field names that distinguish the kinds of tables. They are created once per interpreter.
 #[derive(Debug)]
-pub struct Names {
+pub struct ReplyFieldNames {
     ok: LuaString,
     err: LuaString,
     ignore: LuaString,
@@ -33,7 +33,7 @@ pub struct Names {
     set: LuaString,
 }
 
-impl Names {
+impl ReplyFieldNames {
     pub(crate) fn new(lua: &Lua) -> mlua::Result<Self> {
         let name = |name: &str| lua.create_string(name);
         Ok(Self {
@@ -49,27 +49,27 @@ impl Names {
     }
 
     /// Creates a table with one field.
-    fn single(&self, lua: &Lua, name: &LuaString, value: impl mlua::IntoLua) -> mlua::Result<Value> {
+    fn single_field_table(&self, lua: &Lua, name: &LuaString, value: impl mlua::IntoLua) -> mlua::Result<Value> {
         let table = lua.create_table_with_capacity(0, 1)?;
         table.raw_set(name, value)?;
         Ok(Value::Table(table))
     }
 
-    /// Creates the table for a failed command's error. The error was counted when the command failed.
-    pub(crate) fn error(&self, lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
+    /// Creates the `{err = …}` table for a failed command, and marks it as already counted in the error statistics.
+    pub(crate) fn counted_error_table(&self, lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
         let table = lua.create_table_with_capacity(0, 2)?;
         table.raw_set(&self.err, lua.create_string(text)?)?;
         table.raw_set(&self.ignore, true)?;
         Ok(Value::Table(table))
     }
 
-    /// Like [`Names::error`], for an error that has not been counted yet.
-    pub(crate) fn new_error(&self, lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
-        self.single(lua, &self.err, lua.create_string(text)?)
+    /// Creates the `{err = …}` table for an error that the error statistics have not counted yet.
+    pub(crate) fn uncounted_error_table(&self, lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
+        self.single_field_table(lua, &self.err, lua.create_string(text)?)
     }
 
     /// The text of an error that a script returns or raises, and whether the error was counted already.
-    pub fn error_of(&self, table: &Table) -> Option<(Vec<u8>, bool)> {
+    pub fn read_error_table(&self, table: &Table) -> Option<(Vec<u8>, bool)> {
         let text: LuaString = match table.raw_get(&self.err) {
             Ok(Value::String(text)) => text,
             _ => return None,
@@ -82,27 +82,27 @@ impl Names {
 /// Converts replies to Lua values. The replies come from this node itself. A malformed one becomes nil.
 pub(crate) struct ReplyReader<'r> {
     pub(crate) lua: &'r Lua,
-    pub(crate) names: &'r Names,
+    pub(crate) names: &'r ReplyFieldNames,
     pub(crate) rest: &'r [u8],
     pub(crate) budget: Budget<'r>,
 }
 
 impl<'r> ReplyReader<'r> {
-    fn line(&mut self) -> &'r [u8] {
+    fn read_line(&mut self) -> &'r [u8] {
         let end = memchr::memchr(b'\r', self.rest).unwrap_or(self.rest.len());
         let line = &self.rest[..end];
         self.rest = self.rest.get(end + 2..).unwrap_or_default();
         line
     }
 
-    fn bytes(&mut self, len: usize) -> &'r [u8] {
+    fn read_bulk_payload(&mut self, len: usize) -> &'r [u8] {
         let bytes = self.rest.get(..len).unwrap_or_default();
         self.rest = self.rest.get(len + 2..).unwrap_or_default();
         bytes
     }
 
-    fn values(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
-        self.budget.step(len * size_of::<u64>())?;
+    fn read_array(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
+        self.budget.check_limits(len * size_of::<u64>())?;
         let table = self.lua.create_table_with_capacity(len, 0)?;
         for index in 1..=len {
             let value = self.read(depth + 1)?;
@@ -112,37 +112,37 @@ impl<'r> ReplyReader<'r> {
     }
 
     pub(crate) fn read(&mut self, depth: usize) -> Result<Value, Failure> {
-        self.budget.step(0)?;
+        self.budget.check_limits(0)?;
         let (lua, names) = (self.lua, self.names);
         let Some((kind, _)) = self.rest.split_first().filter(|_| depth < DEPTH_MAX) else { return Ok(Value::Nil) };
-        let line = &self.line()[1..];
+        let line = &self.read_line()[1..];
         let number = || std::str::from_utf8(line).ok().and_then(|text| text.parse::<i64>().ok());
         let len = || number().and_then(|len| usize::try_from(len).ok());
         Ok(match kind {
             b':' => Value::Integer(number().unwrap_or(0)),
             b'$' => match len() {
-                Some(len) => Value::String(lua.create_string(self.bytes(len))?),
+                Some(len) => Value::String(lua.create_string(self.read_bulk_payload(len))?),
                 None => Value::Boolean(false),
             },
-            b'+' => names.single(lua, &names.ok, lua.create_string(line)?)?,
-            b'-' => names.error(lua, line)?,
+            b'+' => names.single_field_table(lua, &names.ok, lua.create_string(line)?)?,
+            b'-' => names.counted_error_table(lua, line)?,
             b'*' | b'>' => match len() {
-                Some(len) => self.values(len, depth)?,
+                Some(len) => self.read_array(len, depth)?,
                 None => Value::Boolean(false),
             },
             b'#' => Value::Boolean(line == b"t"),
             b',' => {
                 let text = std::str::from_utf8(line).unwrap_or_default();
-                names.single(lua, &names.double, text.parse::<f64>().unwrap_or(f64::NAN))?
+                names.single_field_table(lua, &names.double, text.parse::<f64>().unwrap_or(f64::NAN))?
             }
-            b'(' => names.single(lua, &names.big_number, lua.create_string(line)?)?,
+            b'(' => names.single_field_table(lua, &names.big_number, lua.create_string(line)?)?,
             b'=' => {
-                let text = self.bytes(len().unwrap_or(0));
+                let text = self.read_bulk_payload(len().unwrap_or(0));
                 let (format, text) = text.split_at_checked(4).unwrap_or_default();
                 let verbatim = lua.create_table_with_capacity(0, 2)?;
                 verbatim.raw_set("format", lua.create_string(format.get(..3).unwrap_or_default())?)?;
                 verbatim.raw_set("string", lua.create_string(text)?)?;
-                names.single(lua, &names.verbatim, verbatim)?
+                names.single_field_table(lua, &names.verbatim, verbatim)?
             }
             b'%' => {
                 let pairs = len().unwrap_or(0);
@@ -153,7 +153,7 @@ impl<'r> ReplyReader<'r> {
                         map.raw_set(key, value)?;
                     }
                 }
-                names.single(lua, &names.map, map)?
+                names.single_field_table(lua, &names.map, map)?
             }
             b'~' => {
                 let len = len().unwrap_or(0);
@@ -164,7 +164,7 @@ impl<'r> ReplyReader<'r> {
                         set.raw_set(member, true)?;
                     }
                 }
-                names.single(lua, &names.set, set)?
+                names.single_field_table(lua, &names.set, set)?
             }
             b'|' => {
                 // Scripts do not get attributes. The value itself follows them.
@@ -198,7 +198,7 @@ impl From<mlua::Error> for ResultWriteError {
 /// Converts a script's result to a reply.
 pub struct ResultWriter<'w, 'b> {
     /// The special field names, such as `err`, that select a reply type.
-    pub names: &'w Names,
+    pub names: &'w ReplyFieldNames,
     /// The client's reply.
     pub reply: &'w mut ReplyWriter<'b>,
     /// The protocol version in which the script reads replies. In RESP2, `false` stands for null.
@@ -213,7 +213,7 @@ impl ResultWriter<'_, '_> {
     /// Writes a value that is nested in `depth` tables.
     pub fn write(&mut self, value: &Value, depth: usize) -> Result<(), ResultWriteError> {
         self.written = self.written.wrapping_add(1);
-        if self.written.is_multiple_of(VALUES_PER_CHECK) && !(self.goes_on)() {
+        if self.written.is_multiple_of(VALUES_PER_KILL_CHECK) && !(self.goes_on)() {
             return Err(ResultWriteError::Stopped);
         }
         if !self.reply.has_room_for(0) {
@@ -235,11 +235,11 @@ impl ResultWriter<'_, '_> {
     }
 
     fn write_table(&mut self, table: &Table, depth: usize) -> Result<(), ResultWriteError> {
-        if let Some((text, _)) = self.names.error_of(table) {
+        if let Some((text, _)) = self.names.read_error_table(table) {
             self.reply.error(text);
             return Ok(());
         }
-        if table.raw_len() == 0 && self.write_marked(table, depth)? {
+        if table.raw_len() == 0 && self.try_write_typed_table(table, depth)? {
             return Ok(());
         }
         if let Value::String(text) = table.raw_get::<Value>(&self.names.ok)? {
@@ -264,7 +264,7 @@ impl ResultWriter<'_, '_> {
     }
 
     /// Writes a table with a field such as `ok` or `double`. Returns `false` if it has none of them.
-    fn write_marked(&mut self, table: &Table, depth: usize) -> Result<bool, ResultWriteError> {
+    fn try_write_typed_table(&mut self, table: &Table, depth: usize) -> Result<bool, ResultWriteError> {
         let names = self.names;
         if let Value::String(text) = table.raw_get::<Value>(&names.ok)? {
             self.reply.simple_bytes(&text.as_bytes());

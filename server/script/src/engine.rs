@@ -11,11 +11,11 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmStat
 use rondache_request::{args::Args, error::CommandError};
 
 use crate::{
-    Interpreters, Kind, Scripts, api,
-    convert::Names,
-    functions::{Library, Registered},
+    InterpreterCounters, Kind, Scripts, api,
+    convert::ReplyFieldNames,
+    functions::{Library, RegisteredFunction},
     host,
-    host::{RAISING, Step, memory_max, without_limit},
+    host::{RAISING_WRAPPER_KEY, ScriptControl, memory_max, without_memory_limit},
     texts::{Digest, Script, ScriptCache},
 };
 
@@ -23,18 +23,18 @@ use crate::{
 const MEMORY_KEPT_MAX: usize = 16 * 1024 * 1024;
 
 /// The largest number of compiled scripts that an interpreter keeps.
-const COMPILED_MAX: usize = 2048;
+const COMPILED_SCRIPTS_MAX: usize = 2048;
 
-/// The number of instructions between two calls of [`host::look`].
+/// The number of instructions between two calls of [`host::check_interrupt`].
 const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
 /// Smaller changes of an interpreter's memory are not added to the shared counter, so that most scripts do not write
 /// it.
-const REPORTED_BYTES_MIN: i64 = 64 * 1024;
+const MEMORY_REPORT_THRESHOLD_BYTES: i64 = 64 * 1024;
 
 /// How a script ended.
 #[derive(Debug)]
-pub enum Ended {
+pub enum ScriptOutcome {
     /// The script returned this value.
     Returned(Value),
     /// The script raised this error.
@@ -44,25 +44,25 @@ pub enum Ended {
 }
 
 /// A library, and its compiled functions by lowercase name.
-type Loaded = (Arc<Library>, HashMap<Box<str>, Function>);
+type LoadedLibrary = (Arc<Library>, HashMap<Box<str>, Function>);
 
 /// An interpreter.
 pub struct Engine {
     /// The interpreter, with its sandbox.
     pub lua: Lua,
     /// Interned field names, such as `ok` and `err`, that every call needs.
-    pub names: Rc<Names>,
+    pub names: Rc<ReplyFieldNames>,
     options: api::Options,
     function_globals: Table,
     run: Function,
     run_function: Function,
     load_library: Function,
-    /// The scripts that this thread has compiled. Bound: [`COMPILED_MAX`].
+    /// The scripts that this thread has compiled. Bound: [`COMPILED_SCRIPTS_MAX`].
     scripts: HashMap<Digest, (Arc<Script>, Function)>,
     /// The libraries that this thread has loaded. Removed and replaced ones are dropped when the next library is
     /// loaded.
-    libraries: HashMap<Box<str>, Loaded>,
-    /// [`Interpreters::generation`] when this interpreter was created.
+    libraries: HashMap<Box<str>, LoadedLibrary>,
+    /// [`InterpreterCounters::generation`] when this interpreter was created.
     generation: u64,
     reported_bytes: i64,
     /// Whether the interpreter itself has failed. Its state is unknown then, so it runs no further command.
@@ -78,28 +78,28 @@ thread_local! {
 /// new one.
 pub fn with_engine<R>(scripts: &Scripts, kind: Kind, work: impl FnOnce(&mut Engine) -> R) -> Result<R, CommandError> {
     let all = &scripts.interpreters[kind as usize];
-    let mut engine = match take_current(all, kind) {
+    let mut engine = match take_engine_if_current(all, kind) {
         Some(engine) => engine,
         None => Engine::new(all.generation.load(Ordering::Relaxed))
             .map(Box::new)
             .map_err(|error| CommandError::err(format_args!("no interpreter: {error}")))?,
     };
     let result = work(&mut engine);
-    if engine.settle(all) {
+    if engine.clean_up_and_check_reusable(all) {
         ENGINES.with(|engines| engines[kind as usize].set(Some(engine)));
     }
     Ok(result)
 }
 
 /// Frees the compiled code after a flush: at once on this thread, and on other threads before their next call.
-pub fn renew(scripts: &Scripts, kind: Kind) {
+pub fn invalidate_engines(scripts: &Scripts, kind: Kind) {
     let all = &scripts.interpreters[kind as usize];
     all.generation.fetch_add(1, Ordering::Relaxed);
-    take_current(all, kind);
+    take_engine_if_current(all, kind);
 }
 
 /// Takes this thread's interpreter. Drops it if it is older than the last flush.
-fn take_current(all: &Interpreters, kind: Kind) -> Option<Box<Engine>> {
+fn take_engine_if_current(all: &InterpreterCounters, kind: Kind) -> Option<Box<Engine>> {
     let engine = ENGINES.with(|engines| engines[kind as usize].take())?;
     if engine.generation == all.generation.load(Ordering::Relaxed) {
         return Some(engine);
@@ -112,22 +112,21 @@ impl Engine {
     fn new(generation: u64) -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS, LuaOptions::default())?;
         lua.set_named_registry_value(
-            RAISING,
-            lua.globals().raw_get::<Table>("sandbox")?.raw_get::<Function>(RAISING)?,
+            RAISING_WRAPPER_KEY,
+            lua.globals().raw_get::<Table>("sandbox")?.raw_get::<Function>(RAISING_WRAPPER_KEY)?,
         )?;
-        let (names, options) = (Rc::new(Names::new(&lua)?), api::Options::default());
+        let (names, options) = (Rc::new(ReplyFieldNames::new(&lua)?), api::Options::default());
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
-        let sandbox: Table = prelude.call(api::functions(&lua, &names, &options)?)?;
+        let sandbox: Table = prelude.call(api::create_host_api_table(&lua, &names, &options)?)?;
         // Code that a script compiles at run time gets the same globals.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
         // If the script catches this error, its next instruction raises it again.
-        lua.set_global_hook(
-            HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK),
-            |_, _| match host::look() {
-                Step::GoOn => Ok(VmState::Continue),
-                Step::Stop => Err(mlua::Error::runtime("the script was ended")),
-            },
-        )?;
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK), |_, _| {
+            match host::check_interrupt() {
+                ScriptControl::GoOn => Ok(VmState::Continue),
+                ScriptControl::Stop => Err(mlua::Error::runtime("the script was ended")),
+            }
+        })?;
         lua.set_memory_limit(memory_max())?;
         Ok(Self {
             function_globals: sandbox.raw_get("function_globals")?,
@@ -158,15 +157,15 @@ impl Engine {
     }
 
     /// Returns the compiled function of a script, and compiles it if this thread has not done so yet.
-    pub fn function_of(&mut self, script: &Arc<Script>) -> Result<Function, String> {
+    pub fn get_or_compile(&mut self, script: &Arc<Script>) -> Result<Function, String> {
         if let Some((compiled, function)) = self.scripts.get(&script.digest)
             && Arc::ptr_eq(compiled, script)
         {
             return Ok(function.clone());
         }
-        if self.scripts.len() >= COMPILED_MAX {
-            self.scripts.retain(|_, (script, _)| script.is_known());
-            if self.scripts.len() >= COMPILED_MAX {
+        if self.scripts.len() >= COMPILED_SCRIPTS_MAX {
+            self.scripts.retain(|_, (script, _)| script.is_cached());
+            if self.scripts.len() >= COMPILED_SCRIPTS_MAX {
                 self.scripts.clear();
             }
         }
@@ -176,12 +175,12 @@ impl Engine {
     }
 
     /// A script that this thread has compiled, if the node still knows it.
-    pub fn compiled(&self, digest: &Digest, texts: &ScriptCache) -> Option<Arc<Script>> {
-        self.scripts.get(digest).map(|(script, _)| script).filter(|script| script.is_known_to(texts)).cloned()
+    pub fn find_compiled_script(&self, digest: &Digest, texts: &ScriptCache) -> Option<Arc<Script>> {
+        self.scripts.get(digest).map(|(script, _)| script).filter(|script| script.is_cached_in(texts)).cloned()
     }
 
     /// Creates a table of the arguments from `from` up to `to`.
-    fn table_of(&self, args: &Args<'_>, from: usize, to: usize) -> mlua::Result<Table> {
+    fn args_table(&self, args: &Args<'_>, from: usize, to: usize) -> mlua::Result<Table> {
         let table = self.lua.create_table_with_capacity(to - from, 0)?;
         for (place, index) in (from..to).enumerate() {
             table.raw_set(place + 1, self.lua.create_string(args.get(index))?)?;
@@ -190,29 +189,31 @@ impl Engine {
     }
 
     /// Creates the tables KEYS and ARGV. The keys begin at argument 3.
-    fn tables_of(&self, args: &Args<'_>, numkeys: usize) -> mlua::Result<(Table, Table)> {
-        without_limit(&self.lua, || {
-            Ok((self.table_of(args, 3, 3 + numkeys)?, self.table_of(args, 3 + numkeys, args.len())?))
+    fn keys_and_argv_tables(&self, args: &Args<'_>, numkeys: usize) -> mlua::Result<(Table, Table)> {
+        without_memory_limit(&self.lua, || {
+            Ok((self.args_table(args, 3, 3 + numkeys)?, self.args_table(args, 3 + numkeys, args.len())?))
         })
     }
 
     /// Runs a script, or a function of a library.
-    pub fn run(&self, kind: Kind, function: &Function, args: &Args<'_>, numkeys: usize) -> Ended {
+    pub fn run(&self, kind: Kind, function: &Function, args: &Args<'_>, numkeys: usize) -> ScriptOutcome {
         let run = match kind {
             Kind::Script => &self.run,
             Kind::Function => &self.run_function,
         };
         self.options.reset();
-        self.ended(self.tables_of(args, numkeys).and_then(|(keys, argv)| run.call((function, keys, argv))))
+        self.classify_outcome(
+            self.keys_and_argv_tables(args, numkeys).and_then(|(keys, argv)| run.call((function, keys, argv))),
+        )
     }
 
-    fn ended(&self, outcome: mlua::Result<(bool, Value)>) -> Ended {
+    fn classify_outcome(&self, outcome: mlua::Result<(bool, Value)>) -> ScriptOutcome {
         match outcome {
-            Ok((true, value)) => Ended::Returned(value),
-            Ok((false, error)) => Ended::Raised(error),
+            Ok((true, value)) => ScriptOutcome::Returned(value),
+            Ok((false, error)) => ScriptOutcome::Raised(error),
             Err(error) => {
                 self.is_broken.set(true);
-                Ended::Failed(error.to_string())
+                ScriptOutcome::Failed(error.to_string())
             }
         }
     }
@@ -221,22 +222,22 @@ impl Engine {
     ///
     /// # Errors
     /// The code does not compile, or fails.
-    pub(crate) fn load_library(&self, code: &[u8]) -> Result<Vec<Registered>, String> {
+    pub(crate) fn load_library(&self, code: &[u8]) -> Result<Vec<RegisteredFunction>, String> {
         let chunk = self.lua.load(code).set_name("@user_function").set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(self.function_globals.clone());
         let chunk = chunk.into_function().map_err(|error| match error {
             mlua::Error::SyntaxError { message, .. } => format!("Error compiling function: {message}"),
             error => format!("Error compiling function: {error}"),
         })?;
-        let (outcome, registered) = super::functions::while_registering(|| self.load_library.call(chunk));
-        match self.ended(outcome) {
-            Ended::Returned(_) => Ok(registered),
-            Ended::Raised(Value::Table(error)) => {
-                let text = self.names.error_of(&error).map(|(text, _)| text).unwrap_or_default();
+        let (outcome, registered) = super::functions::collect_registrations(|| self.load_library.call(chunk));
+        match self.classify_outcome(outcome) {
+            ScriptOutcome::Returned(_) => Ok(registered),
+            ScriptOutcome::Raised(Value::Table(error)) => {
+                let text = self.names.read_error_table(&error).map(|(text, _)| text).unwrap_or_default();
                 Err(format!("Error registering functions: {}", String::from_utf8_lossy(&text)))
             }
-            Ended::Raised(error) => Err(format!("Error registering functions: ERR {}", text_of(&error))),
-            Ended::Failed(error) => Err(format!("Error registering functions: ERR {error}")),
+            ScriptOutcome::Raised(error) => Err(format!("Error registering functions: ERR {}", lua_error_text(&error))),
+            ScriptOutcome::Failed(error) => Err(format!("Error registering functions: ERR {error}")),
         }
     }
 
@@ -244,12 +245,13 @@ impl Engine {
     ///
     /// # Errors
     /// The library cannot be loaded, or has no such function.
-    pub fn function_in(&mut self, library: &Arc<Library>, name: &str) -> Result<Function, String> {
+    pub fn get_or_load_function(&mut self, library: &Arc<Library>, name: &str) -> Result<Function, String> {
         let is_current = self.libraries.get(&library.name).is_some_and(|(loaded, _)| Arc::ptr_eq(loaded, library));
         if !is_current {
             let registered = self.load_library(library.code())?;
-            let functions = registered.into_iter().map(|function| (function.key(), function.callback)).collect();
-            self.libraries.retain(|_, (library, _)| library.is_known());
+            let functions =
+                registered.into_iter().map(|function| (function.lowercase_name(), function.callback)).collect();
+            self.libraries.retain(|_, (library, _)| library.is_registered());
             self.libraries.insert(library.name.clone(), (library.clone(), functions));
         }
         let functions = self.libraries.get(&library.name).map(|(_, functions)| functions);
@@ -257,7 +259,7 @@ impl Engine {
     }
 
     /// Cleans up after a script. Returns `false` if the interpreter must be dropped.
-    fn settle(&mut self, all: &Interpreters) -> bool {
+    fn clean_up_and_check_reusable(&mut self, all: &InterpreterCounters) -> bool {
         let mut used = self.lua.used_memory();
         if used > MEMORY_KEPT_MAX {
             let collected = self.lua.gc_collect();
@@ -269,7 +271,7 @@ impl Engine {
             return false;
         }
         let grown = used as i64 - self.reported_bytes;
-        if grown.abs() >= REPORTED_BYTES_MIN || self.reported_bytes == 0 {
+        if grown.abs() >= MEMORY_REPORT_THRESHOLD_BYTES || self.reported_bytes == 0 {
             all.bytes.fetch_add(grown, Ordering::Relaxed);
             self.reported_bytes = used as i64;
         }
@@ -278,6 +280,6 @@ impl Engine {
 }
 
 /// The text of an error that is not a table.
-pub fn text_of(error: &Value) -> String {
+pub fn lua_error_text(error: &Value) -> String {
     error.to_string().unwrap_or_else(|error| error.to_string())
 }

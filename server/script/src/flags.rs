@@ -17,7 +17,7 @@ bitflags! {
         const NO_CLUSTER = 1 << 3;
         /// The script uses keys of several slots.
         const ALLOW_CROSS_SLOT_KEYS = 1 << 4;
-        /// The script has no first line with flags. Each command is checked when the script calls it.
+        /// The script has no `#!lua` line, so it declares no flags. Each command is checked when the script calls it.
         const UNDECLARED = 1 << 5;
     }
 }
@@ -46,7 +46,7 @@ impl ScriptFlags {
 ///
 /// # Errors
 /// The line is not valid.
-pub fn read_first_line(text: &[u8]) -> Result<(ScriptFlags, usize), CommandError> {
+pub fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), CommandError> {
     if !text.starts_with(b"#!") {
         return Ok((ScriptFlags::UNDECLARED, 0));
     }
@@ -77,12 +77,12 @@ mod tests {
 
     #[test]
     fn the_first_line_names_the_engine_and_flags() {
-        assert_eq!(read_first_line(b"return 1"), Ok((ScriptFlags::UNDECLARED, 0)));
-        assert_eq!(read_first_line(b"#!lua\nreturn 1"), Ok((ScriptFlags::empty(), 5)));
+        assert_eq!(parse_shebang(b"return 1"), Ok((ScriptFlags::UNDECLARED, 0)));
+        assert_eq!(parse_shebang(b"#!lua\nreturn 1"), Ok((ScriptFlags::empty(), 5)));
         let both = ScriptFlags::NO_WRITES | ScriptFlags::ALLOW_OOM;
-        assert_eq!(read_first_line(b"#!lua flags=no-writes,allow-oom\nreturn 1"), Ok((both, 31)));
+        assert_eq!(parse_shebang(b"#!lua flags=no-writes,allow-oom\nreturn 1"), Ok((both, 31)));
         for bad in ["#!lua", "#!js\n", "#!lua flags=what\n", "#!lua badger=data\n"] {
-            assert!(read_first_line(bad.as_bytes()).is_err(), "{bad}");
+            assert!(parse_shebang(bad.as_bytes()).is_err(), "{bad}");
         }
     }
 }

@@ -20,32 +20,32 @@ use rondache_store::types::hashing::KeyedMap;
 use crate::{
     engine::Engine,
     flags::ScriptFlags,
-    host::{Failure, Returned},
+    host::{CallbackResult, Failure},
     texts::SharedKeyUsage,
 };
 
 /// A function as its library registers it.
-pub(crate) struct Registered {
+pub(crate) struct RegisteredFunction {
     name: String,
     description: Option<String>,
     flags: ScriptFlags,
     pub(crate) callback: Function,
 }
 
-impl Registered {
+impl RegisteredFunction {
     /// The key for lookups. Names that differ only in case are the same.
-    pub(crate) fn key(&self) -> Box<str> {
+    pub(crate) fn lowercase_name(&self) -> Box<str> {
         self.name.to_ascii_lowercase().into()
     }
 }
 
 thread_local! {
     /// The functions that the library being loaded has registered so far. `None`: no library is being loaded.
-    static REGISTERED: RefCell<Option<Vec<Registered>>> = const { RefCell::new(None) };
+    static REGISTERED: RefCell<Option<Vec<RegisteredFunction>>> = const { RefCell::new(None) };
 }
 
 /// Runs `work`, and returns the functions that it registers.
-pub(crate) fn while_registering<R>(work: impl FnOnce() -> R) -> (R, Vec<Registered>) {
+pub(crate) fn collect_registrations<R>(work: impl FnOnce() -> R) -> (R, Vec<RegisteredFunction>) {
     REGISTERED.set(Some(Vec::new()));
     let result = work();
     (result, REGISTERED.take().unwrap_or_default())
@@ -54,26 +54,26 @@ pub(crate) fn while_registering<R>(work: impl FnOnce() -> R) -> (R, Vec<Register
 const NAME_RULE: &str =
     "names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
 /// `redis.register_function(name, callback)`, or with a table of named arguments.
-pub(crate) fn register(lua: &Lua, args: MultiValue) -> Returned {
+pub(crate) fn register(lua: &Lua, args: MultiValue) -> CallbackResult {
     if REGISTERED.with_borrow(Option::is_none) {
         return Err("server.register_function can only be called on FUNCTION LOAD command".into());
     }
     let function = match args.len() {
-        1 => named_args(lua, &args[0])?,
-        2 => positional_args(lua, &args)?,
+        1 => function_from_named_args(lua, &args[0])?,
+        2 => function_from_positional_args(lua, &args)?,
         _ => return Err("wrong number of arguments to server.register_function".into()),
     };
-    if !is_name(&function.name) {
+    if !is_valid_name(&function.name) {
         return Err(format!("Function {NAME_RULE}").into());
     }
     REGISTERED.with_borrow_mut(|registered| {
         let registered = registered.get_or_insert_default();
-        if registered.iter().any(|other| other.key() == function.key()) {
+        if registered.iter().any(|other| other.lowercase_name() == function.lowercase_name()) {
             return Err("Function already exists in the library".into());
         }
         registered.push(function);
@@ -81,19 +81,19 @@ pub(crate) fn register(lua: &Lua, args: MultiValue) -> Returned {
     })
 }
 
-fn text(lua: &Lua, value: &Value) -> mlua::Result<Option<String>> {
+fn coerce_to_string(lua: &Lua, value: &Value) -> mlua::Result<Option<String>> {
     Ok(lua.coerce_string(value.clone())?.map(|text| text.to_string_lossy()))
 }
 
-fn positional_args(lua: &Lua, args: &MultiValue) -> Result<Registered, Failure> {
-    let name = text(lua, &args[0])?.ok_or("first argument to server.register_function must be a string")?;
+fn function_from_positional_args(lua: &Lua, args: &MultiValue) -> Result<RegisteredFunction, Failure> {
+    let name = coerce_to_string(lua, &args[0])?.ok_or("first argument to server.register_function must be a string")?;
     let Value::Function(callback) = &args[1] else {
         return Err("second argument to server.register_function must be a function".into());
     };
-    Ok(Registered { name, description: None, flags: ScriptFlags::empty(), callback: callback.clone() })
+    Ok(RegisteredFunction { name, description: None, flags: ScriptFlags::empty(), callback: callback.clone() })
 }
 
-fn named_args(lua: &Lua, args: &Value) -> Result<Registered, Failure> {
+fn function_from_named_args(lua: &Lua, args: &Value) -> Result<RegisteredFunction, Failure> {
     let Value::Table(args) = args else {
         return Err("calling server.register_function with a single argument is only applicable to Lua table \
                     (representing named arguments)."
@@ -102,14 +102,15 @@ fn named_args(lua: &Lua, args: &Value) -> Result<Registered, Failure> {
     let (mut name, mut description, mut callback, mut flags) = (None, None, None, ScriptFlags::empty());
     for pair in args.pairs::<Value, Value>() {
         let (key, value) = pair?;
-        let key = text(lua, &key)?.ok_or("named argument key given to server.register_function is not a string")?;
+        let key = coerce_to_string(lua, &key)?
+            .ok_or("named argument key given to server.register_function is not a string")?;
         match key.to_ascii_lowercase().as_str() {
             "function_name" => {
-                let given = text(lua, &value)?;
+                let given = coerce_to_string(lua, &value)?;
                 name = Some(given.ok_or("function_name argument given to server.register_function must be a string")?);
             }
             "description" => {
-                let given = text(lua, &value)?;
+                let given = coerce_to_string(lua, &value)?;
                 description =
                     Some(given.ok_or("description argument given to server.register_function must be a string")?);
             }
@@ -117,11 +118,11 @@ fn named_args(lua: &Lua, args: &Value) -> Result<Registered, Failure> {
                 Value::Function(function) => callback = Some(function),
                 _ => return Err("callback argument given to server.register_function must be a function".into()),
             },
-            "flags" => flags = named_flags(lua, &value)?,
+            "flags" => flags = parse_flags_table(lua, &value)?,
             _ => return Err("unknown argument given to server.register_function".into()),
         }
     }
-    Ok(Registered {
+    Ok(RegisteredFunction {
         name: name.ok_or("server.register_function must get a function name argument")?,
         description,
         flags,
@@ -129,13 +130,13 @@ fn named_args(lua: &Lua, args: &Value) -> Result<Registered, Failure> {
     })
 }
 
-fn named_flags(lua: &Lua, value: &Value) -> Result<ScriptFlags, Failure> {
+fn parse_flags_table(lua: &Lua, value: &Value) -> Result<ScriptFlags, Failure> {
     let Value::Table(names) = value else {
         return Err("flags argument to server.register_function must be a table representing function flags".into());
     };
     let mut flags = ScriptFlags::empty();
     for name in names.sequence_values::<Value>() {
-        let flag = text(lua, &name?)?.and_then(|name| ScriptFlags::named(name.as_bytes()));
+        let flag = coerce_to_string(lua, &name?)?.and_then(|name| ScriptFlags::named(name.as_bytes()));
         flags |= flag.ok_or("unknown flag given")?;
     }
     Ok(flags)
@@ -174,7 +175,7 @@ impl Library {
         self.text.get(self.code_at..).unwrap_or_default()
     }
 
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn is_registered(&self) -> bool {
         self.is_known.load(Ordering::Relaxed)
     }
 
@@ -182,8 +183,8 @@ impl Library {
     ///
     /// # Errors
     /// The text is not a valid library.
-    pub fn read(engine: &Engine, text: &[u8]) -> Result<Self, CommandError> {
-        let (name, code_at) = read_first_line(text)?;
+    pub fn from_source(engine: &Engine, text: &[u8]) -> Result<Self, CommandError> {
+        let (name, code_at) = parse_library_shebang(text)?;
         let registered = engine.load_library(&text[code_at..]).map_err(CommandError::err)?;
         if registered.is_empty() {
             return Err(CommandError::err("No functions registered"));
@@ -205,7 +206,7 @@ impl Library {
 }
 
 /// Reads `#!lua name=…`. Returns the library's name, and the offset of its code.
-fn read_first_line(text: &[u8]) -> Result<(String, usize), CommandError> {
+fn parse_library_shebang(text: &[u8]) -> Result<(String, usize), CommandError> {
     if !text.starts_with(b"#!") {
         return Err(CommandError::err("Missing library metadata"));
     }
@@ -224,7 +225,7 @@ fn read_first_line(text: &[u8]) -> Result<(String, usize), CommandError> {
         }
     }
     let name = name.ok_or_else(|| CommandError::err("Library name was not given"))?;
-    if !is_name(&name) {
+    if !is_valid_name(&name) {
         return Err(CommandError::err(format_args!("Library {NAME_RULE}")));
     }
     if !engine.eq_ignore_ascii_case("lua") {
@@ -275,7 +276,7 @@ impl LibrarySet {
     }
 
     /// Checks that no other library already defines one of this library's function names.
-    fn check(&self, library: &Library) -> Result<(), CommandError> {
+    fn check_function_name_conflicts(&self, library: &Library) -> Result<(), CommandError> {
         for function in &library.functions {
             let found = self.functions.get(function.name.to_ascii_lowercase().as_str());
             if found.is_some_and(|(other, _)| other.name != library.name) {
@@ -287,7 +288,7 @@ impl LibrarySet {
 
     /// Adds a library, and returns the one that it replaces. After an error nothing has changed.
     fn insert(&mut self, library: Arc<Library>) -> Result<Option<Arc<Library>>, CommandError> {
-        self.check(&library)?;
+        self.check_function_name_conflicts(&library)?;
         let replaced = self.remove(&library.name);
         for (place, function) in library.functions.iter().enumerate() {
             self.functions.insert(function.name.to_ascii_lowercase().into(), (library.clone(), place));
@@ -310,7 +311,7 @@ static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
 
 thread_local! {
     /// The libraries that this thread last used, with their version.
-    static SEEN: RefCell<(u64, Arc<LibrarySet>)> = RefCell::default();
+    static CACHED_LIBRARIES: RefCell<(u64, Arc<LibrarySet>)> = RefCell::default();
 }
 
 impl Libraries {
@@ -323,7 +324,7 @@ impl Libraries {
     pub fn find(&self, name: &[u8]) -> Option<(Arc<Library>, usize)> {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let version = self.version.load(Ordering::Acquire);
-        SEEN.with_borrow_mut(|(seen, set)| {
+        CACHED_LIBRARIES.with_borrow_mut(|(seen, set)| {
             if *seen != version {
                 (*seen, *set) = (version, self.all());
             }
@@ -331,7 +332,10 @@ impl Libraries {
         })
     }
 
-    fn change<R>(&self, change: impl FnOnce(&mut LibrarySet) -> Result<R, CommandError>) -> Result<R, CommandError> {
+    fn update_atomically<R>(
+        &self,
+        change: impl FnOnce(&mut LibrarySet) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
         let mut current = self.current.lock();
         let mut changed = LibrarySet::clone(&current);
         let result = change(&mut changed)?;
@@ -340,12 +344,12 @@ impl Libraries {
             library.is_known.store(stays, Ordering::Relaxed);
         }
         *current = Arc::new(changed);
-        self.note_change();
+        self.bump_version();
         Ok(result)
     }
 
     /// Publishes a change. `current` must be locked.
-    fn note_change(&self) {
+    fn bump_version(&self) {
         self.version.store(NEXT_VERSION.fetch_add(1, Ordering::Relaxed), Ordering::Release);
     }
 
@@ -359,24 +363,25 @@ impl Libraries {
         if !replaces && current.by_name.contains_key(&library.name) {
             return Err(CommandError::err(format_args!("Library '{}' already exists", library.name)));
         }
-        // Copies the set only if a thread uses it, so that many loads in a row do not take quadratic time.
+        // Copy on write: the set is cloned only while another reference to it exists. Cloning on every load would take
+        // quadratic time.
         if let Some(replaced) = Arc::make_mut(&mut current).insert(Arc::new(library))? {
             replaced.is_known.store(false, Ordering::Relaxed);
         }
-        self.note_change();
+        self.bump_version();
         Ok(())
     }
 
     /// Removes a library. Returns `false` if there is none with that name.
     pub fn delete(&self, name: &[u8]) -> bool {
         let name = String::from_utf8_lossy(name);
-        self.change(|set| set.remove(&name).ok_or(CommandError::Syntax)).is_ok()
+        self.update_atomically(|set| set.remove(&name).ok_or(CommandError::Syntax)).is_ok()
     }
 
     /// Removes all libraries.
     pub fn flush(&self) {
         // This change cannot fail.
-        let _ = self.change(|set| {
+        let _ = self.update_atomically(|set| {
             *set = LibrarySet::default();
             Ok(())
         });
@@ -387,7 +392,7 @@ impl Libraries {
     /// # Errors
     /// One of them conflicts with an existing library.
     pub fn restore(&self, libraries: Vec<Library>, policy: RestorePolicy) -> Result<(), CommandError> {
-        self.change(|set| {
+        self.update_atomically(|set| {
             if policy == RestorePolicy::Flush {
                 *set = LibrarySet::default();
             }

@@ -1,6 +1,6 @@
 //! How a function in Rust reaches the running script, raises errors in it, and keeps to its memory limit.
 //!
-//! [`during`] sets the [`Host`] that such functions act on, for the time of one run.
+//! [`with_host_installed`] sets the [`Host`] that such functions act on, for the time of one run.
 
 use std::rc::Rc;
 
@@ -9,11 +9,11 @@ use rondache_protocol::resp::writer::RespVersion;
 use rondache_request::args::Args;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
-use crate::convert::Names;
+use crate::convert::ReplyFieldNames;
 
 /// Whether a script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ScriptControl {
     /// The script may continue.
     GoOn,
     /// The script must end, even if it catches the error.
@@ -27,7 +27,7 @@ pub trait Host {
     /// Sets the protocol version in which the script reads replies.
     fn set_resp(&mut self, version: RespVersion);
     /// Called every thousand instructions. Decides whether the script may continue.
-    fn look(&mut self) -> Step;
+    fn check_interrupt(&mut self) -> ScriptControl;
     /// Whether the script's user may call a command. `None`: there is no such command.
     fn may_call(&mut self, args: &Args<'_>) -> Option<bool>;
 }
@@ -45,7 +45,7 @@ impl<'a, 'h> ReborrowMut<'a> for HostRef<'h> {
 scoped_thread_local!(static mut HOST: for<'h> HostRef<'h>);
 
 /// Runs `work`. Scripts that run in it act on `host`.
-pub fn during<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
+pub fn with_host_installed<R>(host: &mut dyn Host, work: impl FnOnce() -> R) -> R {
     HOST.set(HostRef(host), work)
 }
 
@@ -53,9 +53,9 @@ pub(crate) fn with_host<R>(work: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
     HOST.is_set().then(|| HOST.with(|host| work(host.0)))
 }
 
-/// Calls [`Host::look`] if a script is running.
-pub(crate) fn look() -> Step {
-    with_host(|host| host.look()).unwrap_or(Step::GoOn)
+/// Calls [`Host::check_interrupt`] if a script is running.
+pub(crate) fn check_interrupt() -> ScriptControl {
+    with_host(|host| host.check_interrupt()).unwrap_or(ScriptControl::GoOn)
 }
 
 /// Why a Rust function that Lua called has failed.
@@ -93,17 +93,20 @@ impl From<&str> for Failure {
 }
 
 /// The result of a Rust function that Lua calls.
-pub(crate) type Returned = Result<MultiValue, Failure>;
+pub(crate) type CallbackResult = Result<MultiValue, Failure>;
 
 /// The maximum number of return values. Lua limits a call's stack to 8,000 values.
 pub(crate) const RESULTS_MAX: usize = 7990;
 
 /// The name of `sandbox.raising` in the interpreter's registry.
-pub(crate) const RAISING: &str = "raising";
+pub(crate) const RAISING_WRAPPER_KEY: &str = "raising";
 
 /// Wraps `run` as a Lua function that raises errors as Lua's own functions do. `call_host` in `server/lua/c/sandbox.c`
 /// describes the results that stand for a failure.
-pub(crate) fn fallible(lua: &Lua, run: impl Fn(&Lua, MultiValue) -> Returned + 'static) -> mlua::Result<Function> {
+pub(crate) fn create_raising_function(
+    lua: &Lua,
+    run: impl Fn(&Lua, MultiValue) -> CallbackResult + 'static,
+) -> mlua::Result<Function> {
     let function = lua.create_function(move |lua, args: MultiValue| {
         let text = |text: String, how: Value| match lua.create_string(text) {
             Ok(text) => (Value::String(text), how),
@@ -118,18 +121,20 @@ pub(crate) fn fallible(lua: &Lua, run: impl Fn(&Lua, MultiValue) -> Returned + '
         };
         Ok(MultiValue::from_vec(vec![Value::LightUserData(LightUserData(std::ptr::dangling_mut())), value, how]))
     })?;
-    lua.named_registry_value::<Function>(RAISING)?.call(function)
+    lua.named_registry_value::<Function>(RAISING_WRAPPER_KEY)?.call(function)
 }
 
 /// Creates a function of `redis`. Its errors are tables, like the errors of commands.
-pub(crate) fn answering(
+pub(crate) fn create_redis_api_function(
     lua: &Lua,
-    names: &Rc<Names>,
-    run: impl Fn(&Lua, MultiValue) -> Returned + 'static,
+    names: &Rc<ReplyFieldNames>,
+    run: impl Fn(&Lua, MultiValue) -> CallbackResult + 'static,
 ) -> mlua::Result<Function> {
     let names = names.clone();
-    fallible(lua, move |lua, args| match run(lua, args) {
-        Err(Failure::Text(text)) => Err(Failure::Value(names.new_error(lua, format!("ERR {text}").as_bytes())?)),
+    create_raising_function(lua, move |lua, args| match run(lua, args) {
+        Err(Failure::Text(text)) => {
+            Err(Failure::Value(names.uncounted_error_table(lua, format!("ERR {text}").as_bytes())?))
+        }
         returned => returned,
     })
 }
@@ -144,7 +149,7 @@ pub(crate) fn number(value: &Value) -> Option<f64> {
 }
 
 /// A single return value.
-pub(crate) fn one(value: Value) -> Returned {
+pub(crate) fn return_one(value: Value) -> CallbackResult {
     Ok(MultiValue::from_vec(vec![value]))
 }
 
@@ -178,20 +183,25 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(crate) fn memory_max() -> usize {
-    const BYTES: u64 = 256 * 1024 * 1024;
+    const SCRIPT_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
     /// A script may use `1 / CONTAINER_SHARE` of the container's memory, a little less than a full node leaves free.
-    const CONTAINER_SHARE: u64 = 6;
-    rondache_system::os::container_bytes().map_or(BYTES, |bytes| BYTES.min(bytes / CONTAINER_SHARE)) as usize
+    const CONTAINER_MEMORY_DIVISOR: u64 = 6;
+    rondache_system::os::container_memory_limit_bytes()
+        .map_or(SCRIPT_MEMORY_BYTES_MAX, |bytes| SCRIPT_MEMORY_BYTES_MAX.min(bytes / CONTAINER_MEMORY_DIVISOR))
+        as usize
 }
 
 /// The bytes that the script may still allocate.
-pub(crate) fn room(lua: &Lua) -> usize {
+pub(crate) fn available_memory(lua: &Lua) -> usize {
     memory_max().saturating_sub(lua.used_memory())
 }
 
 /// Runs `work` without the memory limit. Without a limit, the interpreter also skips checks that would cost more than
 /// creating most values. `work` must keep to the limit with a [`Budget`].
-pub(crate) fn without_limit<R, E: From<mlua::Error>>(lua: &Lua, work: impl FnOnce() -> Result<R, E>) -> Result<R, E> {
+pub(crate) fn without_memory_limit<R, E: From<mlua::Error>>(
+    lua: &Lua,
+    work: impl FnOnce() -> Result<R, E>,
+) -> Result<R, E> {
     lua.set_memory_limit(0)?;
     let result = work();
     lua.set_memory_limit(memory_max())?;
@@ -210,16 +220,16 @@ pub(crate) struct Budget<'l> {
 
 impl<'l> Budget<'l> {
     pub(crate) fn new(lua: &'l Lua) -> Self {
-        Self { lua, room: room(lua), steps: 0 }
+        Self { lua, room: available_memory(lua), steps: 0 }
     }
 
     /// Counts one value that is read or written. `buffered` is the length of the function's output including this
     /// value. It counts twice, because it is copied into the interpreter at the end.
-    pub(crate) fn step(&mut self, buffered: usize) -> Result<(), Failure> {
+    pub(crate) fn check_limits(&mut self, buffered: usize) -> Result<(), Failure> {
         self.steps = self.steps.wrapping_add(1);
         if self.steps.is_multiple_of(STEPS_PER_CHECK) {
-            self.room = room(self.lua);
-            if look() == Step::Stop {
+            self.room = available_memory(self.lua);
+            if check_interrupt() == ScriptControl::Stop {
                 return Err("the script was ended".into());
             }
         }
@@ -228,10 +238,10 @@ impl<'l> Budget<'l> {
 }
 
 /// The number of stack frames that are searched for the script's position. Errors are raised near the top.
-pub(crate) const LEVELS_MAX: usize = 16;
+pub(crate) const SEARCHED_STACK_FRAMES_MAX: usize = 16;
 
 /// Returns the source and line of the innermost script function among the first `levels` callers.
-pub(crate) fn place(lua: &Lua, levels: usize) -> Option<(String, usize)> {
+pub(crate) fn script_source_location(lua: &Lua, levels: usize) -> Option<(String, usize)> {
     for level in 1..=levels {
         let found = lua.inspect_stack(level, |frame| {
             let source = frame.source();

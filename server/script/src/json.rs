@@ -6,9 +6,10 @@ use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::{
     host::{
-        Budget, Failure, Returned, fallible, number, one, optional_number_arg, string_arg, type_name, without_limit,
+        Budget, CallbackResult, Failure, create_raising_function, number, optional_number_arg, return_one, string_arg,
+        type_name, without_memory_limit,
     },
-    numbers::general,
+    numbers::format_like_printf_g,
 };
 
 /// The deepest nesting, even if a script sets a higher limit. It keeps the thread's stack from overflowing.
@@ -18,7 +19,7 @@ const DEPTH_MAX: i64 = 1000;
 const INT_MAX: i64 = i32::MAX as i64;
 
 /// A long string is encoded in pieces of this many bytes, with a check of the memory limit before each.
-const PIECE_LEN: usize = 64 * 1024;
+const STRING_CHUNK_LEN: usize = 64 * 1024;
 
 /// The options that scripts can set.
 #[derive(Clone, Debug)]
@@ -30,13 +31,13 @@ pub(crate) struct Options {
     decode_depth_max: i64,
     precision: i64,
     /// How NaN and infinities are encoded: as an error, as they are, or as null.
-    encode_invalid: Invalid,
+    encode_invalid: NonFiniteEncoding,
     decode_invalid: bool,
     keeps_buffer: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Invalid {
+enum NonFiniteEncoding {
     Refused,
     Written,
     Null,
@@ -51,7 +52,7 @@ impl Default for Options {
             encode_depth_max: DEPTH_MAX,
             decode_depth_max: DEPTH_MAX,
             precision: 14,
-            encode_invalid: Invalid::Refused,
+            encode_invalid: NonFiniteEncoding::Refused,
             decode_invalid: true,
             keeps_buffer: true,
         }
@@ -59,23 +60,23 @@ impl Default for Options {
 }
 
 /// The options of one instance of `cjson`.
-pub(crate) type Shared = Rc<RefCell<Options>>;
+pub(crate) type SharedOptions = Rc<RefCell<Options>>;
 
 /// Creates the `cjson` table with its functions.
-pub(crate) fn library(lua: &Lua, options: &Shared) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let of_encode = options.clone();
-    let encode = move |lua: &Lua, args: MultiValue| -> Returned {
+    let encode = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         if args.len() != 1 {
             return Err(Failure::Argument(1, "expected 1 argument".into()));
         }
         let mut out = Vec::new();
         Encoder { lua, options: &of_encode.borrow(), budget: Budget::new(lua) }.write(&mut out, &args[0], 0)?;
-        one(Value::String(lua.create_string(out)?))
+        return_one(Value::String(lua.create_string(out)?))
     };
-    library.raw_set("encode", fallible(lua, encode)?)?;
+    library.raw_set("encode", create_raising_function(lua, encode)?)?;
     let of_decode = options.clone();
-    let decode = move |lua: &Lua, args: MultiValue| -> Returned {
+    let decode = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         if args.len() != 1 {
             return Err(Failure::Argument(1, "expected 1 argument".into()));
         }
@@ -86,58 +87,70 @@ pub(crate) fn library(lua: &Lua, options: &Shared) -> mlua::Result<Table> {
         }
         let options = of_decode.borrow().clone();
         let mut decoder = Decoder { lua, options, text: &text, at: 0, budget: Budget::new(lua), failure: None };
-        one(without_limit(lua, || decoder.document())?)
+        return_one(without_memory_limit(lua, || decoder.parse_document())?)
     };
-    library.raw_set("decode", fallible(lua, decode)?)?;
-    library.raw_set("new", fallible(lua, |lua, _| one(Value::Table(self::library(lua, &Shared::default())?)))?)?;
+    library.raw_set("decode", create_raising_function(lua, decode)?)?;
+    library.raw_set(
+        "new",
+        create_raising_function(lua, |lua, _| {
+            return_one(Value::Table(self::library(lua, &SharedOptions::default())?))
+        })?,
+    )?;
     library.raw_set("null", Value::NULL)?;
     library.raw_set("_NAME", "cjson")?;
     library.raw_set("_VERSION", "2.1.0")?;
-    add_options(lua, &library, options)?;
+    add_option_functions(lua, &library, options)?;
     Ok(library)
 }
 
 /// Adds functions that set an option if they get an argument, and return its value.
-fn add_options(lua: &Lua, library: &Table, options: &Shared) -> mlua::Result<()> {
-    type Change = fn(&Lua, &MultiValue, &mut Options) -> Result<Vec<Value>, Failure>;
-    let changes: [(&str, usize, Change); 7] = [
-        ("encode_max_depth", 1, |lua, args, o| Ok(vec![integer(lua, args, 0, 1..=INT_MAX, &mut o.encode_depth_max)?])),
-        ("decode_max_depth", 1, |lua, args, o| Ok(vec![integer(lua, args, 0, 1..=INT_MAX, &mut o.decode_depth_max)?])),
-        ("encode_number_precision", 1, |lua, args, o| Ok(vec![integer(lua, args, 0, 1..=14, &mut o.precision)?])),
-        ("encode_keep_buffer", 1, |lua, args, o| Ok(vec![switch(lua, args, &mut o.keeps_buffer)?])),
-        ("decode_invalid_numbers", 1, |lua, args, o| Ok(vec![switch(lua, args, &mut o.decode_invalid)?])),
+fn add_option_functions(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Result<()> {
+    type OptionSetter = fn(&Lua, &MultiValue, &mut Options) -> Result<Vec<Value>, Failure>;
+    let changes: [(&str, usize, OptionSetter); 7] = [
+        ("encode_max_depth", 1, |lua, args, o| {
+            Ok(vec![update_integer_option(lua, args, 0, 1..=INT_MAX, &mut o.encode_depth_max)?])
+        }),
+        ("decode_max_depth", 1, |lua, args, o| {
+            Ok(vec![update_integer_option(lua, args, 0, 1..=INT_MAX, &mut o.decode_depth_max)?])
+        }),
+        ("encode_number_precision", 1, |lua, args, o| {
+            Ok(vec![update_integer_option(lua, args, 0, 1..=14, &mut o.precision)?])
+        }),
+        ("encode_keep_buffer", 1, |lua, args, o| Ok(vec![update_bool_option(lua, args, &mut o.keeps_buffer)?])),
+        ("decode_invalid_numbers", 1, |lua, args, o| Ok(vec![update_bool_option(lua, args, &mut o.decode_invalid)?])),
         ("encode_invalid_numbers", 1, |lua, args, o| {
-            if let Some(choice) = choice(lua, args, &["off", "on", "null"])? {
-                o.encode_invalid = [Invalid::Refused, Invalid::Written, Invalid::Null][choice];
+            if let Some(choice) = parse_choice_arg(lua, args, &["off", "on", "null"])? {
+                o.encode_invalid =
+                    [NonFiniteEncoding::Refused, NonFiniteEncoding::Written, NonFiniteEncoding::Null][choice];
             }
             Ok(vec![match o.encode_invalid {
-                Invalid::Null => Value::String(lua.create_string("null")?),
-                shown => Value::Boolean(shown == Invalid::Written),
+                NonFiniteEncoding::Null => Value::String(lua.create_string("null")?),
+                shown => Value::Boolean(shown == NonFiniteEncoding::Written),
             }])
         }),
         ("encode_sparse_array", 3, |lua, args, o| {
             Ok(vec![
-                switch(lua, args, &mut o.sparse_converts)?,
-                integer(lua, args, 1, 0..=INT_MAX, &mut o.sparse_ratio)?,
-                integer(lua, args, 2, 0..=INT_MAX, &mut o.sparse_safe)?,
+                update_bool_option(lua, args, &mut o.sparse_converts)?,
+                update_integer_option(lua, args, 1, 0..=INT_MAX, &mut o.sparse_ratio)?,
+                update_integer_option(lua, args, 2, 0..=INT_MAX, &mut o.sparse_safe)?,
             ])
         }),
     ];
     for (name, args_max, change) in changes {
         let options = options.clone();
-        let run = move |lua: &Lua, args: MultiValue| -> Returned {
+        let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
             if args.len() > args_max {
                 return Err(Failure::Argument(args_max + 1, "found too many arguments".into()));
             }
             change(lua, &args, &mut options.borrow_mut()).map(MultiValue::from_vec)
         };
-        library.raw_set(name, fallible(lua, run)?)?;
+        library.raw_set(name, create_raising_function(lua, run)?)?;
     }
     Ok(())
 }
 
 /// Sets an option to an argument, if that is given. Returns the option.
-fn integer(
+fn update_integer_option(
     lua: &Lua,
     args: &MultiValue,
     index: usize,
@@ -157,14 +170,14 @@ fn integer(
     Ok(Value::Integer(*option))
 }
 
-/// As [`integer`], for an option that is on or off.
-fn switch(lua: &Lua, args: &MultiValue, option: &mut bool) -> Result<Value, Failure> {
-    *option = choice(lua, args, &["off", "on"])?.map_or(*option, |choice| choice == 1);
+/// As [`update_integer_option`], for an option that is on or off.
+fn update_bool_option(lua: &Lua, args: &MultiValue, option: &mut bool) -> Result<Value, Failure> {
+    *option = parse_choice_arg(lua, args, &["off", "on"])?.map_or(*option, |choice| choice == 1);
     Ok(Value::Boolean(*option))
 }
 
 /// The index of the first argument among `words`. `false` stands for the first word, and `true` for the second.
-fn choice(lua: &Lua, args: &MultiValue, words: &[&str]) -> Result<Option<usize>, Failure> {
+fn parse_choice_arg(lua: &Lua, args: &MultiValue, words: &[&str]) -> Result<Option<usize>, Failure> {
     match args.front() {
         None | Some(Value::Nil) => Ok(None),
         Some(Value::Boolean(is_on)) => Ok(Some(usize::from(*is_on))),
@@ -184,7 +197,7 @@ struct Encoder<'e> {
 
 impl Encoder<'_> {
     fn write(&mut self, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), Failure> {
-        self.budget.step(out.len())?;
+        self.budget.check_limits(out.len())?;
         match value {
             Value::Nil => out.extend_from_slice(b"null"),
             value if value.is_null() => out.extend_from_slice(b"null"),
@@ -201,16 +214,16 @@ impl Encoder<'_> {
     fn write_number(&self, out: &mut Vec<u8>, value: f64) -> Result<(), Failure> {
         if !value.is_finite() {
             match self.options.encode_invalid {
-                Invalid::Refused => return Err("Cannot serialise number: must not be NaN or Inf".into()),
-                Invalid::Null => out.extend_from_slice(b"null"),
-                Invalid::Written => out.extend_from_slice(general(value, 14).as_bytes()),
+                NonFiniteEncoding::Refused => return Err("Cannot serialise number: must not be NaN or Inf".into()),
+                NonFiniteEncoding::Null => out.extend_from_slice(b"null"),
+                NonFiniteEncoding::Written => out.extend_from_slice(format_like_printf_g(value, 14).as_bytes()),
             }
             return Ok(());
         }
         if value.fract() == 0.0 && value != 0.0 && value.abs() < 1e14 && self.options.precision == 14 {
             out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
         } else {
-            out.extend_from_slice(general(value, self.options.precision as usize).as_bytes());
+            out.extend_from_slice(format_like_printf_g(value, self.options.precision as usize).as_bytes());
         }
         Ok(())
     }
@@ -271,8 +284,8 @@ impl Encoder<'_> {
 
     fn write_string(&mut self, out: &mut Vec<u8>, text: &[u8]) -> Result<(), Failure> {
         out.push(b'"');
-        for piece in text.chunks(PIECE_LEN) {
-            self.budget.step(out.len())?;
+        for piece in text.chunks(STRING_CHUNK_LEN) {
+            self.budget.check_limits(out.len())?;
             escape(out, piece);
         }
         out.push(b'"');
@@ -344,7 +357,7 @@ impl Token {
 }
 
 impl Decoder<'_> {
-    fn document(&mut self) -> Result<Value, Failure> {
+    fn parse_document(&mut self) -> Result<Value, Failure> {
         let token = self.next();
         let value = self.value(token, 0)?;
         match self.next() {
@@ -358,7 +371,7 @@ impl Decoder<'_> {
         format!("Expected {expected} but found {found} at character {}", at + 1).into()
     }
 
-    fn error(&mut self, why: &'static str) -> Token {
+    fn error_token(&mut self, why: &'static str) -> Token {
         self.failure = Some(why);
         Token::Error
     }
@@ -394,7 +407,7 @@ impl Decoder<'_> {
         let token = match byte {
             b'"' => self.string(),
             b'-' | b'0'..=b'9' | b'+' | b'i' | b'I' | b'n' | b'N' => self.number(),
-            _ => self.error("invalid token"),
+            _ => self.error_token("invalid token"),
         };
         let at = if matches!(token, Token::Error) { self.at } else { begins_at };
         (token, at)
@@ -410,7 +423,7 @@ impl Decoder<'_> {
         if !self.options.decode_invalid
             && (!is_json || digits.len() > 1 && digits.starts_with('0') && digits.as_bytes()[1].is_ascii_digit())
         {
-            return self.error("invalid number");
+            return self.error_token("invalid number");
         }
         let value = match is_plain {
             true => text.parse().ok(),
@@ -422,7 +435,7 @@ impl Decoder<'_> {
                 self.at += len;
                 Token::Number(value)
             }
-            None => self.error(if text.starts_with(|first: char| first.is_ascii_alphabetic()) {
+            None => self.error_token(if text.starts_with(|first: char| first.is_ascii_alphabetic()) {
                 "invalid token"
             } else {
                 "invalid number"
@@ -444,12 +457,12 @@ impl Decoder<'_> {
                     return Token::Text(out);
                 }
                 Some(b'\\') => {}
-                _ => return self.error("unexpected end of string"),
+                _ => return self.error_token("unexpected end of string"),
             }
             let escaped = match rest.get(plain + 1) {
-                Some(b'u') => match self.unicode(&mut out) {
+                Some(b'u') => match self.decode_unicode_escape(&mut out) {
                     true => continue,
-                    false => return self.error("invalid unicode escape code"),
+                    false => return self.error_token("invalid unicode escape code"),
                 },
                 Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
                 Some(b'b') => 8,
@@ -457,7 +470,7 @@ impl Decoder<'_> {
                 Some(b'n') => b'\n',
                 Some(b'f') => 12,
                 Some(b'r') => b'\r',
-                _ => return self.error("invalid escape code"),
+                _ => return self.error_token("invalid escape code"),
             };
             out.push(escaped);
             self.at += 2;
@@ -465,7 +478,7 @@ impl Decoder<'_> {
     }
 
     /// Reads `\uXXXX`, or a surrogate pair of two of them.
-    fn unicode(&mut self, out: &mut Vec<u8>) -> bool {
+    fn decode_unicode_escape(&mut self, out: &mut Vec<u8>) -> bool {
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
             u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
@@ -485,7 +498,7 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, (token, at): (Token, usize), depth: i64) -> Result<Value, Failure> {
-        self.budget.step(0)?;
+        self.budget.check_limits(0)?;
         Ok(match token {
             Token::Text(text) => Value::String(self.lua.create_string(text)?),
             Token::Number(value) => Value::Number(value),

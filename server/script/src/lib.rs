@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use rondache_lua as _;
 
 pub use self::{
-    busy::{Busy, Kind},
+    busy::{BusyScripts, Kind},
     functions::{Libraries, RestorePolicy},
     texts::{ScriptCache, hex, parse_digest},
 };
@@ -44,16 +44,16 @@ pub struct Scripts {
     /// The libraries of functions.
     pub libraries: Libraries,
     /// Scripts that have run longer than `busy-reply-threshold`.
-    pub busy: Busy,
+    pub busy: BusyScripts,
     /// The interpreters' shared counters, indexed by [`Kind`].
-    interpreters: [Interpreters; 2],
+    interpreters: [InterpreterCounters; 2],
     /// Whether scripts may call every command. Set by DEBUG SET-DISABLE-DENY-SCRIPTS, for tests.
     allows_all: AtomicBool,
 }
 
-/// All threads' interpreters for scripts, or those for functions.
+/// The counters that all threads' Lua interpreters of one kind (scripts or functions) share.
 #[derive(Debug, Default)]
-struct Interpreters {
+struct InterpreterCounters {
     /// The total memory of these interpreters.
     bytes: AtomicI64,
     /// The number of flushes so far.
@@ -77,12 +77,12 @@ impl Scripts {
     }
 
     /// Whether scripts may call every command.
-    pub fn allows_all(&self) -> bool {
+    pub fn allows_all_commands(&self) -> bool {
         self.allows_all.load(Ordering::Relaxed)
     }
 
     /// Sets whether scripts may call every command (DEBUG SET-DISABLE-DENY-SCRIPTS).
-    pub fn allow_all(&self, allows_all: bool) {
+    pub fn set_allows_all_commands(&self, allows_all: bool) {
         self.allows_all.store(allows_all, Ordering::Relaxed);
     }
 }

@@ -3,42 +3,43 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::host::{
-    Budget, Failure, RESULTS_MAX, Returned, fallible, number, number_arg, one, optional_number_arg, string_arg,
-    without_limit,
+    Budget, CallbackResult, Failure, RESULTS_MAX, create_raising_function, number, number_arg, optional_number_arg,
+    return_one, string_arg, without_memory_limit,
 };
 
 /// Tables nested deeper than this are encoded as nil.
-const NESTING_MAX: usize = 16;
+const ENCODE_DEPTH_MAX: usize = 16;
 
-/// Values nested deeper than this are an error.
-const DEPTH_MAX: usize = 200;
+/// Decoding fails for values that are nested deeper than this.
+const DECODE_DEPTH_MAX: usize = 200;
 
-const MISSING: &str = "Missing bytes in input.";
-const TOO_MANY: &str = "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
+const MISSING_BYTES_ERROR: &str = "Missing bytes in input.";
+const TOO_MANY_RESULTS_ERROR: &str =
+    "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
 const MALFORMED: &str = "Bad data format in input.";
 
 /// Creates the `cmsgpack` table with its functions.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    library.raw_set("pack", fallible(lua, pack)?)?;
-    library.raw_set("unpack", fallible(lua, |lua, args| unpack(lua, &args, 0, 0))?)?;
-    let unpack_one = |lua: &Lua, args: MultiValue| -> Returned {
+    library.raw_set("pack", create_raising_function(lua, pack)?)?;
+    library.raw_set("unpack", create_raising_function(lua, |lua, args| unpack(lua, &args, 0, 0))?)?;
+    let unpack_one = |lua: &Lua, args: MultiValue| -> CallbackResult {
         let offset = optional_number_arg(lua, &args, 1)?.unwrap_or(0.0) as i64;
         unpack(lua, &args, 1, offset)
     };
-    library.raw_set("unpack_one", fallible(lua, unpack_one)?)?;
-    let unpack_limit = |lua: &Lua, args: MultiValue| -> Returned {
+    library.raw_set("unpack_one", create_raising_function(lua, unpack_one)?)?;
+    let unpack_limit = |lua: &Lua, args: MultiValue| -> CallbackResult {
         let limit = number_arg(lua, &args, 1)? as i64;
         let offset = optional_number_arg(lua, &args, 2)?.unwrap_or(0.0) as i64;
         unpack(lua, &args, limit, offset)
     };
-    library.raw_set("unpack_limit", fallible(lua, unpack_limit)?)?;
+    library.raw_set("unpack_limit", create_raising_function(lua, unpack_limit)?)?;
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     Ok(library)
 }
 
-fn pack(lua: &Lua, args: MultiValue) -> Returned {
+fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.is_empty() {
         return Err(Failure::Argument(0, "MessagePack pack needs input.".into()));
     }
@@ -46,7 +47,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Returned {
     for value in &args {
         write(&mut out, &mut budget, value, 0)?;
     }
-    one(Value::String(lua.create_string(out)?))
+    return_one(Value::String(lua.create_string(out)?))
 }
 
 /// Writes a type byte and a length. `kinds` has the type bytes for lengths of 8, 16 and 32 bits. The shortest one is
@@ -66,7 +67,7 @@ fn write_len(out: &mut Vec<u8>, kinds: [Option<u8>; 3], len: usize) {
 }
 
 fn write(out: &mut Vec<u8>, budget: &mut Budget<'_>, value: &Value, depth: usize) -> Result<(), Failure> {
-    budget.step(out.len() + value.as_string().map_or(0, |text| text.as_bytes().len()))?;
+    budget.check_limits(out.len() + value.as_string().map_or(0, |text| text.as_bytes().len()))?;
     match value {
         Value::String(text) => {
             let text = text.as_bytes();
@@ -87,7 +88,7 @@ fn write(out: &mut Vec<u8>, budget: &mut Budget<'_>, value: &Value, depth: usize
             out.push(0xcb);
             out.extend_from_slice(&value.to_be_bytes());
         }
-        Value::Table(table) if depth < NESTING_MAX => write_table(out, budget, table, depth + 1)?,
+        Value::Table(table) if depth < ENCODE_DEPTH_MAX => write_table(out, budget, table, depth + 1)?,
         _ => out.push(0xc0),
     }
     Ok(())
@@ -140,7 +141,7 @@ fn write_table(out: &mut Vec<u8>, budget: &mut Budget<'_>, table: &Table, depth:
 
 /// Reads up to `limit` values, starting at `offset`. The first result is the next offset, or -1 at the end. If both
 /// arguments are 0, it reads all values, and returns only them.
-fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> Returned {
+fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> CallbackResult {
     let text = string_arg(lua, args, 0)?;
     let text = text.as_bytes();
     let len = text.len();
@@ -154,10 +155,10 @@ fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> Returned {
     let mut reader = Reader { lua, rest: &text[start..], budget: Budget::new(lua) };
     let mut values = Vec::new();
     let limit = (limit != 0 || offset != 0).then_some(limit as usize);
-    without_limit(lua, || {
+    without_memory_limit(lua, || {
         while !reader.rest.is_empty() && limit.is_none_or(|limit| values.len() < limit) {
             if values.len() == RESULTS_MAX {
-                return Err(Failure::from(TOO_MANY));
+                return Err(Failure::from(TOO_MANY_RESULTS_ERROR));
             }
             values.push(reader.read(0)?);
         }
@@ -177,28 +178,28 @@ struct Reader<'r> {
 }
 
 impl Reader<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(MISSING)?;
+    fn read_bytes<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or(MISSING_BYTES_ERROR)?;
         self.rest = rest;
         Ok(*bytes)
     }
 
     /// Reads an unsigned number of 1, 2 or 4 bytes.
-    fn len(&mut self, bytes: u8) -> Result<usize, Failure> {
+    fn read_len(&mut self, bytes: u8) -> Result<usize, Failure> {
         Ok(match bytes {
-            1 => usize::from(u8::from_be_bytes(self.array()?)),
-            2 => usize::from(u16::from_be_bytes(self.array()?)),
-            _ => u32::from_be_bytes(self.array()?) as usize,
+            1 => usize::from(u8::from_be_bytes(self.read_bytes()?)),
+            2 => usize::from(u16::from_be_bytes(self.read_bytes()?)),
+            _ => u32::from_be_bytes(self.read_bytes()?) as usize,
         })
     }
 
-    fn string(&mut self, len: usize) -> Result<Value, Failure> {
-        let (text, rest) = self.rest.split_at_checked(len).ok_or(MISSING)?;
+    fn read_string(&mut self, len: usize) -> Result<Value, Failure> {
+        let (text, rest) = self.rest.split_at_checked(len).ok_or(MISSING_BYTES_ERROR)?;
         self.rest = rest;
         Ok(Value::String(self.lua.create_string(text)?))
     }
 
-    fn list(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
+    fn read_array(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
         let table = self.lua.create_table()?;
         for index in 1..=len {
             table.raw_set(index, self.read(depth + 1)?)?;
@@ -206,7 +207,7 @@ impl Reader<'_> {
         Ok(Value::Table(table))
     }
 
-    fn map(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
+    fn read_map(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
         let table = self.lua.create_table()?;
         for _ in 0..len {
             let (key, value) = (self.read(depth + 1)?, self.read(depth + 1)?);
@@ -220,34 +221,34 @@ impl Reader<'_> {
     }
 
     fn read(&mut self, depth: usize) -> Result<Value, Failure> {
-        self.budget.step(0)?;
-        if depth > DEPTH_MAX {
+        self.budget.check_limits(0)?;
+        if depth > DECODE_DEPTH_MAX {
             return Err(MALFORMED.into());
         }
-        let [kind] = self.array()?;
+        let [kind] = self.read_bytes()?;
         let integer = |value: i64| Ok(Value::Integer(value));
         match kind {
             0..=0x7f => integer(kind.into()),
             0xe0.. => integer((kind as i8).into()),
-            0x80..=0x8f => self.map(usize::from(kind & 15), depth),
-            0x90..=0x9f => self.list(usize::from(kind & 15), depth),
-            0xa0..=0xbf => self.string(usize::from(kind & 31)),
+            0x80..=0x8f => self.read_map(usize::from(kind & 15), depth),
+            0x90..=0x9f => self.read_array(usize::from(kind & 15), depth),
+            0xa0..=0xbf => self.read_string(usize::from(kind & 31)),
             0xc0 => Ok(Value::Nil),
             0xc2 | 0xc3 => Ok(Value::Boolean(kind == 0xc3)),
-            0xc4..=0xc6 => self.len(1 << (kind - 0xc4)).and_then(|len| self.string(len)),
-            0xca => Ok(Value::Number(f32::from_be_bytes(self.array()?).into())),
-            0xcb => Ok(Value::Number(f64::from_be_bytes(self.array()?))),
-            0xcc => integer(u8::from_be_bytes(self.array()?).into()),
-            0xcd => integer(u16::from_be_bytes(self.array()?).into()),
-            0xce => integer(u32::from_be_bytes(self.array()?).into()),
-            0xd0 => integer(i8::from_be_bytes(self.array()?).into()),
-            0xd1 => integer(i16::from_be_bytes(self.array()?).into()),
-            0xd2 => integer(i32::from_be_bytes(self.array()?).into()),
+            0xc4..=0xc6 => self.read_len(1 << (kind - 0xc4)).and_then(|len| self.read_string(len)),
+            0xca => Ok(Value::Number(f32::from_be_bytes(self.read_bytes()?).into())),
+            0xcb => Ok(Value::Number(f64::from_be_bytes(self.read_bytes()?))),
+            0xcc => integer(u8::from_be_bytes(self.read_bytes()?).into()),
+            0xcd => integer(u16::from_be_bytes(self.read_bytes()?).into()),
+            0xce => integer(u32::from_be_bytes(self.read_bytes()?).into()),
+            0xd0 => integer(i8::from_be_bytes(self.read_bytes()?).into()),
+            0xd1 => integer(i16::from_be_bytes(self.read_bytes()?).into()),
+            0xd2 => integer(i32::from_be_bytes(self.read_bytes()?).into()),
             // Redis reads the largest unsigned numbers as negative ones.
-            0xcf | 0xd3 => integer(i64::from_be_bytes(self.array()?)),
-            0xd9..=0xdb => self.len(1 << (kind - 0xd9)).and_then(|len| self.string(len)),
-            0xdc | 0xdd => self.len(2 << (kind - 0xdc)).and_then(|len| self.list(len, depth)),
-            0xde | 0xdf => self.len(2 << (kind - 0xde)).and_then(|len| self.map(len, depth)),
+            0xcf | 0xd3 => integer(i64::from_be_bytes(self.read_bytes()?)),
+            0xd9..=0xdb => self.read_len(1 << (kind - 0xd9)).and_then(|len| self.read_string(len)),
+            0xdc | 0xdd => self.read_len(2 << (kind - 0xdc)).and_then(|len| self.read_array(len, depth)),
+            0xde | 0xdf => self.read_len(2 << (kind - 0xde)).and_then(|len| self.read_map(len, depth)),
             _ => Err(MALFORMED.into()),
         }
     }

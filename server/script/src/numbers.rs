@@ -4,10 +4,10 @@ use std::{cell::Cell, rc::Rc};
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use crate::host::{Failure, Returned, fallible, number_arg, one};
+use crate::host::{CallbackResult, Failure, create_raising_function, number_arg, return_one};
 
 /// Formats a number like C's `%.{precision}g`, which Lua and its libraries use.
-pub(crate) fn general(value: f64, precision: usize) -> String {
+pub(crate) fn format_like_printf_g(value: f64, precision: usize) -> String {
     if !value.is_finite() {
         return if value.is_nan() {
             "nan"
@@ -35,27 +35,27 @@ pub(crate) fn general(value: f64, precision: usize) -> String {
 
 /// The lowest 32 bits of a rounded number, as a signed integer. Adding 2⁵² + 2⁵¹ moves them to the end of the mantissa,
 /// as LuaBitOp does.
-fn to_bits(value: f64) -> i32 {
+fn wrap_to_i32(value: f64) -> i32 {
     (value + 6_755_399_441_055_744.0).to_bits() as i32
 }
 
-type Fold = fn(i32, i32) -> i32;
+type BinaryBitOp = fn(i32, i32) -> i32;
 type Shift = fn(i32, u32) -> i32;
-type Change = fn(i32) -> i32;
+type UnaryBitOp = fn(i32) -> i32;
 
 /// The library `bit`: operations on 32-bit integers.
-pub(crate) fn bit(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn bit_library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let folds: [(&str, Fold); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
+    let folds: [(&str, BinaryBitOp); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, fold) in folds {
-        let run = move |lua: &Lua, args: MultiValue| -> Returned {
-            let mut bits = to_bits(number_arg(lua, &args, 0)?);
+        let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
+            let mut bits = wrap_to_i32(number_arg(lua, &args, 0)?);
             for index in (1..args.len()).rev() {
-                bits = fold(bits, to_bits(number_arg(lua, &args, index)?));
+                bits = fold(bits, wrap_to_i32(number_arg(lua, &args, index)?));
             }
-            one(Value::Integer(bits.into()))
+            return_one(Value::Integer(bits.into()))
         };
-        library.raw_set(name, fallible(lua, run)?)?;
+        library.raw_set(name, create_raising_function(lua, run)?)?;
     }
     let shifts: [(&str, Shift); 5] = [
         ("lshift", |bits, by| bits << by),
@@ -65,37 +65,37 @@ pub(crate) fn bit(lua: &Lua) -> mlua::Result<Table> {
         ("ror", i32::rotate_right),
     ];
     for (name, shift) in shifts {
-        let run = move |lua: &Lua, args: MultiValue| -> Returned {
+        let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
             let (bits, by) = (number_arg(lua, &args, 0)?, number_arg(lua, &args, 1)?);
-            one(Value::Integer(shift(to_bits(bits), to_bits(by) as u32 & 31).into()))
+            return_one(Value::Integer(shift(wrap_to_i32(bits), wrap_to_i32(by) as u32 & 31).into()))
         };
-        library.raw_set(name, fallible(lua, run)?)?;
+        library.raw_set(name, create_raising_function(lua, run)?)?;
     }
-    let singles: [(&str, Change); 3] = [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
+    let singles: [(&str, UnaryBitOp); 3] = [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
     for (name, change) in singles {
-        let run = move |lua: &Lua, args: MultiValue| -> Returned {
-            one(Value::Integer(change(to_bits(number_arg(lua, &args, 0)?)).into()))
+        let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
+            return_one(Value::Integer(change(wrap_to_i32(number_arg(lua, &args, 0)?)).into()))
         };
-        library.raw_set(name, fallible(lua, run)?)?;
+        library.raw_set(name, create_raising_function(lua, run)?)?;
     }
-    library.raw_set("tohex", fallible(lua, tohex)?)?;
+    library.raw_set("tohex", create_raising_function(lua, tohex)?)?;
     Ok(library)
 }
 
 /// `bit.tohex(x [, digits])`. A negative number of digits selects uppercase.
-fn tohex(lua: &Lua, args: MultiValue) -> Returned {
-    let bits = to_bits(number_arg(lua, &args, 0)?) as u32;
-    let digits = if args.len() > 1 { to_bits(number_arg(lua, &args, 1)?) } else { 8 };
+fn tohex(lua: &Lua, args: MultiValue) -> CallbackResult {
+    let bits = wrap_to_i32(number_arg(lua, &args, 0)?) as u32;
+    let digits = if args.len() > 1 { wrap_to_i32(number_arg(lua, &args, 1)?) } else { 8 };
     let all = if digits < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };
     let shown = digits.unsigned_abs().min(8) as usize;
-    one(Value::String(lua.create_string(&all[8 - shown..])?))
+    return_one(Value::String(lua.create_string(&all[8 - shown..])?))
 }
 
 /// The state of the generator after `math.randomseed`. `None`: the script has set no seed.
-pub(crate) type Seeded = Rc<Cell<Option<u64>>>;
+pub(crate) type SeededRngState = Rc<Cell<Option<u64>>>;
 
 /// A number from 0 up to 1. With a seed the generator is POSIX's `lrand48`, as in Redis.
-fn draw(seeded: &Seeded) -> f64 {
+fn next_random_fraction(seeded: &SeededRngState) -> f64 {
     let Some(state) = seeded.get() else { return fastrand::f64() };
     let state = state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & ((1 << 48) - 1);
     seeded.set(Some(state));
@@ -103,13 +103,13 @@ fn draw(seeded: &Seeded) -> f64 {
 }
 
 /// Adds `random` and `randomseed`.
-pub(crate) fn add_random(lua: &Lua, host: &Table, seeded: &Seeded) -> mlua::Result<()> {
+pub(crate) fn add_random_functions(lua: &Lua, host: &Table, seeded: &SeededRngState) -> mlua::Result<()> {
     let (of_random, of_seed) = (seeded.clone(), seeded.clone());
-    let random = move |lua: &Lua, args: MultiValue| -> Returned {
-        let share = draw(&of_random);
+    let random = move |lua: &Lua, args: MultiValue| -> CallbackResult {
+        let share = next_random_fraction(&of_random);
         let whole = |index| number_arg(lua, &args, index).map(f64::trunc);
         let (from, to) = match args.len() {
-            0 => return one(Value::Number(share)),
+            0 => return return_one(Value::Number(share)),
             1 => (1.0, whole(0)?),
             2 => (whole(0)?, whole(1)?),
             _ => return Err("wrong number of arguments".into()),
@@ -117,15 +117,15 @@ pub(crate) fn add_random(lua: &Lua, host: &Table, seeded: &Seeded) -> mlua::Resu
         if from > to {
             return Err(Failure::Argument(args.len(), "interval is empty".into()));
         }
-        one(Value::Number((share * (to - from + 1.0)).floor() + from))
+        return_one(Value::Number((share * (to - from + 1.0)).floor() + from))
     };
-    host.raw_set("random", fallible(lua, random)?)?;
-    let seed = move |lua: &Lua, args: MultiValue| -> Returned {
+    host.raw_set("random", create_raising_function(lua, random)?)?;
+    let seed = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         let seed = number_arg(lua, &args, 0)? as i64 as u32;
         of_seed.set(Some(u64::from(seed) << 16 | 0x330e));
         Ok(MultiValue::new())
     };
-    host.raw_set("randomseed", fallible(lua, seed)?)
+    host.raw_set("randomseed", create_raising_function(lua, seed)?)
 }
 
 #[cfg(test)]
@@ -147,15 +147,15 @@ mod tests {
             (f64::NEG_INFINITY, "-inf"),
         ];
         for (value, text) in cases {
-            assert_eq!(general(value, 14), text);
+            assert_eq!(format_like_printf_g(value, 14), text);
         }
     }
 
     #[test]
     fn bits_are_those_of_a_signed_integer() {
-        assert_eq!(to_bits(4_294_967_295.0), -1);
-        assert_eq!(to_bits(-1.0), -1);
-        assert_eq!(to_bits(2_147_483_648.0), i32::MIN);
-        assert_eq!(to_bits(1.5), 2);
+        assert_eq!(wrap_to_i32(4_294_967_295.0), -1);
+        assert_eq!(wrap_to_i32(-1.0), -1);
+        assert_eq!(wrap_to_i32(2_147_483_648.0), i32::MIN);
+        assert_eq!(wrap_to_i32(1.5), 2);
     }
 }

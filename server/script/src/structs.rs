@@ -3,7 +3,10 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use crate::host::{Budget, Failure, RESULTS_MAX, Returned, fallible, number_arg, one, optional_number_arg, string_arg};
+use crate::host::{
+    Budget, CallbackResult, Failure, RESULTS_MAX, create_raising_function, number_arg, optional_number_arg, return_one,
+    string_arg,
+};
 
 /// The longest integer, in bytes.
 const INTEGER_LEN_MAX: usize = 32;
@@ -13,9 +16,9 @@ const ALIGNMENT_MAX: usize = 8;
 /// Creates the `struct` table with its functions.
 pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    library.raw_set("pack", fallible(lua, pack)?)?;
-    library.raw_set("unpack", fallible(lua, unpack)?)?;
-    library.raw_set("size", fallible(lua, size)?)?;
+    library.raw_set("pack", create_raising_function(lua, pack)?)?;
+    library.raw_set("unpack", create_raising_function(lua, unpack)?)?;
+    library.raw_set("size", create_raising_function(lua, size)?)?;
     Ok(library)
 }
 
@@ -40,7 +43,7 @@ impl<'f> Format<'f> {
         Self { rest: format, is_big_endian: false, alignment: 1 }
     }
 
-    fn number(&mut self) -> Result<Option<usize>, Failure> {
+    fn parse_optional_size(&mut self) -> Result<Option<usize>, Failure> {
         let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (number, rest) = self.rest.split_at(digits);
         self.rest = rest;
@@ -62,9 +65,9 @@ impl<'f> Format<'f> {
                 b'l' | b'L' | b'T' | b'd' => 8,
                 b'f' => 4,
                 b's' => 0,
-                b'c' => self.number()?.unwrap_or(1),
+                b'c' => self.parse_optional_size()?.unwrap_or(1),
                 b'i' | b'I' => {
-                    let len = self.number()?.unwrap_or(4);
+                    let len = self.parse_optional_size()?.unwrap_or(4);
                     if !(1..=INTEGER_LEN_MAX).contains(&len) {
                         let limit = INTEGER_LEN_MAX;
                         return Err(format!("integral size {len} is larger than limit of {limit}").into());
@@ -77,7 +80,7 @@ impl<'f> Format<'f> {
                     continue;
                 }
                 b'!' => {
-                    self.alignment = self.number()?.unwrap_or(ALIGNMENT_MAX);
+                    self.alignment = self.parse_optional_size()?.unwrap_or(ALIGNMENT_MAX);
                     if !self.alignment.is_power_of_two() {
                         return Err(format!("alignment {} is not a power of 2", self.alignment).into());
                     }
@@ -95,7 +98,7 @@ impl<'f> Format<'f> {
     }
 
     /// Converts a number's bytes between little-endian order and the format's order.
-    fn ordered(&self, mut bytes: Vec<u8>) -> Vec<u8> {
+    fn apply_endianness(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         if self.is_big_endian {
             bytes.reverse();
         }
@@ -103,14 +106,14 @@ impl<'f> Format<'f> {
     }
 }
 
-fn pack(lua: &Lua, args: MultiValue) -> Returned {
+fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
     let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
     let (mut out, mut next) = (Vec::new(), 1);
     let mut budget = Budget::new(lua);
     while let Some(field) = format.next(out.len())? {
-        budget.step(out.len() + field.padding)?;
+        budget.check_limits(out.len() + field.padding)?;
         out.resize(out.len() + field.padding, 0);
         if field.option == b'x' {
             out.push(0);
@@ -122,7 +125,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Returned {
                 let text = text.as_bytes();
                 let len = if field.len == 0 { text.len() } else { field.len };
                 let part = text.get(..len).ok_or_else(|| Failure::Argument(next + 1, "string too short".into()))?;
-                budget.step(out.len() + len)?;
+                budget.check_limits(out.len() + len)?;
                 out.extend_from_slice(part);
                 if field.option == b's' {
                     out.push(0);
@@ -130,26 +133,26 @@ fn pack(lua: &Lua, args: MultiValue) -> Returned {
             }
             b'f' => {
                 let value = number_arg(lua, &args, next)? as f32;
-                out.extend(format.ordered(value.to_le_bytes().to_vec()));
+                out.extend(format.apply_endianness(value.to_le_bytes().to_vec()));
             }
             b'd' => {
                 let value = number_arg(lua, &args, next)?;
-                out.extend(format.ordered(value.to_le_bytes().to_vec()));
+                out.extend(format.apply_endianness(value.to_le_bytes().to_vec()));
             }
             _ => {
                 let value = number_arg(lua, &args, next)?;
                 let bits = if value < 0.0 { value as i64 as u64 } else { value as u64 };
                 let mut bytes = bits.to_le_bytes().to_vec();
                 bytes.resize(field.len, 0);
-                out.extend(format.ordered(bytes));
+                out.extend(format.apply_endianness(bytes));
             }
         }
         next += 1;
     }
-    one(Value::String(lua.create_string(out)?))
+    return_one(Value::String(lua.create_string(out)?))
 }
 
-fn unpack(lua: &Lua, args: MultiValue) -> Returned {
+fn unpack(lua: &Lua, args: MultiValue) -> CallbackResult {
     let short = || Failure::Argument(2, "data string too short".into());
     let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
@@ -189,7 +192,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> Returned {
                 values.push(Value::String(lua.create_string(&rest[..end])?));
                 at += end + 1;
             }
-            option => values.push(number(option, &format.ordered(bytes.to_vec()))),
+            option => values.push(decode_number(option, &format.apply_endianness(bytes.to_vec()))),
         }
     }
     values.push(Value::Integer(at as i64 + 1));
@@ -197,7 +200,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> Returned {
 }
 
 /// Reads a number from bytes in little-endian order.
-fn number(option: u8, bytes: &[u8]) -> Value {
+fn decode_number(option: u8, bytes: &[u8]) -> Value {
     match (option, bytes) {
         (b'f', [a, b, c, d]) => return Value::Number(f32::from_le_bytes([*a, *b, *c, *d]).into()),
         (b'd', bytes) => return Value::Number(f64::from_le_bytes(bytes.try_into().unwrap_or_default())),
@@ -214,7 +217,7 @@ fn number(option: u8, bytes: &[u8]) -> Value {
     Value::Integer((bits << unused) as i64 >> unused)
 }
 
-fn size(lua: &Lua, args: MultiValue) -> Returned {
+fn size(lua: &Lua, args: MultiValue) -> CallbackResult {
     let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
@@ -226,5 +229,5 @@ fn size(lua: &Lua, args: MultiValue) -> Returned {
             _ => size = size.saturating_add(field.padding + field.len),
         }
     }
-    one(Value::Integer(size as i64))
+    return_one(Value::Integer(size as i64))
 }

@@ -16,7 +16,7 @@ pub type Digest = [u8; 20];
 
 /// The largest number of scripts that are known from EVAL. The least recently used one is dropped first. Scripts from
 /// SCRIPT LOAD are kept.
-const EVALUATED_MAX: usize = 500;
+const EVAL_SCRIPTS_MAX: usize = 500;
 
 /// Formats a digest as hexadecimal digits.
 pub fn hex(digest: &Digest) -> String {
@@ -62,7 +62,7 @@ impl SharedKeyUsage {
     }
 
     /// Records which keys a run has used. [`KeyUsage::Beyond`] is permanent.
-    pub fn note(&self, reach: KeyUsage) {
+    pub fn record(&self, reach: KeyUsage) {
         self.0.fetch_max(reach as u8, Relaxed);
     }
 }
@@ -93,36 +93,37 @@ pub struct Script {
 }
 
 impl Script {
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn is_cached(&self) -> bool {
         self.is_known.load(Relaxed)
     }
 
     /// Whether the script belongs to `texts`, and has not been dropped.
-    pub(crate) fn is_known_to(&self, texts: &ScriptCache) -> bool {
-        self.of_texts == texts.id && self.is_known()
+    pub(crate) fn is_cached_in(&self, texts: &ScriptCache) -> bool {
+        self.of_texts == texts.id && self.is_cached()
     }
 
     /// The digest as an argument of EVALSHA.
-    pub fn name(&self) -> String {
+    pub fn hex_digest(&self) -> String {
         hex(&self.digest)
     }
 }
 
 /// The scripts that a node knows.
 ///
-/// Bound: `EVALUATED_MAX` scripts from EVAL. SCRIPT LOAD checks the memory of its scripts.
+/// Bound: `EVAL_SCRIPTS_MAX` scripts from EVAL. SCRIPT LOAD checks the memory of its scripts.
 #[derive(Debug)]
 pub struct ScriptCache {
     /// An id that is unique in the process, which may run several nodes.
     id: u64,
     by_digest: Mutex<KeyedMap<Digest, Arc<Script>>>,
-    /// Counts the new scripts, as a clock for [`Script::used_at`]. So running a script updates no timestamp unless
-    /// another script was added since its last run.
+    /// Counts the scripts that were added, and serves as the LRU clock for [`Script::used_at`]. With this clock,
+    /// repeated runs of a script write no timestamp until another script is added.
     newest: AtomicU64,
     evicted: AtomicU64,
     /// The length of all texts.
     len: AtomicU64,
-    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many are shared: see [`ScriptCache::must_share`].
+    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many are shared: see
+    /// [`ScriptCache::should_share_after_evalsha`].
     shared: AtomicU64,
 }
 
@@ -153,13 +154,13 @@ impl ScriptCache {
 
     /// Records an EVALSHA, and returns whether to share the script with the cluster. That is needed at the first
     /// EVALSHA of a script from EVAL: its client relies on the digest, so the next owner needs the script, too. At most
-    /// `EVALUATED_MAX` scripts are shared, because other nodes never drop them.
+    /// `EVAL_SCRIPTS_MAX` scripts are shared, because other nodes never drop them.
     #[inline]
-    pub fn must_share(&self, script: &Script) -> bool {
+    pub fn should_share_after_evalsha(&self, script: &Script) -> bool {
         !script.is_named.load(Relaxed)
             && !script.is_named.swap(true, Relaxed)
             && !script.is_loaded.load(Relaxed)
-            && self.shared.fetch_add(1, Relaxed) < EVALUATED_MAX as u64
+            && self.shared.fetch_add(1, Relaxed) < EVAL_SCRIPTS_MAX as u64
     }
 
     /// Records that a script is used.
@@ -179,7 +180,7 @@ impl ScriptCache {
             return script.clone();
         }
         if !loaded {
-            self.make_room(&mut scripts);
+            self.evict_lru_if_full(&mut scripts);
         }
         let script = Arc::new(Script {
             digest,
@@ -198,9 +199,9 @@ impl ScriptCache {
         script
     }
 
-    fn make_room(&self, scripts: &mut KeyedMap<Digest, Arc<Script>>) {
+    fn evict_lru_if_full(&self, scripts: &mut KeyedMap<Digest, Arc<Script>>) {
         let evaluated = || scripts.values().filter(|script| !script.is_loaded.load(Relaxed));
-        if evaluated().count() < EVALUATED_MAX {
+        if evaluated().count() < EVAL_SCRIPTS_MAX {
             return;
         }
         let oldest = evaluated().min_by_key(|script| script.used_at.load(Relaxed)).map(|script| script.digest);
@@ -229,7 +230,7 @@ impl ScriptCache {
     }
 
     /// The number of scripts, and their memory in bytes.
-    pub fn size(&self) -> (usize, usize) {
+    pub fn count_and_bytes(&self) -> (usize, usize) {
         let count = self.by_digest.lock().len();
         (count, self.len.load(Relaxed) as usize + count * size_of::<Script>())
     }
@@ -266,10 +267,10 @@ mod tests {
     fn the_script_that_was_not_used_for_longest_makes_room_and_loaded_ones_stay() {
         let texts = ScriptCache::default();
         let loaded = add(&texts, "loaded", true);
-        let scripts: Vec<_> = (0..EVALUATED_MAX).map(|at| add(&texts, &format!("return {at}"), false)).collect();
+        let scripts: Vec<_> = (0..EVAL_SCRIPTS_MAX).map(|at| add(&texts, &format!("return {at}"), false)).collect();
         texts.note_use(&scripts[0]);
         add(&texts, "return 'new'", false);
-        assert!(scripts[0].is_known() && !scripts[1].is_known() && scripts[2].is_known() && loaded.is_known());
-        assert_eq!((texts.size().0, texts.evicted()), (EVALUATED_MAX + 1, 1));
+        assert!(scripts[0].is_cached() && !scripts[1].is_cached() && scripts[2].is_cached() && loaded.is_cached());
+        assert_eq!((texts.count_and_bytes().0, texts.evicted()), (EVAL_SCRIPTS_MAX + 1, 1));
     }
 }

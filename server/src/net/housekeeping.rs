@@ -14,7 +14,7 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     clients::{client, client::Client, mailbox::CloseReason},
-    memory::budget::SMALL_BYTES_MAX,
+    memory::budget::SMALL_BUFFER_BYTES_MAX,
 };
 use rondache_system::clock;
 
@@ -34,29 +34,31 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.shutdown.cancelled() => return,
             () = ticks.tick() => {}
         }
-        enforce(&node, None);
+        enforce_client_memory_limit(&node, None);
         node.hub.tracking.tidy();
         count = count.wrapping_add(1);
         if count.is_multiple_of(TICKS_PER_SWEEP) || node.activity.is_idle() {
-            sweep(&node, clock::unix_ms());
+            close_idle_and_slow_clients(&node, clock::unix_ms());
         }
     }
 }
 
 /// Closes clients that have been idle for longer than `timeout`, or over their soft output limit for too long.
-fn sweep(node: &Node, now_ms: u64) {
+fn close_idle_and_slow_clients(node: &Node, now_ms: u64) {
     let settings = node.settings.load();
     for client in node.clients.all() {
-        if client.mailbox.waiting_bytes() > 0 && client.mailbox.enforce(client.output_limit(&settings.output_limits)) {
+        if client.mailbox.waiting_bytes() > 0
+            && client.mailbox.close_if_over_limit(client.output_limit(&settings.output_limits))
+        {
             tracing::warn!(client = client.id, "closing a client that fell too far behind with its output");
         }
-        if is_idle(&client, &settings, now_ms) {
+        if exceeds_idle_timeout(&client, &settings, now_ms) {
             client.mailbox.close(CloseReason::Idle);
         }
     }
 }
 
-fn is_idle(client: &Client, settings: &Settings, now_ms: u64) -> bool {
+fn exceeds_idle_timeout(client: &Client, settings: &Settings, now_ms: u64) -> bool {
     let idle_ms = now_ms.saturating_sub(client.active_ms.load(Ordering::Relaxed));
     if settings.idle_timeout_s == 0 || idle_ms <= settings.idle_timeout_s.saturating_mul(1000) {
         return false;
@@ -70,12 +72,12 @@ fn is_idle(client: &Client, settings: &Settings, now_ms: u64) -> bool {
 ///
 /// A closed client frees its memory only when its task runs, possibly after hundreds of others. So near the container's
 /// limit, the calling client (`grown`) is also closed if its buffers are large, because it frees them at once.
-pub(crate) fn enforce(node: &Node, grown: Option<&Client>) {
-    let bytes_max = node.settings.load().client_bytes_max();
+pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
+    let bytes_max = node.settings.load().client_buffers_bytes_max();
     if bytes_max == 0 {
         return;
     }
-    if let Some(client) = grown.filter(|client| client.mailbox.waiting_bytes() > SMALL_BYTES_MAX)
+    if let Some(client) = grown.filter(|client| client.mailbox.waiting_bytes() > SMALL_BUFFER_BYTES_MAX)
         && node.memory.in_flight_bytes() as usize / 3 > node.memory.buffer_len_max() / 2
         && !client.facts.lock().no_evict
     {

@@ -24,16 +24,17 @@ use tokio::net::{TcpListener, UnixListener};
 use super::{tls::TlsStream, transport::Transport, worker::Workers};
 
 /// The reply to clients of other machines in protected mode. Clients check its first word.
-const DENIED: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \
+const PROTECTED_MODE_ERROR: &str = "-DENIED Rondache runs in protected mode: it has no password, so only clients on its own machine may \
 connect. To let others in, do one of these: 1) set a password, with the variable RONDACHE_REQUIREPASS, with --requirepass, or with \
 'CONFIG SET requirepass ...' from the machine itself; 2) turn protected mode off, with --protected-mode no, or with 'CONFIG \
 SET protected-mode no' from the machine itself, once you are sure that only friends can reach this port.\r\n";
 
 /// The reply while the node has not joined its cluster yet. Clients recognise `LOADING` as a temporary error.
-const LOADING: &str = "-LOADING Rondache is joining its cluster and does not know the cluster's users yet\r\n";
+const JOINING_CLUSTER_ERROR: &str =
+    "-LOADING Rondache is joining its cluster and does not know the cluster's users yet\r\n";
 
 /// The pause after `accept` has failed, usually because the process has no free file descriptor.
-const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Binds a Unix socket. `mode`: the permissions of its file, or 0 for those that the umask leaves.
 ///
@@ -91,10 +92,10 @@ impl Listener {
 }
 
 /// Accepts connections until the node shuts down.
-pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io::Result<()> {
+pub(crate) async fn run_accept_loop(port: Port, node: Arc<Node>, workers: Workers) -> io::Result<()> {
     let Port { socket, purpose, uses_tls } = port;
     let listener = Listener::new(socket)?;
-    let files_max = limits::files_for_clients();
+    let files_max = limits::open_files_max_for_clients();
     loop {
         let accepted = tokio::select! {
             biased;
@@ -117,7 +118,7 @@ pub(crate) async fn accept(port: Port, node: Arc<Node>, workers: Workers) -> io:
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection");
-                tokio::time::sleep(PAUSE_WHEN_EXHAUSTED).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -133,19 +134,19 @@ fn refusal_at_accept(node: &Node, peer: Option<SocketAddr>, uses_tls: bool, lack
     if is_full {
         return Some("-ERR max number of clients reached\r\n");
     }
-    refusal(node, peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.ip()))
+    connection_refusal(node, peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.ip()))
 }
 
 /// The error reply for a client that may not connect, or `None` if it may.
-pub(super) fn refusal(node: &Node, peer: IpAddr) -> Option<&'static str> {
+pub(super) fn connection_refusal(node: &Node, peer: IpAddr) -> Option<&'static str> {
     let settings = node.settings.load();
-    if settings.is_protected() && !peer.to_canonical().is_loopback() {
-        return Some(DENIED);
+    if settings.is_protected_mode_active() && !peer.to_canonical().is_loopback() {
+        return Some(PROTECTED_MODE_ERROR);
     }
     // The node does not know the cluster's users yet. A client that connects now would not have to authenticate, and
     // would stay connected.
-    if !settings.cluster.secret.is_empty() && !node.cluster.catalog.read(Catalog::is_known) {
-        return Some(LOADING);
+    if !settings.cluster.secret.is_empty() && !node.cluster.catalog.read(Catalog::is_initialized) {
+        return Some(JOINING_CLUSTER_ERROR);
     }
     None
 }

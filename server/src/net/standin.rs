@@ -7,7 +7,7 @@
 //! Connections that are in the middle of a request have to wait.
 //!
 //! Only a connection's own task can change its session. So the steps of a transaction are recorded here, and the task
-//! [catches up](catch_up) before its next command.
+//! [catches up](sync_transaction_state) before its next command.
 
 use std::{
     cell::{Cell, RefCell},
@@ -27,7 +27,7 @@ use rondache_node::{
 use rondache_protocol::{
     command::{ConnectionEffect, Flags, Group},
     resp::{
-        request::{RequestLimits, RequestParser, Step},
+        request::{ParseStep, RequestLimits, RequestParser},
         writer::{ReplyWriter, RespVersion},
     },
 };
@@ -42,19 +42,19 @@ use crate::remote::worker::Worker;
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
 
-/// The bits of [`Client::missed_multi_bits`], in the order in which `catch_up` applies them.
+/// The bits of [`Client::missed_multi_bits`], in the order in which `sync_transaction_state` applies them.
 mod step {
-    pub(super) const ENDED: u8 = 1;
-    pub(super) const OPENED: u8 = 1 << 1;
-    pub(super) const BROKEN: u8 = 1 << 2;
+    pub(super) const TRANSACTION_ENDED: u8 = 1;
+    pub(super) const TRANSACTION_OPENED: u8 = 1 << 1;
+    pub(super) const TRANSACTION_FAILED: u8 = 1 << 2;
 }
 
 /// A client and its socket.
-type Socket = (Arc<Client>, Arc<Transport>);
+type ClientSocket = (Arc<Client>, Arc<Transport>);
 
 thread_local! {
     /// The connections of this thread's worker.
-    static SOCKETS: RefCell<HashMap<u64, Socket>> = RefCell::default();
+    static SOCKETS: RefCell<HashMap<u64, ClientSocket>> = RefCell::default();
     /// The worker's node. [`serve_idle_clients`] takes it out while it runs, which prevents re-entry.
     static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
     /// The worker state for commands that this module runs. Created on first use.
@@ -62,46 +62,46 @@ thread_local! {
 }
 
 /// Sets up this thread to serve its connections while a script blocks it.
-pub(super) fn install(node: &Arc<Node>) {
+pub(super) fn install_busy_script_handler(node: &Arc<Node>) {
     NODE.set(Some(node.clone()));
-    node.store.set_stand_in(serve_idle_clients);
+    node.store.set_busy_script_hook(serve_idle_clients);
 }
 
 /// Adds a connection of this thread.
-pub(super) fn admit(client: &Arc<Client>, transport: &Arc<Transport>) {
+pub(super) fn register_connection(client: &Arc<Client>, transport: &Arc<Transport>) {
     SOCKETS.with_borrow_mut(|sockets| sockets.insert(client.id, (client.clone(), transport.clone())));
 }
 
 /// Removes a connection of this thread. Does nothing if the thread's local data is already destroyed.
-pub(super) fn forget(client: &Client) {
+pub(super) fn unregister_connection(client: &Client) {
     let _ = SOCKETS.try_with(|sockets| sockets.borrow_mut().remove(&client.id));
 }
 
 /// Applies to the session the transaction changes (ended, opened, failed) that happened while a script blocked the
 /// worker.
 #[inline]
-pub(super) fn catch_up(node: &Node, session: &mut Session) {
+pub(super) fn sync_transaction_state(node: &Node, session: &mut Session) {
     if session.client.missed_multi_bits.load(Relaxed) != 0 {
-        apply_steps(node, session);
+        apply_missed_transaction_steps(node, session);
     }
 }
 
 #[cold]
-fn apply_steps(node: &Node, session: &mut Session) {
+fn apply_missed_transaction_steps(node: &Node, session: &mut Session) {
     let steps = session.client.missed_multi_bits.swap(0, Relaxed);
-    if steps & step::ENDED != 0 {
+    if steps & step::TRANSACTION_ENDED != 0 {
         transaction::end(session, &mut node.keyspace());
     }
-    if steps & step::OPENED != 0 {
+    if steps & step::TRANSACTION_OPENED != 0 {
         transaction::begin(session);
     }
     if let Some(open) = &mut session.transaction {
-        open.is_broken |= steps & step::BROKEN != 0;
+        open.is_broken |= steps & step::TRANSACTION_FAILED != 0;
     }
 }
 
 /// Whether this module has replied to a request.
-enum Answer {
+enum ReplyStatus {
     /// The request has got a reply.
     Given,
     /// The request waits until its connection's own task runs again.
@@ -114,12 +114,12 @@ fn serve_idle_clients() {
     let idle: Vec<_> =
         SOCKETS.with_borrow(|sockets| sockets.values().filter(|(client, _)| client.is_idle()).cloned().collect());
     for (client, transport) in idle {
-        serve(&node, &client, &transport);
+        serve_during_busy_script(&node, &client, &transport);
     }
     NODE.set(Some(node));
 }
 
-fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
+fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Transport) {
     let mut buf = [0; PEEKED_LEN];
     let Ok(len) = transport.peek(&mut buf) else { return };
     let (mut parser, mut ranges) = (RequestParser::new(RequestLimits::default()), Vec::new());
@@ -127,14 +127,14 @@ fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
     loop {
         let words;
         let (args, end) = match parser.next(&buf[..len], served, &mut ranges) {
-            Ok(Step::Request { argc: 1.., end }) => (Args::new(&buf, &ranges), end),
-            Ok(Step::Inline { args, end }) if !args.is_empty() => {
+            Ok(ParseStep::Request { argc: 1.., end }) => (Args::new(&buf, &ranges), end),
+            Ok(ParseStep::Inline { args, end }) if !args.is_empty() => {
                 words = OwnedArgs::from_parts(args);
                 (words.as_args(), end)
             }
             _ => break,
         };
-        if let Answer::None = answer(node, client, &buf[served..end], &args, &mut out) {
+        if let ReplyStatus::None = reply_during_busy_script(node, client, &buf[served..end], &args, &mut out) {
             break;
         }
         served = end;
@@ -149,9 +149,16 @@ fn serve(node: &Node, client: &Arc<Client>, transport: &Transport) {
     }
 }
 
-fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, out: &mut Vec<u8>) -> Answer {
+fn reply_during_busy_script(
+    node: &Node,
+    client: &Arc<Client>,
+    request: &[u8],
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> ReplyStatus {
     let version = if client.is_resp3() { RespVersion::V3 } else { RespVersion::V2 };
-    let command = node.settings.load().command(args.get(0)).and_then(registry::by_index).map(|command| command.spec);
+    let command =
+        node.settings.load().command_index(args.get(0)).and_then(registry::by_index).map(|command| command.spec);
     let flags = command.map_or(Flags::empty(), |spec| spec.flags | named_subcommand(spec, args).flags);
     let effect = command.map_or(ConnectionEffect::None, |spec| spec.connection);
     let was_open = client.facts.lock().queued.is_some();
@@ -164,27 +171,27 @@ fn answer(node: &Node, client: &Arc<Client>, request: &[u8], args: &Args<'_>, ou
     } else if !flags.contains(Flags::ALLOW_BUSY) {
         ReplyWriter::new(out, version).error(refusal.to_string());
     } else if effect == ConnectionEffect::Queues || is_for_operators && !was_open {
-        let mut session = Session::beside(client.clone(), &node.settings.load().users);
+        let mut session = Session::secondary_for_client(client.clone(), &node.settings.load().users);
         (session.resp, session.transaction) = (version, was_open.then(Box::<Transaction>::default));
-        session.refresh_mode();
-        run(node, &mut session, request, out);
+        session.update_is_plain();
+        execute_request(node, &mut session, request, out);
     } else {
-        // The command needs the connection's state.
-        return Answer::None;
+        // Leave the command to the connection's own task, because it needs the real session.
+        return ReplyStatus::None;
     }
     let before = client.missed_multi_bits.load(Relaxed);
     let steps = match (was_open, client.facts.lock().queued.is_some()) {
         (false, false) => before,
-        (false, true) => before | step::OPENED,
+        (false, true) => before | step::TRANSACTION_OPENED,
         // This module never queues commands, so a command inside a transaction has failed, and EXEC must abort.
-        (true, true) => before | step::BROKEN,
-        (true, false) => step::ENDED,
+        (true, true) => before | step::TRANSACTION_FAILED,
+        (true, false) => step::TRANSACTION_ENDED,
     };
     client.missed_multi_bits.store(steps, Relaxed);
-    Answer::Given
+    ReplyStatus::Given
 }
 
-fn run(node: &Node, session: &mut Session, request: &[u8], out: &mut Vec<u8>) {
+fn execute_request(node: &Node, session: &mut Session, request: &[u8], out: &mut Vec<u8>) {
     let mut parser = RequestParser::new(RequestLimits::default());
     WORKER.with_borrow_mut(|worker| {
         let worker = worker.get_or_insert_with(|| Worker::without_sockets(node));

@@ -27,14 +27,14 @@ use tokio_rustls::rustls::{
     unbuffered::{ConnectionState, EncodeError, UnbufferedStatus, WriteTraffic},
 };
 
-use super::transport::note_drained;
+use super::transport::clear_readiness;
 
 /// The most bytes that are encrypted before they are sent. That is four records of the largest size.
-const PLAIN_LEN: usize = 64 * 1024;
+const PLAINTEXT_CHUNK_LEN: usize = 64 * 1024;
 
 /// Leaves room for TLS overhead. Each record is up to 40 bytes longer than its content. Each slice of a write begins a
 /// new one, and there are 64 slices at most.
-const BUFFER_LEN: usize = PLAIN_LEN + 4096;
+const BUFFER_LEN: usize = PLAINTEXT_CHUNK_LEN + 4096;
 
 thread_local! {
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; BUFFER_LEN].into_boxed_slice());
@@ -233,7 +233,7 @@ impl State {
         let receive = |buf: &mut [u8]| {
             let len = receive(buf)?;
             if len < buf.len() {
-                note_drained(socket, Interest::READABLE);
+                clear_readiness(socket, Interest::READABLE);
             }
             Ok(len)
         };
@@ -293,13 +293,13 @@ impl State {
             match state {
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                     while let Some(record) = traffic.next_record() {
-                        let record = record.map_err(invalid)?;
+                        let record = record.map_err(invalid_data_error)?;
                         discard += record.discard;
                         put(record.payload);
                     }
                 }
                 Ok(ConnectionState::EncodeTlsData(mut message)) => {
-                    append(&mut self.unsent, |room| message.encode(room))?;
+                    append_handshake_message(&mut self.unsent, |room| message.encode(room))?;
                 }
                 // The message is already in `unsent`, which is sent before anything else.
                 Ok(ConnectionState::TransmitTlsData(sent)) => sent.done(),
@@ -313,7 +313,7 @@ impl State {
                 Err(error) => {
                     self.encode_alert();
                     (self.has_ended, self.is_broken) = (true, true);
-                    return Err(invalid(error));
+                    return Err(invalid_data_error(error));
                 }
             }
             done += discard;
@@ -326,7 +326,7 @@ impl State {
             // Empty input is enough: rustls reads no record while it has messages to send.
             let status = self.connection.process_tls_records(&mut []);
             let Ok(ConnectionState::EncodeTlsData(mut message)) = status.state else { return };
-            if append(&mut self.unsent, |room| message.encode(room)).is_err() {
+            if append_handshake_message(&mut self.unsent, |room| message.encode(room)).is_err() {
                 return;
             }
         }
@@ -358,7 +358,7 @@ impl State {
         for slice in slices {
             let begin = skipped.min(slice.len());
             skipped -= begin;
-            let bytes = &slice[begin..slice.len().min(begin + PLAIN_LEN - plain)];
+            let bytes = &slice[begin..slice.len().min(begin + PLAINTEXT_CHUNK_LEN - plain)];
             if !bytes.is_empty() {
                 len += traffic.encrypt(bytes, &mut buffer[len..]).map_err(io::Error::other)?;
                 plain += bytes.len();
@@ -369,7 +369,7 @@ impl State {
             sent => sent?,
         };
         if sent < len {
-            note_drained(socket, Interest::WRITABLE);
+            clear_readiness(socket, Interest::WRITABLE);
             self.unsent = buffer[sent..len].to_vec();
         }
         self.unsent_plain = plain;
@@ -381,7 +381,7 @@ impl State {
         while !self.unsent.is_empty() {
             let sent = socket.try_write(&self.unsent)?;
             if sent < self.unsent.len() {
-                note_drained(socket, Interest::WRITABLE);
+                clear_readiness(socket, Interest::WRITABLE);
             }
             self.unsent.drain(..sent);
         }
@@ -408,7 +408,10 @@ impl Drop for TlsStream {
 }
 
 /// Appends a message of the handshake to the bytes that wait to be sent.
-fn append(unsent: &mut Vec<u8>, mut encode: impl FnMut(&mut [u8]) -> Result<usize, EncodeError>) -> io::Result<()> {
+fn append_handshake_message(
+    unsent: &mut Vec<u8>,
+    mut encode: impl FnMut(&mut [u8]) -> Result<usize, EncodeError>,
+) -> io::Result<()> {
     let from = unsent.len();
     // Encode into an empty buffer first: the error reports the required size.
     if let Err(EncodeError::InsufficientSize(needed)) = encode(&mut []) {
@@ -418,6 +421,6 @@ fn append(unsent: &mut Vec<u8>, mut encode: impl FnMut(&mut [u8]) -> Result<usiz
     Ok(())
 }
 
-fn invalid(error: Error) -> io::Error {
+fn invalid_data_error(error: Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

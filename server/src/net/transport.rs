@@ -33,7 +33,7 @@ pub(crate) enum Transport {
 
 /// Marks the socket as drained (or full), because it returned (or accepted) less than possible. This saves a system
 /// call that would only return `WouldBlock`.
-pub(super) fn note_drained(stream: &TcpStream, interest: Interest) {
+pub(super) fn clear_readiness(stream: &TcpStream, interest: Interest) {
     let _ = stream.try_io(interest, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
 }
 
@@ -48,13 +48,13 @@ impl Transport {
     }
 
     /// Ready when the client has sent something, or has closed its side of the connection. Reads nothing.
-    pub(super) fn poll_more(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_input_or_eof(&self, cx: &mut Context<'_>) -> Poll<()> {
         if matches!(self, Self::Tls(stream) if stream.is_readable()) {
             return Poll::Ready(());
         }
         while self.poll_readable(cx).is_ready() {
             match recv(self.as_fd(), &mut [0_u8], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
-                Err(Errno::AGAIN) => self.note_drained(Interest::READABLE),
+                Err(Errno::AGAIN) => self.clear_readiness(Interest::READABLE),
                 Ok(_) | Err(_) => return Poll::Ready(()),
             }
         }
@@ -79,36 +79,37 @@ impl Transport {
             Self::Tls(stream) => return stream.try_read(room, |bytes| buf.put_slice(bytes)),
         };
         if (1..room).contains(&len) {
-            self.note_drained(Interest::READABLE);
+            self.clear_readiness(Interest::READABLE);
         }
         Ok(len)
     }
 
-    /// Reads once. 0: the client has closed the connection. Plain TCP uses a direct system call: the kernel evicts the
-    /// node's code from the processor's cache, so a single request pays for each layer of the runtime and of libc.
+    /// Reads once. Returns 0 if the client has closed the connection. Plain TCP calls `recv` directly, without tokio
+    /// and libc: their code is usually out of the CPU cache after a system call, and would slow down unpipelined
+    /// requests.
     #[inline]
     pub(super) fn try_read_into(&self, mut buf: &mut [u8]) -> io::Result<usize> {
         let Self::Tcp(stream) = self else { return self.try_read(&mut buf) };
         let read = recv(stream, &mut *buf, RecvFlags::empty()).map(|(len, _)| len);
         if read.map_or_else(|error| error == Errno::AGAIN, |len| (1..buf.len()).contains(&len)) {
-            note_drained(stream, Interest::READABLE);
+            clear_readiness(stream, Interest::READABLE);
         }
         Ok(read?)
     }
 
     /// Reads once. Fills `string` first, and puts further bytes into `behind`. Returns the total number of bytes.
-    pub(super) fn try_receive(&self, string: &mut IncomingString, mut behind: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn try_read_long_arg(&self, string: &mut IncomingString, mut behind: &mut [u8]) -> io::Result<usize> {
         let mut receive = |socket: &SockRef<'_>| string.receive(socket, behind);
         let (len, may_have_more) = match self {
             Self::Tcp(stream) => stream.try_io(Interest::READABLE, || receive(&SockRef::from(stream)))?,
             Self::Unix(stream) => stream.try_io(Interest::READABLE, || receive(&SockRef::from(stream)))?,
             Self::Tls(stream) => {
-                let room = string.missing() + behind.len();
+                let room = string.missing_len() + behind.len();
                 return stream.try_read(room, |bytes| behind.put_slice(&bytes[string.append(bytes)..]));
             }
         };
         if len > 0 && !may_have_more {
-            self.note_drained(Interest::READABLE);
+            self.clear_readiness(Interest::READABLE);
         }
         Ok(len)
     }
@@ -117,12 +118,14 @@ impl Transport {
     #[inline]
     pub(super) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let len = match self {
-            Self::Tcp(stream) => stream.try_io(Interest::WRITABLE, || Ok(send(stream, bytes, os::SEND_AT_ONCE)?))?,
+            Self::Tcp(stream) => {
+                stream.try_io(Interest::WRITABLE, || Ok(send(stream, bytes, os::NONBLOCKING_SEND_FLAGS)?))?
+            }
             Self::Unix(stream) => stream.try_write(bytes)?,
             Self::Tls(stream) => return stream.try_write(&[IoSlice::new(bytes)]),
         };
         if len < bytes.len() {
-            self.note_drained(Interest::WRITABLE);
+            self.clear_readiness(Interest::WRITABLE);
         }
         Ok(len)
     }
@@ -135,7 +138,7 @@ impl Transport {
             Self::Tls(stream) => return stream.try_write(slices),
         };
         if len < slices.iter().map(|slice| slice.len()).sum() {
-            self.note_drained(Interest::WRITABLE);
+            self.clear_readiness(Interest::WRITABLE);
         }
         Ok(len)
     }
@@ -162,7 +165,7 @@ impl Transport {
         if let Self::Tls(_) = self {
             return self.try_write(bytes);
         }
-        Ok(send(self.as_fd(), bytes, os::SEND_AT_ONCE)?)
+        Ok(send(self.as_fd(), bytes, os::NONBLOCKING_SEND_FLAGS)?)
     }
 
     /// The number of the file descriptor, for CLIENT LIST.
@@ -170,13 +173,13 @@ impl Transport {
         self.as_fd().as_raw_fd()
     }
 
-    fn note_drained(&self, interest: Interest) {
+    fn clear_readiness(&self, interest: Interest) {
         match self {
-            Self::Tcp(stream) => note_drained(stream, interest),
+            Self::Tcp(stream) => clear_readiness(stream, interest),
             Self::Unix(stream) => {
                 let _ = stream.try_io(interest, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
             }
-            Self::Tls(stream) => note_drained(stream.socket(), interest),
+            Self::Tls(stream) => clear_readiness(stream.socket(), interest),
         }
     }
 }

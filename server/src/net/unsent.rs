@@ -12,8 +12,8 @@ use smallvec::SmallVec;
 use super::transport::Transport;
 
 /// Buffers up to this size are kept for the next replies.
-const KEPT_BYTES_MAX: usize = 1024;
-const KEPT_STRINGS_MAX: usize = 8;
+const RETAINED_BYTE_CAPACITY: usize = 1024;
+const RETAINED_STRING_CAPACITY: usize = 8;
 
 /// The largest number of pieces in one system call.
 const SLICES_MAX: usize = 64;
@@ -63,7 +63,7 @@ impl Unsent {
     pub(super) fn append(&mut self, bytes: &[u8], long: Option<&mut LongReplies>) {
         let before = self.bytes.len();
         if let Some(long) = long {
-            self.len += long.bytes();
+            self.len += long.total_bytes();
             self.strings.extend(long.take().map(|(at, string)| (before + at, string)));
         }
         self.extend(bytes);
@@ -109,8 +109,8 @@ impl Unsent {
             self.strings.clear();
             self.bytes.clear();
             (self.sent, self.string_sent) = (0, 0);
-            self.bytes.shrink_to(KEPT_BYTES_MAX);
-            self.strings.shrink_to(KEPT_STRINGS_MAX);
+            self.bytes.shrink_to(RETAINED_BYTE_CAPACITY);
+            self.strings.shrink_to(RETAINED_STRING_CAPACITY);
             return;
         }
         while let Some((at, string)) = self.strings.front() {

@@ -19,8 +19,8 @@ use rondache_commands::handlers::scripting::sharing;
 use rondache_node::{
     Node,
     clients::mailbox::CloseReason,
-    peers::{bus::stream::DetachedStream, routing::guard::BEAT_INTERVAL_MS},
-    state::{activity::ROUND_MS, progress},
+    peers::{bus::stream::DetachedStream, routing::guard::HEARTBEAT_INTERVAL_MS},
+    state::{activity::IDLE_ROUND_MS, progress},
 };
 use rondache_system::clock;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -34,17 +34,17 @@ use crate::remote::{
 
 /// The largest number of accepted sockets that wait for one worker. The listener pauses when all workers have this
 /// many.
-pub(crate) const HANDOVER_LEN_MAX: usize = 256;
+pub(crate) const WORKER_QUEUE_LEN_MAX: usize = 256;
 
 /// If a socket has waited this long for a worker, that worker is executing a slow command. New clients go to other
 /// workers.
 const BUSY_AFTER_MS: u64 = 10;
 
 /// A worker is held up if its runtime has run no timer for this long.
-const HELD_UP_AFTER_MS: u64 = 3 * BEAT_INTERVAL_MS;
+const UNRESPONSIVE_AFTER_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
 
 /// The largest number of reserve workers. They stay until the node ends, and are used again.
-const RESERVE_MAX: usize = 8;
+const RESERVE_WORKERS_MAX: usize = 8;
 
 /// An item in a worker's queue.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Job {
 #[derive(Debug)]
 struct Queue {
     sender: mpsc::Sender<Incoming>,
-    /// Locked by the worker while it takes an entry, and by [`Workers::reassign`].
+    /// Locked by the worker while it takes an entry, and by [`Workers::reassign_stuck_connections`].
     receiver: Mutex<mpsc::Receiver<Incoming>>,
     /// When the queue last stopped being empty (by [`clock::boot_ms`]).
     waiting_since_ms: AtomicU64,
@@ -80,13 +80,14 @@ struct Queue {
 
 impl Queue {
     /// Starts a worker, and returns its queue.
-    fn start(node: &Arc<Node>, index: usize) -> io::Result<(Arc<Self>, thread::JoinHandle<()>)> {
-        let (sender, receiver) = mpsc::channel(HANDOVER_LEN_MAX);
+    fn start_worker(node: &Arc<Node>, index: usize) -> io::Result<(Arc<Self>, thread::JoinHandle<()>)> {
+        let (sender, receiver) = mpsc::channel(WORKER_QUEUE_LEN_MAX);
         let (waiting_since_ms, beat_ms) = (AtomicU64::new(0), AtomicU64::new(clock::boot_ms()));
         let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, beat_ms });
-        let (runtime, of_thread) = (node.memory.runtime()?, (node.clone(), queue.clone()));
-        let thread =
-            node.memory.spawn(format!("worker-{index}"), move || run(index, runtime, of_thread.0, of_thread.1))?;
+        let (runtime, of_thread) = (node.memory.build_metered_runtime()?, (node.clone(), queue.clone()));
+        let thread = node
+            .memory
+            .spawn_metered_thread(format!("worker-{index}"), move || run(index, runtime, of_thread.0, of_thread.1))?;
         Ok((queue, thread))
     }
 
@@ -94,16 +95,16 @@ impl Queue {
         self.sender.capacity() == self.sender.max_capacity()
     }
 
-    fn silent_ms(&self, now_ms: u64) -> u64 {
+    fn ms_since_heartbeat(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.beat_ms.load(Ordering::Relaxed))
     }
 
-    fn is_held_up(&self, node: &Node, now_ms: u64) -> bool {
-        self.silent_ms(now_ms).min(node.activity.awake_ms(now_ms)) > HELD_UP_AFTER_MS
+    fn is_worker_unresponsive(&self, node: &Node, now_ms: u64) -> bool {
+        self.ms_since_heartbeat(now_ms).min(node.activity.awake_ms(now_ms)) > UNRESPONSIVE_AFTER_MS
     }
 
     fn is_busy(&self, node: &Node, now_ms: u64) -> bool {
-        self.is_held_up(node, now_ms)
+        self.is_worker_unresponsive(node, now_ms)
             || !self.is_empty() && now_ms.saturating_sub(self.waiting_since_ms.load(Ordering::Relaxed)) > BUSY_AFTER_MS
     }
 
@@ -119,14 +120,14 @@ impl Queue {
 }
 
 /// A reserve worker.
-type Reserve = (Arc<Queue>, thread::JoinHandle<()>);
+type ReserveWorker = (Arc<Queue>, thread::JoinHandle<()>);
 
 /// Distributes sockets to the workers.
 #[derive(Clone, Debug)]
 pub struct Workers {
     queues: Arc<[Arc<Queue>]>,
-    /// Extra workers for when scripts block all regular ones. Bound: [`RESERVE_MAX`].
-    reserve: Arc<Mutex<Vec<Reserve>>>,
+    /// Extra workers for when scripts block all regular ones. Bound: [`RESERVE_WORKERS_MAX`].
+    reserve: Arc<Mutex<Vec<ReserveWorker>>>,
     next_client: Arc<AtomicUsize>,
     next_peer: Arc<AtomicUsize>,
 }
@@ -138,13 +139,13 @@ impl Workers {
     /// The system refuses a thread or a runtime.
     pub fn start(node: &Arc<Node>, count: usize) -> io::Result<(Self, Vec<thread::JoinHandle<()>>)> {
         let (queues, threads): (Vec<_>, _) =
-            (0..count).map(|index| Queue::start(node, index)).collect::<Result<_, _>>()?;
+            (0..count).map(|index| Queue::start_worker(node, index)).collect::<Result<_, _>>()?;
         let (reserve, next_client, next_peer) = Default::default();
         Ok((Self { queues: queues.into(), reserve, next_client, next_peer }, threads))
     }
 
     /// Takes the threads of the reserve workers, to wait for their end.
-    pub(crate) fn take_reserve(&self) -> Vec<thread::JoinHandle<()>> {
+    pub(crate) fn take_reserve_threads(&self) -> Vec<thread::JoinHandle<()>> {
         self.reserve.lock().drain(..).map(|(_, thread)| thread).collect()
     }
 
@@ -162,34 +163,36 @@ impl Workers {
 
     /// Returns a worker that is not busy. If a script holds up all workers, returns a reserve worker, and starts one if
     /// needed. `None`: no worker is free.
-    fn free(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
+    fn find_free_worker(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
         let now_ms = clock::boot_ms();
         if let Some(free) = self.round_robin(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
             return Some(free.clone());
         }
-        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_held_up(node, now_ms)) {
+        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_worker_unresponsive(node, now_ms)) {
             return None;
         }
         let mut reserve = self.reserve.lock();
-        if reserve.len() < RESERVE_MAX && reserve.iter().all(|(queue, _)| queue.is_held_up(node, now_ms)) {
-            let started = Queue::start(node, self.queues.len() + reserve.len());
+        if reserve.len() < RESERVE_WORKERS_MAX
+            && reserve.iter().all(|(queue, _)| queue.is_worker_unresponsive(node, now_ms))
+        {
+            let started = Queue::start_worker(node, self.queues.len() + reserve.len());
             reserve.extend(started.inspect_err(|error| tracing::error!(%error, "cannot start a reserve worker")));
         }
-        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_held_up(node, now_ms)).cloned()
+        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_worker_unresponsive(node, now_ms)).cloned()
     }
 
     /// Moves connections that wait for a worker which is held up to another one. Runs until the node shuts down.
-    pub(crate) async fn reassign(self, node: Arc<Node>) {
-        let mut ticks = node.activity.ticks(Duration::from_millis(BEAT_INTERVAL_MS));
+    pub(crate) async fn reassign_stuck_connections(self, node: Arc<Node>) {
+        let mut ticks = node.activity.ticks(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
         while node.shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
             let reserve: Vec<_> = self.reserve.lock().iter().map(|(queue, _)| queue.clone()).collect();
             for queue in self.queues.iter().chain(&reserve) {
-                // A long command is activity, too.
-                if queue.silent_ms(clock::boot_ms()) > 2 * ROUND_MS {
+                // A worker without a recent heartbeat is running a long command, so the node must not be idle.
+                if queue.ms_since_heartbeat(clock::boot_ms()) > 2 * IDLE_ROUND_MS {
                     node.stay_awake();
                 }
-                while queue.is_held_up(&node, clock::boot_ms())
-                    && let Some(free) = (!queue.is_empty()).then(|| self.free(&node)).flatten()
+                while queue.is_worker_unresponsive(&node, clock::boot_ms())
+                    && let Some(free) = (!queue.is_empty()).then(|| self.find_free_worker(&node)).flatten()
                     && let Ok(room) = free.sender.try_reserve()
                     && let Ok(incoming) = { queue.receiver.lock().try_recv() }
                 {
@@ -201,7 +204,8 @@ impl Workers {
 
     /// Gives a client's connection to the next worker that is not busy, or else to any. Waits if all queues are full.
     pub(crate) async fn serve_client(&self, node: &Arc<Node>, accepted: Accepted) {
-        let Some(queue) = self.free(node).or_else(|| self.round_robin(&self.next_client).next().cloned()) else {
+        let Some(queue) = self.find_free_worker(node).or_else(|| self.round_robin(&self.next_client).next().cloned())
+        else {
             return;
         };
         let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };
@@ -231,19 +235,19 @@ impl Workers {
 
 fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: Arc<Queue>) {
     let worker = Worker::with_sockets(&node);
-    standin::install(&node);
-    node.hub.tracking.add_origin(worker.links.origin());
+    standin::install_busy_script_handler(&node);
+    node.hub.tracking.register_worker_origin(worker.links.origin());
     let stats = worker.runner.tools.stats.clone();
     WORKER.set(Some(worker));
     runtime.block_on(async {
         let beating = queue.clone();
         let on_beat = move || beating.beat_ms.store(clock::boot_ms(), Ordering::Relaxed);
-        tokio::spawn(progress::beat(node.clone(), stats, on_beat));
+        tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, on_beat));
         let tracker = tokio_util::task::TaskTracker::new();
         if index == 0 {
             // One worker sends all published messages, so that the messages of a client keep their order.
             tokio::spawn(broadcast::run(node.clone()));
-            tokio::spawn(sharing::run(node.clone()));
+            tokio::spawn(sharing::apply_catalog_code_forever(node.clone()));
         }
         loop {
             tokio::select! {

@@ -19,8 +19,8 @@ use std::{
 
 use rondache_node::{
     Node,
-    clients::hub::broadcasts::{Messages, QUEUE_BYTES_MAX},
-    memory::budget::Charge,
+    clients::hub::broadcasts::{EncodedMessages, QUEUE_BYTES_MAX},
+    memory::budget::InFlightCharge,
     peers::{problems, routing::PeerIndex},
 };
 use rondache_system::os;
@@ -32,25 +32,25 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    socket::{connect, start_tasks},
+    socket::{connect, spawn_link_tasks},
     worker::with_worker,
 };
 
 /// How often the task checks whether there are other nodes, and the pause after a connection has failed.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection breaks if the peer reads nothing for this long. The timeout is long, because a busy peer's TCP window
 /// opens only occasionally.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const SEND_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The size of the socket's send buffer. It is small, because the messages of all clients wait in it.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A batch of published messages, shared by the queues of all peers.
 struct SharedMessages {
-    messages: Messages,
+    messages: EncodedMessages,
     node: Arc<Node>,
-    _charge: Charge,
+    _charge: InFlightCharge,
 }
 
 impl Drop for SharedMessages {
@@ -60,13 +60,13 @@ impl Drop for SharedMessages {
 }
 
 /// An entry in a peer's queue. Its messages count as lost if it is dropped unsent.
-struct Queued {
+struct QueuedMessages {
     parcel: Arc<SharedMessages>,
     queue_bytes: Arc<AtomicUsize>,
     is_sent: bool,
 }
 
-impl Drop for Queued {
+impl Drop for QueuedMessages {
     fn drop(&mut self) {
         let SharedMessages { messages, node, .. } = &*self.parcel;
         self.queue_bytes.fetch_sub(messages.frames.len(), Relaxed);
@@ -79,7 +79,7 @@ impl Drop for Queued {
 /// The queue to a live peer. Its task ends when this is dropped.
 struct PeerQueue {
     /// Bound: [`QUEUE_BYTES_MAX`] and one more batch of messages.
-    queue: mpsc::UnboundedSender<Queued>,
+    queue: mpsc::UnboundedSender<QueuedMessages>,
     bytes: Arc<AtomicUsize>,
     _task: DropGuard,
 }
@@ -89,10 +89,10 @@ impl PeerQueue {
         let ((queue, mut queued), task) = (mpsc::unbounded_channel(), CancellationToken::new());
         tokio::spawn(task.clone().run_until_cancelled_owned(async move {
             while let Some(first) = queued.recv().await {
-                let Err(error) = send(&node, peer, first, &mut queued).await else { continue };
+                let Err(error) = connect_and_send_queue(&node, peer, first, &mut queued).await else { continue };
                 tracing::debug!(%error, peer = peer.0, "published messages cannot be sent to another node");
                 while queued.try_recv().is_ok() {}
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(PEER_CHECK_INTERVAL).await;
             }
         }));
         Self { queue, bytes: Arc::default(), _task: task.drop_guard() }
@@ -101,21 +101,21 @@ impl PeerQueue {
     /// Queues messages for the peer. Returns `false` if the queue is full. They count as lost then.
     fn push(&self, parcel: &Arc<SharedMessages>) -> bool {
         let before = self.bytes.fetch_add(parcel.messages.frames.len(), Relaxed);
-        let queued = Queued { parcel: parcel.clone(), queue_bytes: self.bytes.clone(), is_sent: false };
+        let queued = QueuedMessages { parcel: parcel.clone(), queue_bytes: self.bytes.clone(), is_sent: false };
         before <= QUEUE_BYTES_MAX && self.queue.send(queued).is_ok()
     }
 }
 
 /// Sends a peer's queue over one connection, until the connection ends.
-async fn send(
+async fn connect_and_send_queue(
     node: &Node,
     peer: PeerIndex,
-    first: Queued,
-    more: &mut mpsc::UnboundedReceiver<Queued>,
+    first: QueuedMessages,
+    more: &mut mpsc::UnboundedReceiver<QueuedMessages>,
 ) -> io::Result<()> {
     let mut stream = connect(node, peer).await?;
     let socket = SockRef::from(stream.socket());
-    os::set_user_timeout(&socket, SILENCE_MAX).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
+    os::set_user_timeout(&socket, SEND_STALL_TIMEOUT).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
     let mut next = Some(first);
     while let Some(mut queued) = next {
         stream.write_all(&queued.parcel.messages.frames).await?;
@@ -137,15 +137,15 @@ async fn send(
 pub(crate) async fn run(node: Arc<Node>) {
     let (broadcasts, tracking) = (&node.hub.broadcasts, &node.hub.tracking);
     let (mut was_tracking, mut outlets) = (false, BTreeMap::<u16, PeerQueue>::new());
-    let mut ticks = node.activity.ticks(LOOK_INTERVAL);
+    let mut ticks = node.activity.ticks(PEER_CHECK_INTERVAL);
     loop {
         tokio::select! {
-            () = broadcasts.wait_filled() => {}
+            () = broadcasts.wait_for_message() => {}
             () = tracking.wait_tracking_enabled() => {}
             () = ticks.tick() => {}
         }
-        broadcasts.set_on(node.cluster.routing.is_clustered());
-        let (messages, tracks, peers) = (broadcasts.take(), tracking.clients() > 0, node.cluster.routing.peers());
+        broadcasts.set_has_peers(node.cluster.routing.is_clustered());
+        let (messages, tracks, peers) = (broadcasts.take(), tracking.client_count() > 0, node.cluster.routing.peers());
         let is_live = |index: &u16| peers.get(usize::from(*index)).is_some_and(|peer| !peer.is_dead);
         let live = || (0..peers.len() as u16).filter(is_live).map(PeerIndex);
         outlets.retain(|index, _| is_live(index));
@@ -159,7 +159,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
             if !has_room {
                 node.cluster.problems.raise(
-                    problems::SHOW_EVENT_FOR,
+                    problems::ONE_TIME_PROBLEM_TTL,
                     "published messages were dropped, because another node takes them too slowly".to_owned(),
                     "subscribe to fewer patterns, or publish fewer keyspace events; pubsub_lost_messages in INFO counts them",
                 );
@@ -167,8 +167,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         }
         if std::mem::replace(&mut was_tracking, tracks) || tracks {
             with_worker(|worker| {
-                live().for_each(|peer| worker.links.follow(peer, tracks));
-                start_tasks(&node, worker);
+                live().for_each(|peer| worker.links.set_invalidation_subscription(peer, tracks));
+                spawn_link_tasks(&node, worker);
             });
         }
     }

@@ -1,7 +1,8 @@
 //! The entry node's side of remote requests, without a socket.
 //!
-//! [`EntryNode::collect`] executes a batch, and gathers the requests for other nodes in a [`RemoteBatch`]. [`EntryNode::make_progress`]
-//! drives them until each has a reply: it sends them, retries, and executes those whose slot has become this node's own.
+//! [`EntryNode::execute_and_collect_remote`] executes a batch, and gathers the requests for other nodes in a
+//! [`RemoteBatch`]. [`EntryNode::make_progress`] drives them until each has a reply: it sends them, retries, and
+//! executes those whose slot has become this node's own.
 
 use std::{
     sync::Arc,
@@ -10,9 +11,9 @@ use std::{
 
 use rondache_commands::{
     executor::{
-        batch::{BatchEnd, BatchMode, Collector, Delay, Input, keep_last_reply},
-        execute::{Detour, Executor, Planned, Served},
-        place::Place,
+        batch::{BatchEnd, BatchMode, DelayReason, Input, RemoteRequestCollector, keep_last_reply},
+        execute::{Executor, ForwardedGroupState, PreparedCommand, RemoteRoute},
+        place::ExecutionTarget,
     },
     handlers::{generic, registry, timing},
 };
@@ -27,14 +28,14 @@ use rondache_node::{
         Session, Watch,
         caller::Caller,
         take_reply_suppression,
-        transaction::{end, end_queue},
-        written::describe,
+        transaction::{discard_queue, end},
+        written::encode_slot_positions,
     },
-    state::{blocked::Blocked, unacked::UnackedWrite},
+    state::{blocked::BlockedHandle, unacked::UnackedWrite},
 };
 use rondache_protocol::{
     bus::{
-        forward::{Patience, RequestOptions, Status},
+        forward::{LoadWaitMode, RequestOptions, Status},
         identity::WriteId,
         replicate::SlotPosition,
     },
@@ -46,9 +47,9 @@ use rondache_protocol::{
 };
 use rondache_request::{
     args::Args,
-    encode::{write_request, write_split},
+    encode::{write_request, write_subrequest_for_slot},
     failure::ForwardFailure,
-    keys::{Slots, Split, hold_back, keys_by_slot},
+    keys::{Slots, Split, keys_by_slot, mark_slots_refused},
     timeout,
 };
 use rondache_store::keyspace::shielded::ReadingClient;
@@ -56,12 +57,12 @@ use rondache_system::clock;
 
 use super::{
     batch::{
-        Kind, NO_SLOT, NewRequest, Plain, REPLIES_HELD_MAX, RemoteBatch, RemoteRequest, Schedule, State, Target,
-        WaitingReads,
+        BUFFERED_REPLY_BYTES_MAX, Kind, NO_SLOT, NewRequest, PlainBatchState, RemoteBatch, RemoteRequest,
+        RetrySchedule, State, Target, WaitingReads,
         blocking::Blocking,
-        first_ready::FirstReady,
-        transaction::{Transaction, Units},
-        wait::WaitFor,
+        first_ready::CrossSlotBlockingPop,
+        transaction::{CrossSlotTransaction, Transaction},
+        wait::WaitCommandState,
     },
     links::RemoteBatchKey,
     merge::SplitCommand,
@@ -86,7 +87,7 @@ pub(crate) struct EntryNode<'e> {
     session: &'e mut Session,
     worker: &'e mut Worker,
     /// A blocking command whose slot has moved to this node. From now on it waits here, like a local one.
-    pub(crate) blocked_locally: Option<Blocked>,
+    pub(crate) blocked_locally: Option<BlockedHandle>,
 }
 
 impl<'e> EntryNode<'e> {
@@ -96,7 +97,7 @@ impl<'e> EntryNode<'e> {
 
     /// Executes a batch. Returns why it ended, and the key of the requests that still need replies or
     /// acknowledgements.
-    pub(crate) fn collect(
+    pub(crate) fn execute_and_collect_remote(
         &mut self,
         parser: &mut RequestParser,
         buf: &[u8],
@@ -112,7 +113,7 @@ impl<'e> EntryNode<'e> {
         remote.unacked.append(&mut worker.runner.tools.scratch.unacked);
         self.session.remote.preface.take_if(|_| !matches!(end, BatchEnd::Before(_)));
         if remote.is_empty() && remote.unacked.is_empty() {
-            worker.links.give_back(remote);
+            worker.links.recycle_batch(remote);
             return (end, None);
         }
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
@@ -124,7 +125,7 @@ impl<'e> EntryNode<'e> {
         }
         let (now, patience) = (now(), Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms));
         let deadline = if let Kind::Wait(wait) = remote.kind { wait.deadline(now, patience) } else { now + patience };
-        remote.schedule = Schedule::new(now, Some(deadline));
+        remote.schedule = RetrySchedule::new(now, Some(deadline));
         (end, Some(worker.links.insert(remote)))
     }
 
@@ -135,12 +136,12 @@ impl<'e> EntryNode<'e> {
         let routing = &node.cluster.routing;
         let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
         loop {
-            let Some(remote) = self.worker.links.remote(key) else { return Progress::Complete };
+            let Some(remote) = self.worker.links.batch_mut(key) else { return Progress::Complete };
             if remote.schedule.pause.is_some() {
-                self.worker.links.pause_pending(key, now, patience);
+                self.worker.links.schedule_pending_retry(key, now, patience);
                 continue;
             }
-            if let Some(reads) = remote.reads() {
+            if let Some(reads) = remote.waiting_reads() {
                 let wait = &mut self.session.read_wait;
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
@@ -148,7 +149,7 @@ impl<'e> EntryNode<'e> {
             // Drop requests for dead nodes only after the retry pause and before the deadline. The next round may pick
             // the same dead owner, and must not spin.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
-            if !remote.gathers.is_empty() && is_due && !routing.is_late(remote.schedule.deadline, now) {
+            if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
             if remote.unresolved == 0 && !remote.unacked.is_empty() {
@@ -160,24 +161,24 @@ impl<'e> EntryNode<'e> {
                 }
                 return Progress::Complete;
             }
-            if remote.replies.len() > REPLIES_HELD_MAX {
-                if remote.ready_len() > 0 {
+            if remote.replies.len() > BUFFERED_REPLY_BYTES_MAX {
+                if remote.ready_prefix_len() > 0 {
                     return Progress::Partial;
                 }
                 // Allow twice the local reply limit, because other nodes may hold more data than this one.
                 let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
                 if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max) {
-                    remote.give_up_waiting(ForwardFailure::ReplyTooLarge);
+                    remote.fail_all_unsent(ForwardFailure::ReplyTooLarge);
                 }
                 if remote.unresolved == 0 {
                     continue;
                 }
             }
             if let Kind::Blocking(_) = remote.kind {
-                remote.follow_blocked(now, patience);
+                remote.update_blocking_deadline(now, patience);
             }
-            if routing.is_late(remote.schedule.deadline, now) {
-                if remote.end_late_wait(now) {
+            if routing.should_stop_waiting(remote.schedule.deadline, now) {
+                if remote.end_wait_if_timed_out(now) {
                     continue;
                 }
                 if remote.fail_lacking_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
@@ -187,20 +188,20 @@ impl<'e> EntryNode<'e> {
                 remote.fail_reads_at_busy_peers(routing);
                 if remote.items.iter().any(|item| matches!(item.state, State::Sent { .. })) {
                     node.cluster.problems.raise(
-                        problems::SHOW_EVENT_FOR,
+                        problems::ONE_TIME_PROBLEM_TTL,
                         "requests have failed because another node did not reply within request-deadline".to_owned(),
                         "look for slow commands (SLOWLOG) there, and for large values on a slow link",
                     );
                 }
-                remote.give_up(|item| timeout_failure(&node.cluster, item));
+                remote.fail_all_unresolved(|item| timeout_failure(&node.cluster, item));
                 continue;
             }
-            if !is_due && !remote.has_new_route(routing) || !remote.has_waiting() {
+            if !is_due && !remote.has_new_route(routing) || !remote.has_unsent_requests() {
                 return Progress::Waiting;
             }
             let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
             self.worker.links.dispatch(key, routing, now, &mut local_indexes);
-            self.run_here(key, &local_indexes, now);
+            self.run_requests_locally(key, &local_indexes, now);
             local_indexes.clear();
             self.worker.local_indexes = local_indexes;
         }
@@ -210,25 +211,25 @@ impl<'e> EntryNode<'e> {
     /// requests.
     fn begin_next_round(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) -> bool {
         let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
-        let Some(remote) = links.remote(key) else { return false };
+        let Some(remote) = links.batch_mut(key) else { return false };
         match remote.kind {
             Kind::Plain(_) | Kind::Blocking(_) | Kind::Everywhere => return false,
             Kind::Transaction(_) => return remote.start_stage(),
             Kind::AllSlots(_) => {
-                let Some(has_progress) = remote.next_cover_round(routing) else { return false };
+                let Some(has_progress) = remote.next_all_slots_round(routing) else { return false };
                 if has_progress {
                     (remote.schedule.deadline, remote.schedule.tries) = (Some(now + patience), 0);
                 }
-                links.pause(key, now);
+                links.back_off_batch(key, now);
             }
             Kind::Wait(wait) => {
-                let at = remote.next_wait_poll(now, !routing.has_others());
+                let at = remote.next_wait_poll(now, !routing.has_live_peers());
                 let Some(remote) = at.and_then(|at| links.schedule_next_poll(key, at)) else { return false };
                 push_wait_poll(routing, self.session, wait.new_request, remote);
                 remote.schedule.deadline = Some(wait.deadline(now, patience));
             }
             Kind::FirstReady(_) => {
-                let Some(at) = remote.take_probe(now) else { return false };
+                let Some(at) = remote.handle_probe_reply(now) else { return false };
                 let Some(remote) = links.schedule_next_poll(key, at) else { return false };
                 (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
                 remote.push_probe();
@@ -239,10 +240,10 @@ impl<'e> EntryNode<'e> {
 
     /// Executes the requests that this node must run itself: requests for slots that it now owns, and its part of split
     /// commands.
-    fn run_here(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) {
-        let Some(mut remote) = self.worker.links.borrow(key) else { return };
+    fn run_requests_locally(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) {
+        let Some(mut remote) = self.worker.links.check_out_batch(key) else { return };
         // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
-        let may_run = local_indexes.is_empty() || self.node.cluster.guard.may_run(clock::boot_ms());
+        let may_run = local_indexes.is_empty() || self.node.cluster.guard.may_run_requests(clock::boot_ms());
         let mut rest = if may_run { local_indexes } else { &[] };
         self.worker.runner.tools.scratch.clear();
         while let Some((first, others)) = rest.split_first() {
@@ -252,25 +253,25 @@ impl<'e> EntryNode<'e> {
                 .take_while(|index| can_share_batch(&remote, std::mem::replace(&mut last, **index), **index))
                 .count();
             let (run, behind) = rest.split_at(run_len);
-            self.run_items(&mut remote, run, now);
+            self.run_local_batch(&mut remote, run, now);
             rest = behind;
         }
         let is_waiting = |index: &usize| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting);
         let is_refused = remote.schedule.pause.is_none() && local_indexes.iter().any(is_waiting);
-        self.worker.links.put_back(key, remote);
+        self.worker.links.check_in_batch(key, remote);
         if is_refused {
-            self.worker.links.pause(key, now);
+            self.worker.links.back_off_batch(key, now);
         }
     }
 
     /// Executes consecutive requests of `remote` on this node, as one batch, and stores their replies.
-    fn run_items(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
+    fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
         let range = first.request.start..last.request.end;
         let (manner, first_target) = (first.manner, first.target);
         let worker = &mut *self.worker;
-        let mut served = Served {
+        let mut served = ForwardedGroupState {
             ends: std::mem::take(&mut worker.ends),
             first: WriteId { origin: worker.links.origin(), number: first.number },
             is_unit: manner.is_unit,
@@ -279,7 +280,7 @@ impl<'e> EntryNode<'e> {
             reader: ReadingClient {
                 id: self.session.client.id,
                 patience: manner.patience,
-                waited_ms: remote.waited_ms(now),
+                waited_ms: remote.load_waited_ms(now),
             },
             age_ms: remote.age_ms(now),
             full_at: usize::MAX,
@@ -297,7 +298,7 @@ impl<'e> EntryNode<'e> {
         // The watched keys belong to another node now, so the transaction must abort, unless an earlier owner has
         // already executed it.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
-        session.refresh_mode();
+        session.update_is_plain();
         let mut parser = RequestParser::new(RequestLimits::default());
         let mut replies = std::mem::take(&mut remote.replies);
         let mut from = replies.len();
@@ -317,11 +318,11 @@ impl<'e> EntryNode<'e> {
         if manner.is_watched && !is_unwatched {
             // If the transaction was not executed yet, the client keeps watching.
             self.session.watch = session.watch.take();
-        } else if matches!(remote.kind, Kind::Plain(Plain { begins_watch: true, .. }))
+        } else if matches!(remote.kind, Kind::Plain(PlainBatchState { begins_watch: true, .. }))
             && remote.items.len() == 1
             && let Some(watch) = session.watch.take()
         {
-            keep_watch(self.session, watch);
+            adopt_local_watch(self.session, watch);
         }
         if let BatchEnd::Blocked(blocked) = end {
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
@@ -339,13 +340,13 @@ impl<'e> EntryNode<'e> {
         }
         for (index, (status, end)) in indexes.iter().zip(&served.ends) {
             match status {
-                Status::Done => remote.resolve(*index, State::Done { from, len: end - from }),
+                Status::Done => remote.set_request_state(*index, State::Done { from, len: end - from }),
                 Status::Leased => {
-                    remote.resolve(*index, State::Done { from, len: end - from });
+                    remote.set_request_state(*index, State::Done { from, len: end - from });
                     remote.end_read_wait();
                 }
                 Status::Pending => remote.mark_pending(*index, now),
-                Status::Unknown => remote.resolve(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
+                Status::Unknown => remote.set_request_state(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
                 Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
                 // `Unconfirmed` and `Lost` only concern writes that have waited for replicas.
@@ -382,55 +383,67 @@ fn timeout_failure(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
     }
 }
 
-impl Collector for RemoteBatch {
+impl RemoteRequestCollector for RemoteBatch {
     /// Adds a request to the batch. A request that needs a batch of its own waits until the earlier requests have their
     /// replies.
-    fn join(
+    fn add_request(
         &mut self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
-        planned: &Planned<'_>,
-        Detour { place, reads_replica, lacks_replicas }: Detour,
+        planned: &PreparedCommand<'_>,
+        RemoteRoute { place, reads_replica, lacks_replicas }: RemoteRoute,
         raw: Option<&[u8]>,
         at: usize,
     ) -> Option<BatchEnd> {
         let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
-        let asks_repeatedly = matches!(place, Place::Everywhere(Merge::Replicas) | Place::FirstReady);
+        let asks_repeatedly =
+            matches!(place, ExecutionTarget::Everywhere(Merge::Replicas) | ExecutionTarget::FirstReady);
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
-        let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_wait(spec, &planned.args));
+        let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
         // A transaction that waits for replicas still needs the client's WATCH, so no later command may start before it
         // has run.
-        let keeps_watch = matches!(place, Place::Unit(_)) && lacks_replicas && session.watch.is_some();
+        let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && lacks_replicas && session.watch.is_some();
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
             || keeps_watch
             || selects.is_some()
-            || matches!(place, Place::Everywhere(_) | Place::AllSlots(_) | Place::Units | Place::FirstReady);
+            || matches!(
+                place,
+                ExecutionTarget::Everywhere(_)
+                    | ExecutionTarget::AllSlots(_)
+                    | ExecutionTarget::Units
+                    | ExecutionTarget::FirstReady
+            );
         // The replies of earlier requests must not wait for a blocked one.
         if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
-            return Some(BatchEnd::Before(Delay::Replies));
+            return Some(BatchEnd::Before(DelayReason::Replies));
         }
         // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's
         // patterns name. A transaction may contain both.
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
-            || matches!(place, Place::Unit(_) | Place::Units);
+            || matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
         let user = if runs_more { session.user_id() } else { 0 };
-        // Decide whether the owner must report the keys read. Only the owner knows which keys a script reads, and when
-        // a blocked command reads. And with NOLOOP, the client's own earlier write may remove the record of this read
-        // without an invalidation.
+        // Client-side caching: decide whether the owner must report which keys the request reads. That is needed for
+        // scripts, whose keys only the owner knows, and for blocking commands, which read at an unknown time. It is
+        // also needed with NOLOOP, where the client's own earlier write could silently remove this read from the
+        // tracking table.
         let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
             let is_tracked = state.records_reads() && (runs_more || is_blocking || state.tracker.options.noloop);
             state.caching = false;
             is_tracked
         });
         if is_tracked && runs_more {
-            executor.node.hub.tracking.expect_reads();
+            executor.node.hub.tracking.expect_remote_read_reports();
         }
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            manner: RequestOptions { user, is_tracked, ..manner_of(session, is_blocking || is_watch || is_tracked) },
+            manner: RequestOptions {
+                user,
+                is_tracked,
+                ..request_options_for(session, is_blocking || is_watch || is_tracked)
+            },
             is_write: flags.contains(Flags::WRITE),
             is_blocking,
             is_silent: take_reply_suppression(session),
@@ -438,18 +451,20 @@ impl Collector for RemoteBatch {
             at,
         };
         let new_request = match spec {
-            Some(spec) if executor.ks.is_shielding() => for_reader(executor, spec, planned, new_request, self),
+            Some(spec) if executor.ks.is_shielding() => with_shield_reader(executor, spec, planned, new_request, self),
             _ => new_request,
         };
-        self.is_timed |= spec.is_some_and(|spec| timing::is_timed(executor.settings, spec));
+        self.is_timed |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
         let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
-            Place::Here => {}
-            Place::Owner(slot) => {
+            ExecutionTarget::Here => {}
+            ExecutionTarget::Owner(slot) => {
                 let new_request = NewRequest { slot, ..new_request };
-                let new_request = if reads_replica { to_replica(executor, new_request, self) } else { new_request };
+                let new_request =
+                    if reads_replica { target_replica_if_possible(executor, new_request, self) } else { new_request };
                 if is_blocking {
-                    self.kind = Kind::Blocking(Blocking::new(timeout(), session.earlier_turn(), clock::instant()));
+                    self.kind =
+                        Kind::Blocking(Blocking::new(timeout(), session.previous_queue_position(), clock::instant()));
                 }
                 executor.scratch.refused.insert(slot);
                 if is_watch {
@@ -468,30 +483,31 @@ impl Collector for RemoteBatch {
                     item.mergeable_as = planned.index.filter(|_| may_merge);
                 }
             }
-            Place::Unit(slot) => {
+            ExecutionTarget::Unit(slot) => {
                 if is_last {
                     self.kind = Kind::Transaction(Transaction { units: None, selects, keeps_watch });
                 }
-                push_unit(executor, session, NewRequest { slot, ..new_request }, self);
-                if keeps_watch { end_queue(session) } else { end(session, executor.ks) }
+                push_single_slot_transaction(executor, session, NewRequest { slot, ..new_request }, self);
+                if keeps_watch { discard_queue(session) } else { end(session, executor.ks) }
             }
-            Place::Units => push_units(executor, session, new_request, self),
-            Place::FirstReady => {
-                let waiting = FirstReady::new(executor.ks.database(), &planned.args, timeout(), new_request);
+            ExecutionTarget::Units => push_cross_slot_transaction(executor, session, new_request, self),
+            ExecutionTarget::FirstReady => {
+                let waiting = CrossSlotBlockingPop::new(executor.ks.database(), &planned.args, timeout(), new_request);
                 self.kind = Kind::FirstReady(Box::new(waiting));
                 self.push_probe();
             }
-            Place::Split(split) => {
+            ExecutionTarget::Split(split) => {
                 push_split(executor, &planned.args, split, reads_replica, new_request, self);
             }
-            Place::Everywhere(Merge::Replicas) => {
-                self.kind =
-                    WaitFor::of(&planned.args, new_request, clock::instant()).map(Kind::Wait).unwrap_or_default();
+            ExecutionTarget::Everywhere(Merge::Replicas) => {
+                self.kind = WaitCommandState::from_args(&planned.args, new_request, clock::instant())
+                    .map(Kind::Wait)
+                    .unwrap_or_default();
                 push_wait_poll(&executor.node.cluster.routing, session, new_request, self);
             }
-            Place::AllSlots(merge) => {
+            ExecutionTarget::AllSlots(merge) => {
                 if merge == Merge::Flushed {
-                    session.remote.written.get_or_insert_default().note_all();
+                    session.remote.written.get_or_insert_default().record_write_to_all_slots();
                 }
                 self.push(new_request, Some(0), |requests| write_request(planned.args.from(0), requests));
                 self.gathers.push(SplitCommand {
@@ -500,12 +516,12 @@ impl Collector for RemoteBatch {
                     places: Vec::new(),
                     is_resp3: new_request.manner.is_resp3,
                 });
-                self.begin_covering(&executor.node.cluster.routing);
+                self.start_all_slots_fanout(&executor.node.cluster.routing);
             }
-            Place::Everywhere(merge) => {
+            ExecutionTarget::Everywhere(merge) => {
                 self.kind = Kind::Everywhere;
                 let group = spec.map_or(Group::Server, |spec| spec.group);
-                push_everywhere(&executor.node.cluster.routing, &planned.args, (group, merge), new_request, self);
+                push_for_all_nodes(&executor.node.cluster.routing, &planned.args, (group, merge), new_request, self);
             }
         }
         is_last.then_some(BatchEnd::Flush)
@@ -514,33 +530,33 @@ impl Collector for RemoteBatch {
 
 /// Whether a read may share its reply with equal ones: see `links/merging.rs`.
 fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &RequestOptions) -> bool {
-    spec.is_mergeable()
+    spec.can_share_reply()
         && manner.client == 0
         && manner.user == 0
-        && (manner.reader == 0 || settings.shield.protecting(args.get(1)).is_none())
+        && (manner.reader == 0 || settings.shield.protecting_rule(args.get(1)).is_none())
 }
 
 /// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
-fn for_reader(
+fn with_shield_reader(
     executor: &Executor<'_, '_>,
     spec: &CommandSpec,
-    planned: &Planned<'_>,
+    planned: &PreparedCommand<'_>,
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) -> NewRequest {
     if !spec.flags.contains(Flags::SHIELDED) || new_request.manner.client != 0 {
         return new_request;
     }
-    let reader = executor.ks.circumstances().reader;
+    let reader = executor.ks.command_context().reader;
     let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
     let patience = match reader.patience {
-        Patience::None => Patience::None,
-        _ if !keys.any(|key| executor.settings.shield.protecting(key).is_some()) => Patience::None,
+        LoadWaitMode::None => LoadWaitMode::None,
+        _ if !keys.any(|key| executor.settings.shield.protecting_rule(key).is_some()) => LoadWaitMode::None,
         // A blocked request must be the only one of its batch.
-        Patience::Blocks if new_request.at == 0 && remote.is_empty() => Patience::Blocks,
-        _ => Patience::Retries,
+        LoadWaitMode::Blocks if new_request.at == 0 && remote.is_empty() => LoadWaitMode::Blocks,
+        _ => LoadWaitMode::Retries,
     };
-    if patience != Patience::None
+    if patience != LoadWaitMode::None
         && let Kind::Plain(plain) = &mut remote.kind
     {
         plain.reads = Some(WaitingReads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
@@ -550,7 +566,11 @@ fn for_reader(
 
 /// Addresses a read to a replica, if there is one. If the batch already has a request for the same slot, the read goes
 /// to the same node, so that it sees that request's effects.
-fn to_replica(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &RemoteBatch) -> NewRequest {
+fn target_replica_if_possible(
+    executor: &Executor<'_, '_>,
+    new_request: NewRequest,
+    remote: &RemoteBatch,
+) -> NewRequest {
     let target = match executor.scratch.refused.contains(new_request.slot) {
         true => remote.items.iter().rfind(|item| item.slot == new_request.slot).map(|item| item.target),
         false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Replica),
@@ -564,7 +584,7 @@ fn to_replica(executor: &Executor<'_, '_>, new_request: NewRequest, remote: &Rem
 }
 
 /// Adds the open transaction as one request.
-fn push_unit(
+fn push_single_slot_transaction(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
     new_request: NewRequest,
@@ -578,16 +598,16 @@ fn push_unit(
         client: if session.remote.watched == Slots::None { new_request.manner.client } else { session.client.id },
         ..new_request.manner
     };
-    let new_request = NewRequest { manner, is_write: queued.has_any(Flags::WRITE), ..new_request };
+    let new_request = NewRequest { manner, is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
     remote.push(new_request, None, |requests| {
         write_request([&b"MULTI"[..]].into_iter(), requests);
-        queued.specs().for_each(|(spec, args)| write_queued(session, spec, &args, requests));
+        queued.specs().for_each(|(spec, args)| encode_queued_command(session, spec, &args, requests));
         write_request([&b"EXEC"[..]].into_iter(), requests);
     });
 }
 
 /// Adds the open transaction as one request per slot.
-fn push_units(
+fn push_cross_slot_transaction(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
     new_request: NewRequest,
@@ -599,24 +619,24 @@ fn push_units(
         Slots::One(slot) => Some((slot, session.client.id)),
         Slots::None | Slots::Many => None,
     };
-    let mut units = Units::new(new_request, watched);
-    units.fill(executor.ks.database(), queued.specs(), |spec, args, requests| {
-        write_queued(session, spec, args, requests)
+    let mut units = CrossSlotTransaction::new(new_request, watched);
+    units.group_commands_by_slot(executor.ks.database(), queued.specs(), |spec, args, requests| {
+        encode_queued_command(session, spec, args, requests)
     });
     units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
     units.start_stage(remote);
-    // The entry node watches until the first unit has run.
+    // If the WATCH is held on this node, keep it: the transaction's first unit has yet to check it.
     let keeps_watch = session.watch.is_some();
     remote.kind =
         Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db(), keeps_watch });
-    if keeps_watch { end_queue(session) } else { end(session, executor.ks) }
+    if keeps_watch { discard_queue(session) } else { end(session, executor.ks) }
 }
 
 /// Encodes a queued command for the node that runs its transaction.
-fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
-    if spec.waits_for_replicas() && generic::wait::check(args).is_ok() {
+fn encode_queued_command(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
+    if spec.waits_for_replicas() && generic::wait::validate_args(args).is_ok() {
         // Send the connection's written slots with WAIT, because the other node does not know them.
-        let written = describe(session.remote.written.iter().flat_map(|written| written.iter()));
+        let written = encode_slot_positions(session.remote.written.iter().flat_map(|written| written.iter()));
         return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
     }
     write_request(args.from(0), requests);
@@ -624,7 +644,7 @@ fn write_queued(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests
 
 /// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests. If that
 /// includes the client's id, also records that other nodes hold state for the client.
-fn manner_of(session: &mut Session, needs_client: bool) -> RequestOptions {
+fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOptions {
     let mut manner = RequestOptions {
         db: session.db as u8,
         is_resp3: session.resp == RespVersion::V3,
@@ -655,24 +675,25 @@ fn push_split(
     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
         let Some((slot, _)) = of_slot.first() else { continue };
         let new_request = NewRequest { slot: *slot, ..new_request };
-        let new_request = if reads_replica { to_replica(executor, new_request, remote) } else { new_request };
-        remote.push(new_request, Some(gather), |requests| write_split(args, split, of_slot, requests));
+        let new_request =
+            if reads_replica { target_replica_if_possible(executor, new_request, remote) } else { new_request };
+        remote.push(new_request, Some(gather), |requests| write_subrequest_for_slot(args, split, of_slot, requests));
         parts += 1;
     }
-    hold_back(&mut executor.scratch.refused, &keys);
+    mark_slots_refused(&mut executor.scratch.refused, &keys);
     let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
     remote.gathers.push(SplitCommand { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
 }
 
 /// Adds one part for this node, and one per peer that owns slots. Pub/sub and scripting commands go to all live peers.
-fn push_everywhere(
+fn push_for_all_nodes(
     routing: &Routing,
     args: &Args<'_>,
     (group, merge): (Group, Merge),
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) {
-    let (owners, peers) = (owners(routing), routing.peers());
+    let (owners, peers) = (slot_owning_peers(routing), routing.peers());
     let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
     // Include nodes without slots: they may have subscribers, and need all scripts before they get a slot. Their
     // replies to scripting commands are ignored, because they may not have the catalog yet.
@@ -697,8 +718,8 @@ fn push_everywhere(
 
 /// WAIT: asks each owner of slots that the connection has written to how many replicas have all of these writes.
 pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
-    type Slots = Vec<(u16, Option<SlotPosition>)>;
-    let mut asked: Vec<(Target, Slots)> = vec![(Target::Here, Vec::new())];
+    type SlotPositions = Vec<(u16, Option<SlotPosition>)>;
+    let mut asked: Vec<(Target, SlotPositions)> = vec![(Target::Here, Vec::new())];
     for (slot, at) in session.remote.written.iter().flat_map(|written| written.iter()) {
         let target = match routing.route(slot) {
             Route::Peer(peer) => Target::Node(peer),
@@ -713,7 +734,7 @@ pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: 
     let gather = remote.gathers.len() as u16;
     let parts = asked.len();
     for (target, slots) in asked {
-        let slots = describe(slots.into_iter());
+        let slots = encode_slot_positions(slots.into_iter());
         remote.push(NewRequest { target, ..new_request }, Some(gather), |requests| {
             write_request([&b"WAIT"[..], b"0", slots.as_bytes()].into_iter(), requests);
         });
@@ -727,7 +748,7 @@ pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: 
 }
 
 /// The peers that own slots.
-fn owners(routing: &Routing) -> Vec<PeerIndex> {
+fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
     let mut owners = Vec::new();
     for slot in 0..rondache_protocol::slot::SLOTS {
         if let Route::Peer(peer) = routing.route(slot)
@@ -742,7 +763,7 @@ fn owners(routing: &Routing) -> Vec<PeerIndex> {
 
 /// Moves a WATCH into the client's session, if it waited for an owner and then ran on this node. Otherwise the
 /// transaction would abort although no key has changed.
-fn keep_watch(session: &mut Session, watch: Watch) {
+fn adopt_local_watch(session: &mut Session, watch: Watch) {
     // Later commands of the batch may have ended the watch, or begun another.
     if session.remote.watched != Slots::None && session.watch.is_none() {
         (session.watch, session.remote.watched) = (Some(watch), Slots::None);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use rondache_node::{
     Node,
-    clients::hub::late::LateFrames,
+    clients::hub::late::DeferredFrameQueue,
     state::{
-        blocked::{Blocked, Unblocked},
+        blocked::{BlockedHandle, Unblocked},
         unacked,
         unacked::UnackedWrite,
     },
@@ -17,13 +17,13 @@ use rondache_protocol::bus::{
     frame,
 };
 use rondache_request::encode::FRAME_LEN_MAX;
-use rondache_store::{keyspace::Written, observer::Observer};
+use rondache_store::{keyspace::WrittenSlot, observer::Observer};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Appends a frame with the slots' positions after the writes of a request frame. Appends nothing if there were no
 /// writes.
-pub(super) fn write_written(id: u64, written: &[Written], out: &mut Vec<u8>) {
+pub(super) fn append_write_positions_frame(id: u64, written: &[WrittenSlot], out: &mut Vec<u8>) {
     if written.is_empty() {
         return;
     }
@@ -35,34 +35,34 @@ pub(super) fn write_written(id: u64, written: &[Written], out: &mut Vec<u8>) {
 
 /// Appends what the entry node needs to send a blocked request to the next owner: its position among blocked clients,
 /// and its rewritten arguments, if any.
-pub(super) fn write_blocked(id: u64, blocked: &Blocked, out: &mut Vec<u8>) {
+pub(super) fn append_blocked_state_frames(id: u64, blocked: &BlockedHandle, out: &mut Vec<u8>) {
     if !blocked.ends_on_client_input() {
         let begun = frame::begin(out, kind::TURN, 0);
-        forward::encode_turn(id, blocked.turn(), out);
+        forward::encode_turn(id, blocked.queue_position(), out);
         let _ = frame::finish(out, begun, FRAME_LEN_MAX);
     }
     if !blocked.has_rewritten_args() {
         return;
     }
     let begun = frame::begin(out, kind::REWRITTEN, 0);
-    forward::encode_rewritten(id, &blocked.request(blocked.timeout_ms), out);
-    // The request has arrived in a frame, and grows by a few bytes for each of its keys. In the rare case that it does
-    // not fit any more, the other owner resolves its arguments again.
+    forward::encode_rewritten(id, &blocked.encode_request(blocked.timeout_ms), out);
+    // Ignore the error: the original request fitted into a frame, and rewriting adds only a few bytes per key. If it
+    // does not fit, the next owner gets the original arguments.
     let _ = frame::finish(out, begun, FRAME_LEN_MAX);
 }
 
 /// Waits for the replicas, and then sends a reply frame, in which unconfirmed writes are marked. `nth` of each write is
 /// the index of its request. `count` is the number of requests.
-pub(super) async fn confirm(
+pub(super) async fn reply_after_replica_acks(
     node: Arc<Node>,
     mut payload: Vec<u8>,
     count: usize,
     mut unacked: Vec<UnackedWrite>,
-    late: Arc<LateFrames>,
+    late: Arc<DeferredFrameQueue>,
 ) {
     let mut writes: Vec<usize> = unacked.iter().filter_map(|write| write.nth).collect();
     writes.dedup();
-    unacked::wait(&node, &mut unacked, unacked::patience(&node)).await;
+    unacked::wait_for_replica_acks(&node, &mut unacked, unacked::replica_ack_timeout(&node)).await;
     for write in &unacked {
         let status = if write.is_lost { Status::Lost } else { Status::Unconfirmed };
         forward::set_reply_status(&mut payload, write.nth.unwrap_or(0), status);
@@ -71,21 +71,21 @@ pub(super) async fn confirm(
         // Cannot fail: the payload's length was checked after the requests ran.
         let _ = frame::encode(frames, kind::REPLY, 0, &payload, FRAME_LEN_MAX);
     });
-    if writes.len() < count && node.hub.interest().tracking() {
+    if writes.len() < count && node.hub.interest().is_tracking() {
         // Keys that the same frame read may have changed since, and their invalidations may have been sent before this
         // reply.
-        late.invalidate(Invalidation::All);
+        late.push_invalidation(Invalidation::All);
     }
 }
 
 /// Waits until a blocked command has its reply, times out, or its slot moves. Then queues the reply to the frame `id`.
 /// Sends nothing if `ended` is cancelled, because the client is gone.
-pub(super) async fn wait(
+pub(super) async fn reply_when_unblocked(
     node: Arc<Node>,
     id: u64,
-    mut blocked: Blocked,
+    mut blocked: BlockedHandle,
     ended: CancellationToken,
-    late: Arc<LateFrames>,
+    late: Arc<DeferredFrameQueue>,
 ) {
     let unblocked = tokio::select! {
         biased;
@@ -94,15 +94,15 @@ pub(super) async fn wait(
     };
     let mut answer = match unblocked {
         Unblocked::Answered(answer) => answer,
-        Unblocked::Moved => return late.push(id, Status::Moved, &[]),
-        Unblocked::Lost => return late.push(id, Status::Later, &[]),
+        Unblocked::Moved => return late.push_reply(id, Status::Moved, &[]),
+        Unblocked::Lost => return late.push_reply(id, Status::Later, &[]),
     };
-    unacked::wait(&node, &mut answer.unacked, unacked::patience(&node)).await;
+    unacked::wait_for_replica_acks(&node, &mut answer.unacked, unacked::replica_ack_timeout(&node)).await;
     let status = match answer.unacked.first() {
         None => Status::Done,
         Some(write) if write.is_lost => Status::Lost,
         Some(_) => Status::Unconfirmed,
     };
-    late.push_frame(|frames| write_written(id, &answer.written, frames));
-    late.push(id, status, &answer.reply);
+    late.push_frame(|frames| append_write_positions_frame(id, &answer.written, frames));
+    late.push_reply(id, status, &answer.reply);
 }

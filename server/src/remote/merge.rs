@@ -6,11 +6,11 @@ use rondache_commands::handlers::server::{hotkeys, info};
 use rondache_protocol::{
     command::Merge,
     resp::{
-        value::split_value,
+        value::split_first_reply,
         writer::{ReplyWriter, RespVersion},
     },
 };
-use rondache_request::{encode::header, failure::ForwardFailure};
+use rondache_request::{encode::parse_reply_header, failure::ForwardFailure};
 
 use super::batch::RemoteBatch;
 
@@ -30,7 +30,7 @@ impl SplitCommand {
     /// among the parts becomes the reply. A write that has run only in part gets `UNKNOWN`.
     pub(crate) fn write(&self, remote: &RemoteBatch, first: usize, out: &mut Vec<u8>) {
         if self.merge == Merge::Replicas {
-            return ReplyWriter::new(out, RespVersion::V2).integer(self.least(remote, first));
+            return ReplyWriter::new(out, RespVersion::V2).integer(self.min_integer_reply(remote, first));
         }
         let parts =
             (first..first + self.parts).filter(|index| remote.items.get(*index).is_none_or(|part| !part.is_silent));
@@ -44,13 +44,14 @@ impl SplitCommand {
         let version = if self.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         if self.merge == Merge::Keyspace {
             // INFO must not fail because another node sent no reply.
-            let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", text)).collect();
-            return ReplyWriter::new(out, version).verbatim(*b"txt", info::merge(&reports).as_bytes());
+            let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", string_reply_text)).collect();
+            return ReplyWriter::new(out, version)
+                .verbatim(*b"txt", info::merge_keyspace_sections(&reports).as_bytes());
         }
-        if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_done)) {
+        if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_success_reply)) {
             return ReplyWriter::new(out, version).ok();
         }
-        let failed = replies.iter().find(|reply| !reply.is_ok_and(is_done)).copied();
+        let failed = replies.iter().find(|reply| !reply.is_ok_and(is_success_reply)).copied();
         match failed {
             None => {
                 let replies: Vec<&[u8]> = replies.iter().copied().flatten().collect();
@@ -66,8 +67,8 @@ impl SplitCommand {
     }
 
     /// The smallest integer among the parts. A failed part counts as zero.
-    pub(crate) fn least(&self, remote: &RemoteBatch, first: usize) -> i64 {
-        let count = |index| remote.reply(index).ok().and_then(header).map_or(0, |(count, _)| count);
+    pub(crate) fn min_integer_reply(&self, remote: &RemoteBatch, first: usize) -> i64 {
+        let count = |index| remote.reply(index).ok().and_then(parse_reply_header).map_or(0, |(count, _)| count);
         (first..first + self.parts).map(count).min().unwrap_or(0)
     }
 
@@ -78,10 +79,10 @@ impl SplitCommand {
             // Not reached: `write` and `write_parts` handle these.
             Merge::Replicas | Merge::Keyspace => reply.integer(0),
             Merge::Sum | Merge::Flushed => {
-                reply.integer(replies.iter().filter_map(|part| header(part)).map(|(sum, _)| sum).sum())
+                reply.integer(replies.iter().filter_map(|part| parse_reply_header(part)).map(|(sum, _)| sum).sum())
             }
             Merge::Same => reply.raw(replies.first().copied().unwrap_or_default()),
-            Merge::HotKeys => hotkeys::merge(replies, reply),
+            Merge::HotKeys => hotkeys::merge_partial_results(replies, reply),
             Merge::First => {
                 let found = replies.iter().find(|part| part.starts_with(b"$") && !part.starts_with(b"$-"));
                 match found {
@@ -90,7 +91,7 @@ impl SplitCommand {
                 }
             }
             Merge::Concat => {
-                let arrays: Vec<_> = replies.iter().filter_map(|part| header(part)).collect();
+                let arrays: Vec<_> = replies.iter().filter_map(|part| parse_reply_header(part)).collect();
                 reply.array(arrays.iter().map(|(count, _)| usize::try_from(*count).unwrap_or(0)).sum());
                 arrays.iter().for_each(|(_, elements)| reply.raw(elements));
             }
@@ -99,14 +100,14 @@ impl SplitCommand {
                 reply.array(all.len());
                 all.into_iter().for_each(|element| reply.raw(element));
             }
-            Merge::Counts => add_up(replies, |_| false, reply),
-            Merge::Report => add_up(replies, |name| name.ends_with(b"_ms\r\n"), reply),
+            Merge::Counts => merge_counter_maps(replies, |_| false, reply),
+            Merge::Report => merge_counter_maps(replies, |name| name.ends_with(b"_ms\r\n"), reply),
             Merge::Positions => {
                 let mut elements: Vec<Option<&[u8]>> = vec![None; self.places.len()];
                 let mut places = self.places.iter();
-                for (count, mut rest) in replies.iter().filter_map(|part| header(part)) {
+                for (count, mut rest) in replies.iter().filter_map(|part| parse_reply_header(part)) {
                     for place in places.by_ref().take(usize::try_from(count).unwrap_or(0)) {
-                        let Some((element, behind)) = split_value(rest) else { break };
+                        let Some((element, behind)) = split_first_reply(rest) else { break };
                         rest = behind;
                         if let Some(slot) = elements.get_mut(*place as usize) {
                             *slot = Some(element);
@@ -126,32 +127,32 @@ impl SplitCommand {
 }
 
 /// Whether the reply is not an error.
-pub(super) fn is_done(reply: &[u8]) -> bool {
+pub(super) fn is_success_reply(reply: &[u8]) -> bool {
     !reply.starts_with(b"-")
 }
 
 /// Whether a part with this reply or failure may have been executed.
 pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
     match reply {
-        Ok(reply) => is_done(reply),
+        Ok(reply) => is_success_reply(reply),
         Err(failure) => matches!(failure, ForwardFailure::OutcomeUnknown | ForwardFailure::Unconfirmed),
     }
 }
 
 /// Merges map replies that have the same layout. Numbers with the same name are summed, and durations get their
 /// maximum.
-fn add_up(parts: &[&[u8]], is_duration: fn(&[u8]) -> bool, reply: &mut ReplyWriter<'_>) {
+fn merge_counter_maps(parts: &[&[u8]], is_duration: fn(&[u8]) -> bool, reply: &mut ReplyWriter<'_>) {
     let first = parts.first().copied().unwrap_or_default();
-    reply.raw(&first[..first.len() - header(first).map_or(0, |(_, rest)| rest.len())]);
+    reply.raw(&first[..first.len() - parse_reply_header(first).map_or(0, |(_, rest)| rest.len())]);
     let by_name: Vec<BTreeMap<_, _>> = parts.iter().map(|part| pairs(part).collect()).collect();
     for (name, value) in pairs(first) {
         let values: Vec<&[u8]> = by_name.iter().filter_map(|part| part.get(name).copied()).collect();
-        let numbers = values.iter().filter_map(|value| Some(header(value)?.0));
+        let numbers = values.iter().filter_map(|value| Some(parse_reply_header(value)?.0));
         reply.raw(name);
         match value.starts_with(b":") {
             true if is_duration(name) => reply.integer(numbers.max().unwrap_or(0)),
             true => reply.integer(numbers.fold(0, i64::saturating_add)),
-            false => add_up(&values, is_duration, reply),
+            false => merge_counter_maps(&values, is_duration, reply),
         }
     }
 }
@@ -164,13 +165,13 @@ fn pairs(map: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// The encoded elements of an array.
 fn elements(array: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let first = header(array).and_then(|(_, rest)| split_value(rest));
-    std::iter::successors(first, |(_, rest)| split_value(rest)).map(|(element, _)| element)
+    let first = parse_reply_header(array).and_then(|(_, rest)| split_first_reply(rest));
+    std::iter::successors(first, |(_, rest)| split_first_reply(rest)).map(|(element, _)| element)
 }
 
 /// The text of a bulk or verbatim string.
-fn text(reply: &[u8]) -> &str {
-    let (len, body) = header(reply).unwrap_or_default();
+fn string_reply_text(reply: &[u8]) -> &str {
+    let (len, body) = parse_reply_header(reply).unwrap_or_default();
     let body = usize::try_from(len).ok().and_then(|len| body.get(..len)).unwrap_or_default();
     std::str::from_utf8(body.strip_prefix(b"txt:").unwrap_or(body)).unwrap_or_default()
 }
@@ -179,7 +180,7 @@ fn text(reply: &[u8]) -> &str {
 mod tests {
     use super::*;
 
-    fn combined(merge: Merge, places: &[u32], parts: &[&[u8]]) -> String {
+    fn merged_reply(merge: Merge, places: &[u32], parts: &[&[u8]]) -> String {
         let gather = SplitCommand { merge, parts: parts.len(), places: places.to_vec(), is_resp3: false };
         let mut out = Vec::new();
         gather.merge(parts, &mut ReplyWriter::new(&mut out, RespVersion::V2));
@@ -189,23 +190,26 @@ mod tests {
     #[test]
     fn strings_take_the_positions_of_their_keys() {
         let parts: [&[u8]; 2] = [b"*2\r\n$1\r\na\r\n$-1\r\n", b"*1\r\n$2\r\nbb\r\n"];
-        assert_eq!(combined(Merge::Positions, &[2, 0, 1], &parts), "*3\\r\\n$-1\\r\\n$2\\r\\nbb\\r\\n$1\\r\\na\\r\\n");
+        assert_eq!(
+            merged_reply(Merge::Positions, &[2, 0, 1], &parts),
+            "*3\\r\\n$-1\\r\\n$2\\r\\nbb\\r\\n$1\\r\\na\\r\\n"
+        );
     }
 
     #[test]
     fn counts_are_summed_and_arrays_concatenated() {
-        assert_eq!(combined(Merge::Sum, &[], &[b":2\r\n", b":40\r\n"]), ":42\\r\\n");
+        assert_eq!(merged_reply(Merge::Sum, &[], &[b":2\r\n", b":40\r\n"]), ":42\\r\\n");
         let parts: [&[u8]; 2] = [b"*1\r\n$1\r\na\r\n", b"*0\r\n"];
-        assert_eq!(combined(Merge::Concat, &[], &parts), "*1\\r\\n$1\\r\\na\\r\\n");
-        assert_eq!(combined(Merge::First, &[], &[b"$-1\r\n", b"$1\r\nk\r\n"]), "$1\\r\\nk\\r\\n");
+        assert_eq!(merged_reply(Merge::Concat, &[], &parts), "*1\\r\\n$1\\r\\na\\r\\n");
+        assert_eq!(merged_reply(Merge::First, &[], &[b"$-1\r\n", b"$1\r\nk\r\n"]), "$1\\r\\nk\\r\\n");
     }
 
     #[test]
     fn reports_have_the_sums_of_counts_and_the_longest_durations() {
         let report = |hits, ms| format!("%1\r\n+page:\r\n%2\r\n+hits\r\n:{hits}\r\n+p99_ms\r\n:{ms}\r\n").into_bytes();
         let parts: [&[u8]; 3] = [&report(1, 50), b"%0\r\n", &report(2, 70)];
-        assert_eq!(combined(Merge::Report, &[], &parts), report(3, 70).escape_ascii().to_string());
-        assert_eq!(combined(Merge::Report, &[], &[b"_\r\n", b"_\r\n"]), "_\\r\\n");
+        assert_eq!(merged_reply(Merge::Report, &[], &parts), report(3, 70).escape_ascii().to_string());
+        assert_eq!(merged_reply(Merge::Report, &[], &[b"_\r\n", b"_\r\n"]), "_\\r\\n");
     }
 
     #[test]
@@ -214,7 +218,7 @@ mod tests {
             for merge in
                 [Merge::Sum, Merge::AllOk, Merge::Positions, Merge::Concat, Merge::First, Merge::Union, Merge::Counts]
             {
-                combined(merge, &[0, 7], &[part, part]);
+                merged_reply(merge, &[0, 7], &[part, part]);
             }
         }
     }

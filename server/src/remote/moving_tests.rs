@@ -9,7 +9,7 @@ use std::{
 
 use rondache_cluster::member::Addrs;
 use rondache_commands::executor::{
-    execute::Tools,
+    execute::ThreadResources,
     harness::{run_on, show_reply},
 };
 use rondache_config::settings::Settings;
@@ -20,10 +20,10 @@ use rondache_node::{
 };
 use rondache_protocol::{
     bus::{
-        forward::{Forward, ForwardEncoder, Reply, ReplyEncoder, RequestOptions, Status, encode_rewritten, kind},
+        forward::{ForwardEncoder, ForwardFrame, Reply, ReplyEncoder, RequestOptions, Status, encode_rewritten, kind},
         frame::{self, Frame},
         identity::{Identity, NodeId, WriteId},
-        replicate::Write,
+        replicate::WriteWithReply,
     },
     resp::request::{RequestLimits, RequestParser},
     slot::slot_of,
@@ -40,9 +40,9 @@ use super::{
 
 const PEER: PeerIndex = PeerIndex(0);
 /// A transaction that increments `k`.
-const EXEC: [&str; 3] = ["MULTI", "INCR k", "EXEC"];
+const INCR_TRANSACTION: [&str; 3] = ["MULTI", "INCR k", "EXEC"];
 
-fn slot() -> u16 {
+fn test_key_slot() -> u16 {
     slot_of(b"k")
 }
 
@@ -52,20 +52,20 @@ fn addr() -> SocketAddr {
 
 fn node(settings: Settings) -> Arc<Node> {
     let node = Node::new(settings);
-    node.store.record_effects(true);
+    node.store.set_records_effects(true);
     node
 }
 
 /// Lets a node remember a write of the slot as executed, as replicas do.
-fn remember(node: &Node, id: WriteId, reply: Option<&[u8]>) {
-    let write = Write { id, reply };
-    node.store.control(slot(), |control| {
+fn record_executed_write(node: &Node, id: WriteId, reply: Option<&[u8]>) {
+    let write = WriteWithReply { id, reply };
+    node.store.with_slot_control(test_key_slot(), |control| {
         let epoch = control.position().epoch;
-        control.note_write(epoch, node.settings.load().cluster.retention(clock::boot_ms()), &write);
+        control.remember_write(epoch, node.settings.load().cluster.write_id_retention(clock::boot_ms()), &write);
     });
 }
 
-fn requests(lines: &[&str]) -> Vec<u8> {
+fn encode_requests(lines: &[&str]) -> Vec<u8> {
     let mut requests = Vec::new();
     for line in lines {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -85,7 +85,7 @@ impl Owner {
 
     fn new() -> Self {
         let node = node(Settings::default());
-        node.store.control(slot(), |control| control.own(1, true, &[], clock::unix_ms()));
+        node.store.with_slot_control(test_key_slot(), |control| control.become_owner(1, true, &[], clock::unix_ms()));
         let serving = LinkServer::new(&node, node.clients.create_unregistered(addr(), addr(), 0));
         Self { node, serving }
     }
@@ -95,15 +95,15 @@ impl Owner {
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, Self::ID.origin);
         let manner = RequestOptions { is_unit: true, client: 7, ..manner };
-        encoder.request(&mut payload, manner, Self::ID.number, &requests(&EXEC));
+        encoder.push_request(&mut payload, manner, Self::ID.number, &encode_requests(&INCR_TRANSACTION));
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
-        self.serving.take_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
+        self.serving.handle_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
         loop {
             let (frame, len) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
             if frame.kind == kind::REPLY {
                 let reply = Reply::decode(frame.payload).unwrap();
-                let (status, len) = reply.items().next().unwrap();
+                let (status, len) = reply.statuses_and_lens().next().unwrap();
                 return (status, show_reply(&reply.bytes()[..len]));
             }
             // The slots' positions come before the reply.
@@ -112,68 +112,68 @@ impl Owner {
     }
 }
 
-fn plain() -> RequestOptions {
+fn plain_options() -> RequestOptions {
     RequestOptions::default()
 }
 
-fn watched() -> RequestOptions {
-    RequestOptions { is_watched: true, ..plain() }
+fn watched_options() -> RequestOptions {
+    RequestOptions { is_watched: true, ..plain_options() }
 }
 
-fn retried() -> RequestOptions {
-    RequestOptions { is_retry: true, ..watched() }
+fn watched_retry_options() -> RequestOptions {
+    RequestOptions { is_retry: true, ..watched_options() }
 }
 
 #[test]
 fn owner_without_the_watch_aborts_a_transaction_that_did_not_run_before() {
-    let in_resp3 = RequestOptions { is_resp3: true, ..watched() };
-    for (manner, aborted) in [(watched(), "*-1|"), (in_resp3, "_|"), (retried(), "*-1|")] {
+    let in_resp3 = RequestOptions { is_resp3: true, ..watched_options() };
+    for (manner, aborted) in [(watched_options(), "*-1|"), (in_resp3, "_|"), (watched_retry_options(), "*-1|")] {
         let mut owner = Owner::new();
         assert_eq!(owner.exec(manner), (Status::Done, aborted.to_owned()));
-        assert_eq!(owner.exec(plain()), (Status::Done, "*1|:1|".to_owned()), "nothing was executed before");
+        assert_eq!(owner.exec(plain_options()), (Status::Done, "*1|:1|".to_owned()), "nothing was executed before");
     }
 }
 
 #[test]
 fn owner_without_the_watch_returns_the_reply_of_a_transaction_that_ran_before() {
     let mut owner = Owner::new();
-    assert_eq!(owner.exec(plain()), (Status::Done, "*1|:1|".to_owned()));
-    assert_eq!(owner.exec(retried()), (Status::Done, "*1|:1|".to_owned()));
-    assert_eq!(owner.exec(plain()), (Status::Done, "*1|:2|".to_owned()), "it was executed once");
+    assert_eq!(owner.exec(plain_options()), (Status::Done, "*1|:1|".to_owned()));
+    assert_eq!(owner.exec(watched_retry_options()), (Status::Done, "*1|:1|".to_owned()));
+    assert_eq!(owner.exec(plain_options()), (Status::Done, "*1|:2|".to_owned()), "it was executed once");
 }
 
 #[test]
 fn retried_transaction_without_a_kept_reply_has_an_unknown_outcome() {
     let mut owner = Owner::new();
-    remember(&owner.node, Owner::ID, None);
-    assert_eq!(owner.exec(retried()), (Status::Unknown, String::new()));
+    record_executed_write(&owner.node, Owner::ID, None);
+    assert_eq!(owner.exec(watched_retry_options()), (Status::Unknown, String::new()));
 }
 
 /// The node that a client is connected to. It knows one other node.
-struct Entering {
+struct TestEntryNode {
     node: Arc<Node>,
     session: Session,
     worker: Worker,
     now: Instant,
 }
 
-impl Entering {
+impl TestEntryNode {
     fn new(settings: Settings) -> Self {
         let node = node(settings);
         let addrs = Addrs { client: addr(), redirect: addr(), replica: addr(), bus: addr(), admin: addr(), tls: None };
         let identity = Identity { id: NodeId(7), generation: 1 };
         assert_eq!(node.cluster.routing.put_peer(Peer { identity, addrs, is_dead: false }), Some(PEER));
         node.cluster.routing.set_clustered(true);
-        let session = Session::logged_in(node.clients.admit(addr(), addr(), -1, 0));
+        let session = Session::logged_in(node.clients.register(addr(), addr(), -1, 0));
         let worker = Worker::without_sockets(&node);
         Self { node, session, worker, now: Instant::now() }
     }
 
     /// An entry node whose client watches `k` at the other node.
-    fn watching() -> Self {
+    fn with_remote_watch() -> Self {
         let mut entry = Self::new(Settings::default());
-        entry.route(Route::Peer(PEER));
-        let watch = entry.send(&["WATCH k"]);
+        entry.set_route(Route::Peer(PEER));
+        let watch = entry.start_waiting_batch(&["WATCH k"]);
         assert_eq!(entry.make_progress(watch), None);
         let frame = entry.take_frame();
         let mut reply = Vec::new();
@@ -181,26 +181,26 @@ impl Entering {
         reply.extend_from_slice(b"+OK\r\n");
         encoder.end_reply(&mut reply, Status::Done);
         encoder.finish(&mut reply, Status::Done);
-        entry.worker.links.take_reply(PEER, &reply, entry.now).unwrap();
+        entry.worker.links.on_reply_frame(PEER, &reply, entry.now).unwrap();
         assert_eq!(entry.make_progress(watch).as_deref(), Some("+OK|"));
         entry
     }
 
-    fn route(&self, route: Route) {
-        self.node.cluster.routing.set(slot(), route, false);
-        self.node.cluster.routing.publish();
+    fn set_route(&self, route: Route) {
+        self.node.cluster.routing.set(test_key_slot(), route, false);
+        self.node.cluster.routing.notify_routes_changed();
     }
 
     /// Runs a batch whose last request has to wait.
-    fn send(&mut self, lines: &[&str]) -> RemoteBatchKey {
-        self.collect(lines).expect("it waits")
+    fn start_waiting_batch(&mut self, lines: &[&str]) -> RemoteBatchKey {
+        self.run_batch(lines).expect("it waits")
     }
 
     /// Runs a batch. Returns the key of its remote batch, if requests are still waiting.
-    fn collect(&mut self, lines: &[&str]) -> Option<RemoteBatchKey> {
+    fn run_batch(&mut self, lines: &[&str]) -> Option<RemoteBatchKey> {
         let (mut parser, mut out) = (RequestParser::new(RequestLimits::default()), Vec::new());
         let mut entry = EntryNode::new(&self.node, &mut self.session, &mut self.worker);
-        entry.collect(&mut parser, &requests(lines), &mut 0, &mut out, || self.now).1
+        entry.execute_and_collect_remote(&mut parser, &encode_requests(lines), &mut 0, &mut out, || self.now).1
     }
 
     /// Continues a waiting batch. Returns the replies once all are available.
@@ -218,15 +218,15 @@ impl Entering {
         self.take_requests().0
     }
 
-    /// As [`Entering::take_frame`], with the requests of the frame's only group.
+    /// As [`TestEntryNode::take_frame`], with the requests of the frame's only group.
     fn take_requests(&mut self) -> (u64, Vec<u8>) {
         let queued = self.worker.links.queued(PEER).to_vec();
         let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
-        self.worker.links.sent(PEER, len);
+        self.worker.links.consume_sent_bytes(PEER, len);
         if frame.kind == kind::PREFACE {
             return self.take_requests();
         }
-        let forward = Forward::decode(frame.payload).unwrap();
+        let forward = ForwardFrame::decode(frame.payload).unwrap();
         let group = forward.groups().next().unwrap().unwrap();
         (forward.id, group.requests.to_vec())
     }
@@ -234,60 +234,60 @@ impl Entering {
     /// Sends a transaction to the other node, which dies before it replies. Then this node becomes the owner. `learn`
     /// sets what this node, as a replica, knows about the write with that id.
     fn exec_and_take_over(&mut self, learn: impl FnOnce(&Node, WriteId)) -> String {
-        let exec = self.send(&EXEC);
+        let exec = self.start_waiting_batch(&INCR_TRANSACTION);
         assert_eq!(self.make_progress(exec), None);
         self.take_frame();
-        self.worker.links.lose(PEER, self.now);
+        self.worker.links.on_link_lost(PEER, self.now);
         let links = &mut self.worker.links;
-        let id = WriteId { origin: links.origin(), number: links.remote(exec).unwrap().items[0].number };
+        let id = WriteId { origin: links.origin(), number: links.batch_mut(exec).unwrap().items[0].number };
         learn(&self.node, id);
-        self.route(Route::Mine);
+        self.set_route(Route::Mine);
         self.make_progress(exec).expect("the slot is this node's own")
     }
 
     /// Runs a command of another client of this node.
-    fn run(&self, line: &str) -> String {
+    fn run_as_other_client(&self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let mut session = Session::logged_in(self.node.clients.admit(addr(), addr(), -1, 0));
+        let mut session = Session::logged_in(self.node.clients.register(addr(), addr(), -1, 0));
         show_reply(&run_on(
             &self.node,
             &mut session,
-            &mut Tools::new(1),
+            &mut ThreadResources::new(1),
             &words,
-            rondache_store::keyspace::CommandContext::at(rondache_commands::executor::harness::NOW_MS),
+            rondache_store::keyspace::CommandContext::background_at(rondache_commands::executor::harness::NOW_MS),
         ))
     }
 }
 
 #[test]
 fn transaction_is_aborted_if_its_slot_moves_to_the_entry_node_without_the_watch() {
-    let mut entry = Entering::watching();
-    entry.route(Route::Parked);
-    let exec = entry.send(&EXEC);
+    let mut entry = TestEntryNode::with_remote_watch();
+    entry.set_route(Route::Parked);
+    let exec = entry.start_waiting_batch(&INCR_TRANSACTION);
     assert_eq!(entry.make_progress(exec), None);
-    entry.route(Route::Mine);
+    entry.set_route(Route::Mine);
     assert_eq!(entry.make_progress(exec).as_deref(), Some("*-1|"));
-    assert_eq!(entry.run("EXISTS k"), ":0|");
+    assert_eq!(entry.run_as_other_client("EXISTS k"), ":0|");
 }
 
 #[test]
 fn entry_node_that_took_over_returns_the_reply_of_a_transaction_that_ran_before() {
-    let mut entry = Entering::watching();
-    assert_eq!(entry.exec_and_take_over(|node, id| remember(node, id, Some(b"*1\r\n:1\r\n"))), "*1|:1|");
-    assert_eq!(entry.run("EXISTS k"), ":0|", "it is not executed again");
+    let mut entry = TestEntryNode::with_remote_watch();
+    assert_eq!(entry.exec_and_take_over(|node, id| record_executed_write(node, id, Some(b"*1\r\n:1\r\n"))), "*1|:1|");
+    assert_eq!(entry.run_as_other_client("EXISTS k"), ":0|", "it is not executed again");
 }
 
 #[test]
 fn entry_node_that_took_over_aborts_a_transaction_that_did_not_run_before() {
-    let mut entry = Entering::watching();
+    let mut entry = TestEntryNode::with_remote_watch();
     assert_eq!(entry.exec_and_take_over(|_, _| {}), "*-1|");
-    assert_eq!(entry.run("EXISTS k"), ":0|");
+    assert_eq!(entry.run_as_other_client("EXISTS k"), ":0|");
 }
 
 #[test]
 fn entry_node_that_took_over_without_the_kept_reply_reports_an_unknown_outcome() {
-    let mut entry = Entering::watching();
-    let reply = entry.exec_and_take_over(|node, id| remember(node, id, None));
+    let mut entry = TestEntryNode::with_remote_watch();
+    let reply = entry.exec_and_take_over(|node, id| record_executed_write(node, id, None));
     assert!(reply.starts_with("-UNKNOWN The outcome"), "{reply}");
 }
 
@@ -296,10 +296,10 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
     for (change, reply) in [("SET other 1", "*1|:1|"), ("SET k 7", "*-1|")] {
         let mut settings = Settings::default();
         settings.cluster.write_acks = 1;
-        let mut entry = Entering::new(settings);
-        entry.node.cluster.awaited.set_possible(1);
-        assert_eq!(entry.collect(&["WATCH k"]), None, "its own node watches");
-        let exec = entry.send(&EXEC);
+        let mut entry = TestEntryNode::new(settings);
+        entry.node.cluster.awaited.set_possible_replica_count(1);
+        assert_eq!(entry.run_batch(&["WATCH k"]), None, "its own node watches");
+        let exec = entry.start_waiting_batch(&INCR_TRANSACTION);
         assert_eq!(entry.make_progress(exec), None, "there is no replica yet");
         let lowered = entry.node.settings.update(|settings| {
             settings.cluster.write_acks = 0;
@@ -307,32 +307,32 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
         });
         lowered.unwrap();
         entry.worker.runner.settings.refresh(&entry.node.settings);
-        entry.run(change);
-        entry.now = entry.worker.links.remote(exec).unwrap().schedule.retry_at.unwrap();
+        entry.run_as_other_client(change);
+        entry.now = entry.worker.links.batch_mut(exec).unwrap().schedule.retry_at.unwrap();
         assert_eq!(entry.make_progress(exec).as_deref(), Some(reply), "{change}");
     }
 }
 
 #[test]
 fn blocked_command_that_loses_its_owner_gets_the_full_deadline_again() {
-    let mut entry = Entering::new(Settings::default());
+    let mut entry = TestEntryNode::new(Settings::default());
     let deadline = Duration::from_millis(entry.node.settings.load().cluster.request_deadline_ms);
-    entry.route(Route::Peer(PEER));
-    let waits = entry.send(&["BLPOP k 0"]);
+    entry.set_route(Route::Peer(PEER));
+    let waits = entry.start_waiting_batch(&["BLPOP k 0"]);
     for _ in 0..2 {
         assert_eq!(entry.make_progress(waits), None);
         entry.take_frame();
         entry.now += 10 * deadline;
-        entry.worker.links.lose(PEER, entry.now);
-        entry.route(Route::Parked);
+        entry.worker.links.on_link_lost(PEER, entry.now);
+        entry.set_route(Route::Parked);
         assert_eq!(entry.make_progress(waits), None, "it waits for the slot's next owner");
         entry.now += deadline - Duration::from_millis(1);
         assert_eq!(entry.make_progress(waits), None);
-        entry.route(Route::Peer(PEER));
+        entry.set_route(Route::Peer(PEER));
     }
     assert_eq!(entry.make_progress(waits), None);
-    entry.worker.links.lose(PEER, entry.now);
-    entry.route(Route::Parked);
+    entry.worker.links.on_link_lost(PEER, entry.now);
+    entry.set_route(Route::Parked);
     assert_eq!(entry.make_progress(waits), None);
     entry.now += deadline;
     assert!(entry.make_progress(waits).is_some(), "no owner was to be reached");
@@ -346,20 +346,20 @@ fn next_owner_gets_a_blocked_command_with_the_rest_of_its_timeout() {
         ("BLPOP k 60", None, "BLPOP k 39.000"),
         ("BLPOP k 0", None, "BLPOP k 0"),
     ] {
-        let mut entry = Entering::new(Settings::default());
-        entry.route(Route::Peer(PEER));
-        let waits = entry.send(&[line]);
+        let mut entry = TestEntryNode::new(Settings::default());
+        entry.set_route(Route::Peer(PEER));
+        let waits = entry.start_waiting_batch(&[line]);
         assert_eq!(entry.make_progress(waits), None);
         let frame = entry.take_frame();
         if let Some(rewritten) = rewritten {
             let mut payload = Vec::new();
-            encode_rewritten(frame, &requests(&[rewritten]), &mut payload);
-            entry.worker.links.take_rewritten(PEER, &payload).unwrap();
+            encode_rewritten(frame, &encode_requests(&[rewritten]), &mut payload);
+            entry.worker.links.on_rewritten_request_frame(PEER, &payload).unwrap();
         }
         entry.now += Duration::from_secs(20);
-        entry.worker.links.lose(PEER, entry.now);
+        entry.worker.links.on_link_lost(PEER, entry.now);
         entry.now += Duration::from_secs(1);
         assert_eq!(entry.make_progress(waits), None);
-        assert_eq!(show_reply(&entry.take_requests().1), show_reply(&requests(&[rest])), "{line}");
+        assert_eq!(show_reply(&entry.take_requests().1), show_reply(&encode_requests(&[rest])), "{line}");
     }
 }

@@ -12,28 +12,28 @@ use std::{
 
 use hashbrown::HashMap;
 use rondache_commands::executor::{
-    batch::{BatchEnd, BatchMode, Input, REPLY_BYTES_MAX, keep_last_reply},
-    execute::{Served, reader_id},
+    batch::{BatchEnd, BatchMode, Input, REPLY_FLUSH_THRESHOLD_BYTES, keep_last_reply},
+    execute::{ForwardedGroupState, reader_id},
 };
 use rondache_node::{
     Node,
     clients::{
         client::Client,
-        hub::late::{LateFrames, write_invalidation},
+        hub::late::{DeferredFrameQueue, write_invalidation},
     },
-    memory::budget::Charge,
+    memory::budget::InFlightCharge,
     peers::{
         bus::stream::{BusStream, DetachedStream},
         routing::PeerIndex,
     },
     session::{Session, Watch, caller::Caller, transaction::forget_watch},
-    state::blocked::Blocked,
+    state::blocked::BlockedHandle,
 };
 use rondache_protocol::{
     bus::{
         forward::{
-            self, ChannelKind, Forward, Group, Invalidation, Preface, Publish, ReplyEncoder, RequestOptions, Status,
-            kind,
+            self, ChannelKind, ForwardFrame, Invalidation, Preface, Publish, ReplyEncoder, RequestGroup,
+            RequestOptions, Status, kind,
         },
         frame::{self, Frame},
     },
@@ -47,7 +47,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     late,
-    socket::{Inbox, take_frame},
+    socket::{FrameReassembler, handle_owner_frame},
     worker::{Worker, with_worker},
 };
 
@@ -57,21 +57,21 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Once the replies to one socket read reach this size, the remaining frames are rejected, and the entry node sends
 /// them again.
-const OUT_BYTES_MAX: usize = 4 * 1024 * 1024;
+const REPLY_BYTES_PER_READ_MAX: usize = 4 * 1024 * 1024;
 
 /// The time slice for delivering published messages, after which other tasks run.
-const DELIVERY_TURN: Duration = Duration::from_micros(500);
+const PUBLISH_TIME_SLICE: Duration = Duration::from_micros(500);
 
 /// A connection over which another node sends requests. Dropped with its socket.
 pub(crate) struct PeerConnection {
     stream: BusStream,
-    inbox: Inbox,
+    inbox: FrameReassembler,
     serving: LinkServer,
     /// Replies that the socket has not taken yet. While there are any, nothing more is read.
     unsent: Vec<u8>,
     /// The published messages of the last read. While there are any, nothing more is read.
     published: Vec<Box<[u8]>>,
-    charge: Charge,
+    charge: InFlightCharge,
 }
 
 /// The state that the requests of a link run with. It knows only frames, no sockets.
@@ -84,11 +84,11 @@ pub(crate) struct LinkServer {
     /// Bound: the entry node's clients that watch keys, which `maxclients` limits.
     clients: HashMap<u64, Box<Session>>,
     /// Set by a request that blocks.
-    blocked: Option<Blocked>,
+    blocked: Option<BlockedHandle>,
     /// Blocked clients: the guard that ends the wait, and their ids at this node.
     waiting: HashMap<u64, (DropGuard, u64)>,
     /// The queue for invalidations and delayed replies.
-    pub(crate) late: Arc<LateFrames>,
+    pub(crate) late: Arc<DeferredFrameQueue>,
     parser: RequestParser,
 }
 
@@ -101,7 +101,7 @@ impl PeerConnection {
         let client = node.clients.create_unregistered(socket.peer_addr()?, socket.local_addr()?, clock::unix_ms());
         Ok(Self {
             stream,
-            inbox: Inbox::new(node),
+            inbox: FrameReassembler::new(node),
             serving: LinkServer::new(node, client),
             unsent: Vec::new(),
             published: Vec::new(),
@@ -114,7 +114,7 @@ impl PeerConnection {
         let Err(error) = self.serve().await;
         self.serving.node.hub.tracking.remove_follower(&self.serving.late);
         for (_, waiting) in std::mem::take(&mut self.serving.waiting) {
-            self.serving.forget_waiting(Some(waiting));
+            self.serving.cancel_blocked_client(Some(waiting));
         }
         for (_, session) in std::mem::take(&mut self.serving.clients) {
             end_session(&self.serving.node, session);
@@ -129,8 +129,8 @@ impl PeerConnection {
             std::future::poll_fn(|cx| with_worker(|worker| self.poll(cx, worker))).await?;
             let mut began = Instant::now();
             for message in std::mem::take(&mut self.published) {
-                deliver(&self.serving.node, &message)?;
-                if began.elapsed() >= DELIVERY_TURN {
+                deliver_published_message(&self.serving.node, &message)?;
+                if began.elapsed() >= PUBLISH_TIME_SLICE {
                     tokio::task::yield_now().await;
                     began = Instant::now();
                 }
@@ -147,7 +147,7 @@ impl PeerConnection {
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
         let end = self.poll_with(cx, worker, &mut scratch, &mut out);
-        if out.capacity() > OUT_BYTES_MAX {
+        if out.capacity() > REPLY_BYTES_PER_READ_MAX {
             out = Vec::new();
             self.serving.node.memory.count_reply_buffer(0);
         }
@@ -167,10 +167,10 @@ impl PeerConnection {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
             let serving = &mut self.serving;
-            serving.late.take(cx, out);
+            serving.late.drain_and_register_waker(cx, out);
             let read = self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| {
                 if frame.kind != kind::PUBLISH {
-                    return serving.take_frame(worker, frame, out);
+                    return serving.handle_frame(worker, frame, out);
                 }
                 self.published.push(frame.payload.into());
                 Ok(())
@@ -180,7 +180,7 @@ impl PeerConnection {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending | Poll::Ready(Ok(())) => {}
             }
-            serving.node.hub.tracking.flush();
+            serving.node.hub.tracking.flush_bcast_invalidations();
             if !out.is_empty() {
                 let sent = match Pin::new(&mut self.stream).poll_write(cx, out) {
                     Poll::Ready(sent) => sent?,
@@ -191,7 +191,8 @@ impl PeerConnection {
                 out.clear();
             }
             if let Some(first) = self.published.first() {
-                // Count only the first message: the others fitted into one socket read.
+                // Charge only the first message to the memory budget. The later ones are small, because they all fitted
+                // into one socket read.
                 self.charge.set_if_large(self.unsent.capacity() + first.len());
                 return Poll::Ready(Ok(()));
             }
@@ -232,10 +233,10 @@ impl LinkServer {
     ///
     /// # Errors
     /// The frame is invalid, and the link must end.
-    pub(crate) fn take_frame(&mut self, worker: &mut Worker, frame: Frame<'_>, out: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) fn handle_frame(&mut self, worker: &mut Worker, frame: Frame<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         match frame.kind {
             kind::FORWARD => {
-                let forward = Forward::decode(frame.payload).map_err(io::Error::other)?;
+                let forward = ForwardFrame::decode(frame.payload).map_err(io::Error::other)?;
                 let result = self.run_frame(worker, &forward, out);
                 self.session.remote.preface = None;
                 result
@@ -247,13 +248,13 @@ impl LinkServer {
             kind::RELEASE => {
                 let client = forward::decode_release(frame.payload).map_err(io::Error::other)?;
                 let waiting = self.waiting.remove(&client);
-                self.forget_waiting(waiting);
+                self.cancel_blocked_client(waiting);
                 if let Some(session) = self.clients.remove(&client) {
                     end_session(&self.node, session);
                 }
                 Ok(())
             }
-            kind::PUBLISH => deliver(&self.node, frame.payload),
+            kind::PUBLISH => deliver_published_message(&self.node, frame.payload),
             kind::TRACK => {
                 let tracking = &self.node.hub.tracking;
                 if forward::decode_track(frame.payload).map_err(io::Error::other)? {
@@ -279,24 +280,24 @@ impl LinkServer {
         }
     }
 
-    fn run_frame(&mut self, worker: &mut Worker, forward: &Forward<'_>, out: &mut Vec<u8>) -> io::Result<()> {
-        let count = forward.count().map_err(io::Error::other)?;
+    fn run_frame(&mut self, worker: &mut Worker, forward: &ForwardFrame<'_>, out: &mut Vec<u8>) -> io::Result<()> {
+        let count = forward.reply_count().map_err(io::Error::other)?;
         worker.runner.settings.refresh(&self.node.settings);
         worker.runner.tools.scratch.clear();
-        if out.len() > OUT_BYTES_MAX || !self.node.cluster.guard.may_run(clock::boot_ms()) {
+        if out.len() > REPLY_BYTES_PER_READ_MAX || !self.node.cluster.guard.may_run_requests(clock::boot_ms()) {
             return reply_retry_later(forward.id, count, out);
         }
         let start = out.len();
         let begun = frame::begin(out, kind::REPLY, 0);
         let mut encoder = ReplyEncoder::begin(out, forward.id, count);
-        let full_at = out.len() + REPLY_BYTES_MAX;
+        let full_at = out.len() + REPLY_FLUSH_THRESHOLD_BYTES;
         for group in forward.groups() {
             let group = group.map_err(io::Error::other)?;
             if !self.run_group(worker, &group, full_at, &mut encoder, out)? {
                 if let Some(blocked) = self.blocked.take() {
                     if count == 1 {
                         out.truncate(start);
-                        late::write_blocked(forward.id, &blocked, out);
+                        late::append_blocked_state_frames(forward.id, &blocked, out);
                         self.reply_later(forward.id, &group.manner, blocked);
                         return Ok(());
                     }
@@ -308,17 +309,17 @@ impl LinkServer {
         }
         encoder.finish(out, Status::Later);
         let mut written = Vec::new();
-        late::write_written(forward.id, &worker.runner.tools.scratch.written, &mut written);
+        late::append_write_positions_frame(forward.id, &worker.runner.tools.scratch.written, &mut written);
         if !worker.runner.tools.scratch.unacked.is_empty() && out.len() - start <= FRAME_LEN_MAX {
             let payload = out.split_off(start + frame::HEADER_LEN);
             out.truncate(start);
             out.append(&mut written);
             let unacked = std::mem::take(&mut worker.runner.tools.scratch.unacked);
-            tokio::spawn(late::confirm(self.node.clone(), payload, count, unacked, self.late.clone()));
+            tokio::spawn(late::reply_after_replica_acks(self.node.clone(), payload, count, unacked, self.late.clone()));
             return Ok(());
         }
         if frame::finish(out, begun, FRAME_LEN_MAX).is_err() {
-            return refuse_too_long(forward.id, count, out);
+            return write_reply_too_long_errors(forward.id, count, out);
         }
         if !written.is_empty() {
             // Send the write positions before the replies, because the entry node may finish the batch as soon as it
@@ -329,33 +330,33 @@ impl LinkServer {
     }
 
     /// Cancels a client's blocked command, if it still waits, and removes the client's tracking state.
-    fn forget_waiting(&self, waiting: Option<(DropGuard, u64)>) {
+    fn cancel_blocked_client(&self, waiting: Option<(DropGuard, u64)>) {
         if let Some((_, id)) = waiting {
             // Unblock immediately. Otherwise the link's next request could push an element, and the abandoned command
             // would pop it.
             self.node.blocked.unblock(&self.node.stats, id, true);
-            self.node.hub.tracking.forget_writer(id);
+            self.node.hub.tracking.unregister_noloop_writer(id);
         }
     }
 
     /// Replies to a frame once its only request is no longer blocked.
-    fn reply_later(&mut self, id: u64, manner: &RequestOptions, blocked: Blocked) {
+    fn reply_later(&mut self, id: u64, manner: &RequestOptions, blocked: BlockedHandle) {
         let ended = CancellationToken::new();
         // A read that waits for a load needs no entry: it has no client state here, and waits only briefly.
         if manner.client != 0 {
             let before = self.waiting.insert(manner.client, (ended.clone().drop_guard(), blocked.client_id()));
             // A client with watched keys keeps its local id. Do not cancel its earlier wait then: that wait is over,
             // and the id now belongs to the new one.
-            self.forget_waiting(before.filter(|(_, id)| *id != blocked.client_id()));
+            self.cancel_blocked_client(before.filter(|(_, id)| *id != blocked.client_id()));
         }
-        tokio::spawn(late::wait(self.node.clone(), id, blocked, ended, self.late.clone()));
+        tokio::spawn(late::reply_when_unblocked(self.node.clone(), id, blocked, ended, self.late.clone()));
     }
 
     /// Runs a group of requests. Returns `false` if the rest of the frame must wait.
     fn run_group(
         &mut self,
         worker: &mut Worker,
-        group: &Group<'_>,
+        group: &RequestGroup<'_>,
         full_at: usize,
         encoder: &mut ReplyEncoder,
         out: &mut Vec<u8>,
@@ -389,9 +390,9 @@ impl LinkServer {
         }
         let writer_id = session.client.id;
         if manner.is_noloop {
-            self.node.hub.tracking.note_writer(writer_id, (group.first.origin, manner.client));
+            self.node.hub.tracking.register_noloop_writer(writer_id, (group.first.origin, manner.client));
         }
-        let mut served = Served::new(std::mem::take(&mut worker.ends), group, link, full_at);
+        let mut served = ForwardedGroupState::new(std::mem::take(&mut worker.ends), group, link, full_at);
         let mut from = 0;
         let start = out.len();
         let unacked_before = worker.runner.tools.scratch.unacked.len();
@@ -410,14 +411,14 @@ impl LinkServer {
             BatchEnd::Close => false,
         };
         if manner.is_noloop && self.blocked.is_none() {
-            self.node.hub.tracking.forget_writer(writer_id);
+            self.node.hub.tracking.unregister_noloop_writer(writer_id);
         }
         // Discard a rejected transaction, whose commands are still queued.
         session.transaction = None;
         if is_unwatched {
             session.watch = None;
         }
-        session.refresh_mode();
+        session.update_is_plain();
         if let Some(own) = own
             && own.watch.is_some()
         {
@@ -429,7 +430,7 @@ impl LinkServer {
         // Sets the index of each write's request in the frame.
         for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {
             let nth = if group.manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
-            write.nth = Some(encoder.done() + nth);
+            write.nth = Some(encoder.reply_count() + nth);
         }
         let is_done = ends.len() == usize::from(group.count);
         encoder.end_replies(out, &ends);
@@ -440,7 +441,7 @@ impl LinkServer {
 }
 
 /// Sends a message that was published at another node to this node's subscribers.
-fn deliver(node: &Node, payload: &[u8]) -> io::Result<()> {
+fn deliver_published_message(node: &Node, payload: &[u8]) -> io::Result<()> {
     let Publish { kind, channel, message } = Publish::decode(payload).map_err(io::Error::other)?;
     let channels = &node.hub.channels;
     match kind {
@@ -465,7 +466,7 @@ fn end_session(node: &Node, mut session: Box<Session>) {
 }
 
 /// Appends a reply frame with an error for each request, because the real replies do not fit into a frame.
-fn refuse_too_long(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
+fn write_reply_too_long_errors(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     let begun = frame::begin(out, kind::REPLY, 0);
     let mut encoder = ReplyEncoder::begin(out, id, count);
     for _ in 0..count {
@@ -477,13 +478,13 @@ fn refuse_too_long(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// One end of a link without a socket, to which tests and fuzz targets can pass arbitrary frames.
-pub struct Wire {
+pub struct SocketlessLink {
     node: Arc<Node>,
     worker: Worker,
     serving: LinkServer,
 }
 
-impl Wire {
+impl SocketlessLink {
     /// A link without any traffic yet.
     #[must_use]
     pub fn new(node: &Arc<Node>) -> Self {
@@ -496,9 +497,9 @@ impl Wire {
     ///
     /// # Errors
     /// The frame is invalid, and the link must end.
-    pub fn take_requests(&mut self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
+    pub fn handle_request_frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        self.serving.take_frame(&mut self.worker, Frame { kind, flags: 0, payload }, &mut out)?;
+        self.serving.handle_frame(&mut self.worker, Frame { kind, flags: 0, payload }, &mut out)?;
         Ok(out)
     }
 
@@ -506,9 +507,9 @@ impl Wire {
     ///
     /// # Errors
     /// The frame is invalid, and the link must end.
-    pub fn take_replies(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
+    pub fn handle_reply_frame(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let frame = Frame { kind, flags: 0, payload };
-        take_frame(&self.node, &mut self.worker.links, PeerIndex(0), frame, Instant::now())
+        handle_owner_frame(&self.node, &mut self.worker.links, PeerIndex(0), frame, Instant::now())
     }
 }
 
@@ -520,32 +521,37 @@ mod tests {
     use super::*;
 
     /// Sends one request to a node as another node would. Returns the status and the length of the reply.
-    fn ask(node: &Arc<Node>, manner: RequestOptions, request: &[u8]) -> (Status, usize) {
+    fn send_forwarded_request(node: &Arc<Node>, manner: RequestOptions, request: &[u8]) -> (Status, usize) {
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let mut serving = LinkServer::new(node, node.clients.create_unregistered(addr, addr, 0));
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 2);
-        encoder.request(&mut payload, manner, 3, request);
+        encoder.push_request(&mut payload, manner, 3, request);
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
-        serving.take_frame(&mut Worker::without_sockets(node), frame, &mut out).unwrap();
+        serving.handle_frame(&mut Worker::without_sockets(node), frame, &mut out).unwrap();
         let (reply, _) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
-        Reply::decode(reply.payload).unwrap().items().next().unwrap()
+        Reply::decode(reply.payload).unwrap().statuses_and_lens().next().unwrap()
     }
 
     #[tokio::test]
     async fn retry_of_a_blocked_pop_gets_the_element_that_its_first_attempt_has_taken() {
         let node = Node::new(Settings::default());
         node.cluster.routing.set_clustered(true);
-        node.store.prepare_slots();
-        node.store.record_effects(true);
-        let mut wire = Wire::new(&node);
+        node.store.init_slot_states();
+        node.store.set_records_effects(true);
+        let mut wire = SocketlessLink::new(&node);
         let mut send = |number, is_retry, request: &[u8]| {
             let mut payload = Vec::new();
             let mut encoder = ForwardEncoder::begin(&mut payload, number, 2);
-            encoder.request(&mut payload, RequestOptions { is_retry, ..RequestOptions::default() }, number, request);
+            encoder.push_request(
+                &mut payload,
+                RequestOptions { is_retry, ..RequestOptions::default() },
+                number,
+                request,
+            );
             encoder.finish(&mut payload);
-            wire.take_requests(kind::FORWARD, &payload).unwrap()
+            wire.handle_request_frame(kind::FORWARD, &payload).unwrap()
         };
         let pop = b"*3\r\n$5\r\nBLPOP\r\n$1\r\nq\r\n$1\r\n0\r\n";
         assert_eq!(frame::decode(&send(1, false, pop), FRAME_LEN_MAX).unwrap().unwrap().0.kind, kind::TURN);
@@ -560,8 +566,13 @@ mod tests {
         let node = Node::new(Settings::default());
         node.cluster.routing.set_refuses_writes(true);
         for (request, is_unit) in [(set, false), (&transaction, true)] {
-            let answer =
-                |is_retry| ask(&node, RequestOptions { is_unit, is_retry, ..RequestOptions::default() }, request);
+            let answer = |is_retry| {
+                send_forwarded_request(
+                    &node,
+                    RequestOptions { is_unit, is_retry, ..RequestOptions::default() },
+                    request,
+                )
+            };
             let (status, error_len) = answer(false);
             assert!(status == Status::Done && error_len > 0, "{status:?}");
             assert_eq!(answer(true), (Status::Unknown, 0));

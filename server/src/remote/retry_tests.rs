@@ -18,7 +18,7 @@ use rondache_system::{clock, clock::simulated::Times};
 use super::{owner::LinkServer, worker::Worker};
 
 const HOUR_MS: u64 = 3_600_000;
-const ORIGIN: u64 = 2;
+const WRITE_ID_ORIGIN: u64 = 2;
 
 /// The owner of a slot. The test sets its clocks.
 struct Owner {
@@ -34,15 +34,15 @@ impl Owner {
         let mut settings = Settings::default();
         settings.cluster.request_deadline_ms = request_deadline_ms;
         let node = Node::new(settings);
-        node.store.record_effects(true);
-        node.store.control(slot_of(b"k"), |control| control.own(1, true, &[], times.unix_ms));
+        node.store.set_records_effects(true);
+        node.store.with_slot_control(slot_of(b"k"), |control| control.become_owner(1, true, &[], times.unix_ms));
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let serving = LinkServer::new(&node, node.clients.create_unregistered(addr, addr, 0));
         Self { node, serving, times }
     }
 
     /// Advances both clocks.
-    fn pass(&mut self, ms: u64) {
+    fn advance_clocks(&mut self, ms: u64) {
         self.times.unix_ms += ms;
         self.times.boot_ms += ms;
         clock::simulated::set(Some(self.times));
@@ -63,21 +63,21 @@ impl Owner {
         let mut request = Vec::new();
         write_request(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(), &mut request);
         let (mut payload, mut out) = (Vec::new(), Vec::new());
-        let mut encoder = ForwardEncoder::begin(&mut payload, 1, ORIGIN);
+        let mut encoder = ForwardEncoder::begin(&mut payload, 1, WRITE_ID_ORIGIN);
         let manner = RequestOptions {
             is_retry: tried_ms_ago.is_some(),
             age_ms: tried_ms_ago.unwrap_or(0),
             ..RequestOptions::default()
         };
-        encoder.request(&mut payload, manner, number, &request);
+        encoder.push_request(&mut payload, manner, number, &request);
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
-        self.serving.take_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
+        self.serving.handle_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
         loop {
             let (frame, len) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
             if frame.kind == kind::REPLY {
                 let reply = Reply::decode(frame.payload).unwrap();
-                let (status, len) = reply.items().next().unwrap();
+                let (status, len) = reply.statuses_and_lens().next().unwrap();
                 return (status, show_reply(&reply.bytes()[..len]));
             }
             out.drain(..len);
@@ -91,37 +91,37 @@ impl Drop for Owner {
     }
 }
 
-fn done(reply: &str) -> (Status, String) {
+fn done_with_reply(reply: &str) -> (Status, String) {
     (Status::Done, reply.to_owned())
 }
 
 #[test]
 fn retry_does_not_run_twice_after_a_change_of_the_wall_clock() {
     let mut owner = Owner::new(5000);
-    assert_eq!(owner.incr(1, None), done(":1|"));
+    assert_eq!(owner.incr(1, None), done_with_reply(":1|"));
     owner.step_wall_clock(HOUR_MS);
-    assert_eq!(owner.incr(2, None), done(":2|"));
-    assert_eq!(owner.incr(1, Some(10)), done(":1|"));
-    assert_eq!(owner.incr(3, None), done(":3|"));
+    assert_eq!(owner.incr(2, None), done_with_reply(":2|"));
+    assert_eq!(owner.incr(1, Some(10)), done_with_reply(":1|"));
+    assert_eq!(owner.incr(3, None), done_with_reply(":3|"));
 }
 
 #[test]
 fn write_is_remembered_as_long_as_its_request_may_be_retried() {
     let mut owner = Owner::new(60_000);
-    assert_eq!(owner.incr(1, None), done(":1|"));
-    owner.pass(59_000);
-    assert_eq!(owner.incr(2, None), done(":2|"));
-    assert_eq!(owner.incr(1, Some(59_000)), done(":1|"));
+    assert_eq!(owner.incr(1, None), done_with_reply(":1|"));
+    owner.advance_clocks(59_000);
+    assert_eq!(owner.incr(2, None), done_with_reply(":2|"));
+    assert_eq!(owner.incr(1, Some(59_000)), done_with_reply(":1|"));
 }
 
 #[test]
 fn retry_after_its_write_may_be_forgotten_has_an_unknown_outcome() {
     let mut owner = Owner::new(5000);
-    assert_eq!(owner.incr(1, None), done(":1|"));
-    owner.pass(HOUR_MS);
-    assert_eq!(owner.incr(2, None), done(":2|"));
+    assert_eq!(owner.incr(1, None), done_with_reply(":1|"));
+    owner.advance_clocks(HOUR_MS);
+    assert_eq!(owner.incr(2, None), done_with_reply(":2|"));
     assert_eq!(owner.incr(1, Some(HOUR_MS as u32)), (Status::Unknown, String::new()));
-    assert_eq!(owner.incr(3, None), done(":3|"));
+    assert_eq!(owner.incr(3, None), done_with_reply(":3|"));
 }
 
 #[test]
@@ -130,5 +130,5 @@ fn retried_pipeline_does_not_run_writes_again_that_changed_nothing() {
     let pipeline = ["DEL k", "SET k text", "INCR k", "SET k 5"];
     let mut send = |age_ms| pipeline.iter().zip(1..).map(|(line, at)| owner.send(line, at, age_ms)).collect::<Vec<_>>();
     assert_eq!(send(None), send(Some(0)));
-    assert_eq!(owner.incr(5, None), done(":6|"));
+    assert_eq!(owner.incr(5, None), done_with_reply(":6|"));
 }

@@ -13,11 +13,11 @@ use std::{
 use rondache_commands::executor::room::evict_in_steps;
 use rondache_node::{
     Node,
-    memory::budget::Charge,
+    memory::budget::InFlightCharge,
     peers::{
         bus::{
             credentials::Credentials,
-            forwarding::{Dial, Dialled},
+            forwarding::{Dial, DialFuture},
             relay::dial_member,
             stream::BusStream,
         },
@@ -42,12 +42,12 @@ use super::{
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// The largest number of socket reads in a row before other tasks of the worker run.
-const READS_MAX: usize = 8;
+const READS_BEFORE_YIELD: usize = 8;
 
 /// Starts the tasks that the worker's links need.
-pub(crate) fn start_tasks(node: &Arc<Node>, worker: &mut Worker) {
-    for peer in worker.links.take_to_start() {
-        tokio::spawn(run(node.clone(), peer));
+pub(crate) fn spawn_link_tasks(node: &Arc<Node>, worker: &mut Worker) {
+    for peer in worker.links.take_peers_needing_task() {
+        tokio::spawn(run_peer_link(node.clone(), peer));
     }
     if !std::mem::replace(&mut worker.links.has_timer, true) {
         tokio::spawn(run_timer(node.clone()));
@@ -56,13 +56,13 @@ pub(crate) fn start_tasks(node: &Arc<Node>, worker: &mut Worker) {
 
 /// Connects to a peer and sends the worker's queue to it until the connection ends. Requests without a reply then go
 /// back to their batches.
-async fn run(node: Arc<Node>, peer: PeerIndex) {
+async fn run_peer_link(node: Arc<Node>, peer: PeerIndex) {
     if let Err(error) = connect_and_serve(&node, peer).await {
         tracing::debug!(%error, peer = peer.0, "a link to another node ended");
     }
-    if with_worker(|worker| worker.links.lose(peer, Instant::now())) {
+    if with_worker(|worker| worker.links.on_link_lost(peer, Instant::now())) {
         // Invalidations of the peer's keys may have been missed, whichever node owns these keys now.
-        node.hub.tracking.invalidate_after_gap();
+        node.hub.tracking.invalidate_after_missed_changes();
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn connect(node: &Node, peer: PeerIndex) -> io::Result<BusStrea
 
 async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> {
     let stream = connect(node, peer).await?;
-    let mut socket = Socket { node: node.clone(), peer, stream, inbox: Inbox::new(node) };
+    let mut socket = Socket { node: node.clone(), peer, stream, inbox: FrameReassembler::new(node) };
     std::future::poll_fn(|cx| with_worker(|worker| socket.poll(cx, worker))).await
 }
 
@@ -91,7 +91,7 @@ struct Socket {
     node: Arc<Node>,
     peer: PeerIndex,
     stream: BusStream,
-    inbox: Inbox,
+    inbox: FrameReassembler,
 }
 
 impl Socket {
@@ -103,15 +103,15 @@ impl Socket {
         loop {
             let (links, scratch) = (&mut worker.links, &mut worker.read_buf);
             let read = self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| {
-                take_frame(node, links, peer, frame, *now.get_or_insert_with(Instant::now))
+                handle_owner_frame(node, links, peer, frame, *now.get_or_insert_with(Instant::now))
             });
             match read {
                 Poll::Pending => break,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Ready(Ok(())) => node.hub.tracking.flush(),
+                Poll::Ready(Ok(())) => node.hub.tracking.flush_bcast_invalidations(),
             }
             reads += 1;
-            if reads == READS_MAX {
+            if reads == READS_BEFORE_YIELD {
                 cx.waker().wake_by_ref();
                 break;
             }
@@ -125,7 +125,7 @@ impl Socket {
                 Poll::Pending => break,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(Ok(len)) => worker.links.sent(peer, len),
+                Poll::Ready(Ok(len)) => worker.links.consume_sent_bytes(peer, len),
             }
         }
         if !worker.links.queued(peer).is_empty() || worker.links.has_counted_memory() {
@@ -134,7 +134,7 @@ impl Socket {
         if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
             return Poll::Ready(Err(error));
         }
-        if worker.links.wait(peer, cx.waker()) {
+        if worker.links.register_link_waker(peer, cx.waker()) {
             Poll::Pending
         } else {
             Poll::Ready(Err(io::ErrorKind::HostUnreachable.into()))
@@ -146,7 +146,7 @@ impl Socket {
 ///
 /// # Errors
 /// The frame is invalid, and the link must end.
-pub(crate) fn take_frame(
+pub(crate) fn handle_owner_frame(
     node: &Arc<Node>,
     links: &mut Links,
     peer: PeerIndex,
@@ -154,19 +154,19 @@ pub(crate) fn take_frame(
     now: Instant,
 ) -> io::Result<()> {
     match frame.kind {
-        kind::REPLY => links.take_reply(peer, frame.payload, now).map_err(io::Error::other),
-        kind::WRITTEN => links.take_written(frame.payload).map_err(io::Error::other),
-        kind::REWRITTEN => links.take_rewritten(peer, frame.payload).map_err(io::Error::other),
-        kind::TURN => links.take_turn(frame.payload).map_err(io::Error::other),
+        kind::REPLY => links.on_reply_frame(peer, frame.payload, now).map_err(io::Error::other),
+        kind::WRITTEN => links.on_write_positions_frame(frame.payload).map_err(io::Error::other),
+        kind::REWRITTEN => links.on_rewritten_request_frame(peer, frame.payload).map_err(io::Error::other),
+        kind::TURN => links.on_queue_position_frame(frame.payload).map_err(io::Error::other),
         kind::INVALIDATE => {
             let tracking = &node.hub.tracking;
             match Invalidation::decode(frame.payload).map_err(io::Error::other)? {
-                Invalidation::Key(key) => tracking.invalidate_for_peer(None, key),
-                Invalidation::KeyBy(writer, key) => tracking.invalidate_for_peer(Some(writer), key),
-                Invalidation::ReadBy(reader, key) => _ = tracking.remember_if_own(reader, key),
-                Invalidation::All => tracking.invalidate_all_for_peer(),
+                Invalidation::Key(key) => tracking.invalidate_remote_change(None, key),
+                Invalidation::KeyBy(writer, key) => tracking.invalidate_remote_change(Some(writer), key),
+                Invalidation::ReadBy(reader, key) => _ = tracking.record_read_if_local_client(reader, key),
+                Invalidation::All => tracking.invalidate_all_on_remote_change(),
                 // The peer reports changes only from now on, so values that were read earlier may be outdated.
-                Invalidation::Begun => tracking.invalidate_after_gap(),
+                Invalidation::Begun => tracking.invalidate_after_missed_changes(),
             }
             Ok(())
         }
@@ -176,26 +176,26 @@ pub(crate) fn take_frame(
 }
 
 /// A buffer for an incomplete frame shrinks to this size once the frame is complete.
-const PENDING_KEPT_MAX: usize = 256 * 1024;
+const FRAME_BUFFER_RETAINED_MAX: usize = 256 * 1024;
 
 thread_local! {
     /// A spare buffer for incomplete frames. All links of a thread share it, because there may be thousands.
-    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static SPARE_FRAME_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// The bounds of the read size for the rest of an incomplete frame. The size grows with the bytes received, because the
 /// announced length cannot be trusted.
-const STEP_MIN: usize = 64 * 1024;
-const STEP_MAX: usize = 1024 * 1024;
+const READ_SIZE_MIN: usize = 64 * 1024;
+const READ_SIZE_MAX: usize = 1024 * 1024;
 
 /// The received part of an incomplete frame.
-pub(super) struct Inbox {
+pub(super) struct FrameReassembler {
     pending: Vec<u8>,
-    charge: Charge,
+    charge: InFlightCharge,
     node: Arc<Node>,
 }
 
-impl Inbox {
+impl FrameReassembler {
     pub(super) fn new(node: &Arc<Node>) -> Self {
         Self { pending: Vec::new(), charge: node.memory.charge(0), node: node.clone() }
     }
@@ -212,29 +212,29 @@ impl Inbox {
         if self.pending.is_empty() {
             let len = ready!(poll_once(cx, stream, scratch))?;
             let bytes = scratch.get(..len).unwrap_or_default();
-            let used = take_frames(bytes, each)?;
+            let used = for_each_complete_frame(bytes, each)?;
             if used < len {
-                self.pending = SPARE.take();
+                self.pending = SPARE_FRAME_BUFFER.take();
                 self.pending.extend_from_slice(&bytes[used..]);
             }
             return Poll::Ready(Ok(()));
         }
         let before = self.pending.len();
-        self.pending.resize(before + before.clamp(STEP_MIN, STEP_MAX), 0);
+        self.pending.resize(before + before.clamp(READ_SIZE_MIN, READ_SIZE_MAX), 0);
         self.charge.set_if_large(self.pending.capacity());
         let read = poll_once(cx, stream, self.pending.get_mut(before..).unwrap_or_default());
         let len = if let Poll::Ready(Ok(len)) = &read { *len } else { 0 };
         self.pending.truncate(before + len);
         ready!(read)?;
-        let used = take_frames(&self.pending, each)?;
+        let used = for_each_complete_frame(&self.pending, each)?;
         self.pending.drain(..used);
         if used > 0 {
-            self.pending.shrink_to(PENDING_KEPT_MAX);
+            self.pending.shrink_to(FRAME_BUFFER_RETAINED_MAX);
             evict_in_steps(&self.node, used);
             self.charge.set_if_large(self.pending.capacity());
         }
         if self.pending.is_empty() {
-            SPARE.set(std::mem::take(&mut self.pending));
+            SPARE_FRAME_BUFFER.set(std::mem::take(&mut self.pending));
         }
         Poll::Ready(Ok(()))
     }
@@ -251,7 +251,10 @@ fn poll_once(cx: &mut Context<'_>, stream: &mut BusStream, buf: &mut [u8]) -> Po
 ///
 /// # Errors
 /// The bytes are not a frame, or `each` rejects it.
-pub(crate) fn take_frames(bytes: &[u8], mut each: impl FnMut(Frame<'_>) -> io::Result<()>) -> io::Result<usize> {
+pub(crate) fn for_each_complete_frame(
+    bytes: &[u8],
+    mut each: impl FnMut(Frame<'_>) -> io::Result<()>,
+) -> io::Result<usize> {
     let mut used = 0;
     while let Some((frame, len)) =
         frame::decode(bytes.get(used..).unwrap_or_default(), FRAME_LEN_MAX).map_err(io::Error::other)?
@@ -266,18 +269,18 @@ pub(crate) fn take_frames(bytes: &[u8], mut each: impl FnMut(Frame<'_>) -> io::R
 /// as long as its worker.
 async fn run_timer(node: Arc<Node>) {
     let routing = &node.cluster.routing;
-    let earlier_tick = with_worker(|worker| worker.links.earlier_tick());
+    let earlier_tick = with_worker(|worker| worker.links.early_tick_notifier());
     let mut ticks = node.activity.ticks(super::links::TICK_IDLE);
     loop {
-        let seen = routing.changes();
+        let seen = routing.change_count();
         let next_tick = with_worker(|worker| {
             worker.links.tick(routing, Instant::now());
             worker.links.count_memory(&node.memory);
-            worker.links.count_merged(&node.store, &worker.runner.tools.stats);
-            start_tasks(&node, worker);
+            worker.links.flush_merged_read_stats(&node.store, &worker.runner.tools.stats);
+            spawn_link_tasks(&node, worker);
             worker.links.next_tick()
         });
-        let is_idle = node.activity.is_idle() && with_worker(|worker| worker.links.waiting() == 0);
+        let is_idle = node.activity.is_idle() && with_worker(|worker| worker.links.waiting_batch_count() == 0);
         tokio::select! {
             () = routing.wait_for_change(seen) => {}
             () = earlier_tick.notified() => {}
@@ -299,7 +302,7 @@ pub(crate) struct BusDial {
 }
 
 impl Dial for BusDial {
-    fn dial(&self, peer: Peer) -> Dialled {
+    fn dial(&self, peer: Peer) -> DialFuture {
         let credentials = self.credentials.clone();
         let node = self.node.upgrade();
         let others = node.map(|node| node.cluster.routing.bus_addrs_except(&peer.identity)).unwrap_or_default();

@@ -18,7 +18,7 @@ pub(crate) struct Worker {
     pub(crate) runner: Runner,
     /// Connections to other nodes.
     pub(crate) links: Links,
-    /// A buffer for the ends of the replies to another node's requests.
+    /// A reusable buffer for the status and end offset of each reply to another node's requests.
     pub(crate) ends: Vec<(Status, usize)>,
     /// A buffer for the indexes of remote requests that run on this node.
     pub(crate) local_indexes: Vec<usize>,

@@ -14,37 +14,41 @@ use rondache_request::{
 use rondache_store::{SHARDS, Store};
 
 /// How many records are prepared before the first of them is applied.
-const AHEAD_MAX: usize = 64;
+const PREFETCHED_RECORDS_MAX: usize = 64;
 
 /// A prepared record.
 pub(super) enum PreparedRecord<'f> {
     /// An effect whose command was parsed.
-    Effect(Planned<'f>),
+    Effect(ParsedEffect<'f>),
     /// Any other record.
     Other(Record<'f>),
 }
 
 /// A parsed effect.
-pub(super) struct Planned<'f> {
+pub(super) struct ParsedEffect<'f> {
     pub(super) effect: Effect<'f>,
     /// `None`: this command is unknown.
     pub(super) command: Option<&'static Command>,
-    /// The range of its words in [`Window::words`].
+    /// The range of its words in [`PrefetchWindow::words`].
     words: (usize, usize),
     /// The first key, if the command has one at a fixed position.
     pub(super) key: Option<HashedKey>,
 }
 
 /// The next records, and their words.
-pub(super) struct Window<'f> {
+pub(super) struct PrefetchWindow<'f> {
     pub(super) records: Vec<PreparedRecord<'f>>,
     pub(super) words: Vec<ArgRange>,
 }
 
-impl<'f> Window<'f> {
-    /// An empty window with room for `AHEAD_MAX` SETs, because growing would cost more than a small frame's effects.
+impl<'f> PrefetchWindow<'f> {
+    /// An empty window with room for `PREFETCHED_RECORDS_MAX` SETs, because growing would cost more than a small
+    /// frame's effects.
     pub(super) fn new() -> Self {
-        Self { records: Vec::with_capacity(AHEAD_MAX), words: Vec::with_capacity(5 * AHEAD_MAX) }
+        Self {
+            records: Vec::with_capacity(PREFETCHED_RECORDS_MAX),
+            words: Vec::with_capacity(5 * PREFETCHED_RECORDS_MAX),
+        }
     }
 
     /// Prepares the next records. Returns `false` if there are none.
@@ -54,7 +58,7 @@ impl<'f> Window<'f> {
     pub(super) fn fill(&mut self, coming: &mut Records<'f>, store: &Store) -> Result<bool, ReplicateError> {
         self.records.clear();
         self.words.clear();
-        for record in coming.take(AHEAD_MAX) {
+        for record in coming.take(PREFETCHED_RECORDS_MAX) {
             let ahead = self.prepare_record(record?, store);
             self.records.push(ahead);
         }
@@ -67,7 +71,7 @@ impl<'f> Window<'f> {
     fn prepare_record(&mut self, record: Record<'f>, store: &Store) -> PreparedRecord<'f> {
         let Record::Effect(effect) = record else { return PreparedRecord::Other(record) };
         let from = self.words.len();
-        if effect.words.ranges(&mut self.words).is_err() || self.words.len() == from {
+        if effect.words.append_word_ranges(&mut self.words).is_err() || self.words.len() == from {
             return PreparedRecord::Other(record);
         }
         let args = Args::new(effect.words.bytes(), &self.words[from..]);
@@ -79,21 +83,21 @@ impl<'f> Window<'f> {
             store.prefetch_slot(key.slot);
             HashedKey { index: first_key, hash: key.hash, slot: key.slot }
         });
-        PreparedRecord::Effect(Planned { effect, command, words: (from, self.words.len()), key })
+        PreparedRecord::Effect(ParsedEffect { effect, command, words: (from, self.words.len()), key })
     }
 
     /// Prefetches the keys' entries. Their hash buckets were prefetched earlier, and should be in the CPU cache by now.
     fn prefetch_entries(&self, store: &Store) {
         let pinned = crossbeam_epoch::pin();
         for ahead in &self.records {
-            if let PreparedRecord::Effect(Planned { key: Some(key), .. }) = ahead {
+            if let PreparedRecord::Effect(ParsedEffect { key: Some(key), .. }) = ahead {
                 store.prefetch_entry(key.hash, usize::from(key.slot) % SHARDS, &pinned);
             }
         }
     }
 }
 
-impl<'f> Planned<'f> {
+impl<'f> ParsedEffect<'f> {
     /// The effect's arguments. `words` are those of its window.
     pub(super) fn args<'w>(&self, words: &'w [ArgRange]) -> Args<'w>
     where
@@ -102,7 +106,7 @@ impl<'f> Planned<'f> {
         Args::new(self.effect.words.bytes(), &words[self.words.0..self.words.1])
     }
 
-    pub(super) fn hashed(&self) -> HashedKeys<'static> {
+    pub(super) fn hashed_keys(&self) -> HashedKeys<'static> {
         HashedKeys { first: self.key, all: &[] }
     }
 }

@@ -14,12 +14,12 @@ use std::{
 use parking_lot::Mutex;
 use rondache_cluster::{storage::Event, table::Row};
 use rondache_commands::{
-    executor::execute::{Executor, Tools},
-    handlers::ctx::Waiting,
+    executor::execute::{Executor, ThreadResources},
+    handlers::ctx::BlockingContext,
 };
 use rondache_node::{
     Node,
-    memory::budget::Charge,
+    memory::budget::InFlightCharge,
     peers::{problems, routing::Route},
     session::{Session, caller::Caller},
 };
@@ -27,7 +27,7 @@ use rondache_protocol::{
     bus::{
         codec,
         identity::Identity,
-        replicate::{Ack, Fill, KeyRecord, Record, Records, Refusal, ReplicateError, put_ack, split_frame},
+        replicate::{Ack, KeyRecord, Record, Records, Refusal, ReplicateError, SlotCopyStart, put_ack, split_frame},
     },
     command::{self, Flags},
     slot::Database,
@@ -42,24 +42,25 @@ use rondache_store::{
     keyspace::{CommandContext, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
     rdb,
-    replicate::{EMPTY_EFFECT, control::SlotControl, filling::limits_for},
+    replicate::{EMPTY_EFFECT, control::SlotControl, filling::limits_preserving_encoding},
 };
 use rondache_system::clock;
 
 use super::{
     Replication,
-    ahead::{Planned, PreparedRecord, Window},
-    inbound::{Inbound, Refused},
+    ahead::{ParsedEffect, PrefetchWindow, PreparedRecord},
+    inbound::{Inbound, SentRefusal},
 };
 
 /// The longest record that may be sent in parts.
 const RECORD_LEN_MAX: usize = 1 << 30;
 
 /// The command context for applying effects. Its time is 0, at which no key has expired.
-const AS_REPLICA: CommandContext = CommandContext { touch: true, role: ExpiryRole::Replica, ..CommandContext::at(0) };
+const REPLICA_COMMAND_CONTEXT: CommandContext =
+    CommandContext { touch: true, role: ExpiryRole::Replica, ..CommandContext::background_at(0) };
 
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
-const OUT_KEPT_MAX: usize = 64 * 1024;
+const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
 
 /// Applies one stream, over one connection. Its state is kept for the next connection.
 pub struct Applier {
@@ -67,10 +68,10 @@ pub struct Applier {
     from: Identity,
     inbound: Arc<Mutex<Inbound>>,
     session: Session,
-    tools: Tools,
+    tools: ThreadResources,
     scratch: Scratch,
     /// Counts the buffered parts of a long record as in-flight memory.
-    charge: Charge,
+    charge: InFlightCharge,
 }
 
 #[derive(Default)]
@@ -101,17 +102,17 @@ struct KeyCountEstimator {
 impl KeyCountEstimator {
     /// Counts a new key. For every 128th key, returns how many more are to be expected, by the density of the hashes so
     /// far.
-    fn add(&mut self, table: (usize, usize), hash: u64) -> Option<usize> {
-        const EVERY: u64 = 128;
+    fn add_and_estimate_remaining(&mut self, table: (usize, usize), hash: u64) -> Option<usize> {
+        const KEYS_PER_ESTIMATE: u64 = 128;
         let position = hash >> 32;
         if self.table != table || position < self.first {
             *self = Self { table, first: position, count: 0 };
         }
         self.count += 1;
-        self.count.is_multiple_of(EVERY).then(|| {
+        self.count.is_multiple_of(KEYS_PER_ESTIMATE).then(|| {
             // Underestimate by one standard deviation, and cap the estimate, because an oversized table would stay.
             let expected = (self.count - self.count.isqrt()) * ((1 << 32) - position) / (position - self.first).max(1);
-            expected.min(self.count * EVERY) as usize
+            expected.min(self.count * KEYS_PER_ESTIMATE) as usize
         })
     }
 }
@@ -123,7 +124,7 @@ impl Drop for Applier {
 }
 
 /// Applies the records of one frame.
-struct Frame<'f, 'e, 's> {
+struct FrameApplier<'f, 'e, 's> {
     replication: &'f Replication,
     executor: &'f mut Executor<'e, 's>,
     session: &'f mut Session,
@@ -143,7 +144,7 @@ impl Applier {
             let mut streams = replication.inbound.lock();
             let inbound = streams.entry((from, stream)).or_default();
             if inbound.lock().session != session {
-                let renewed = inbound.lock().renew(session);
+                let renewed = inbound.lock().take_for_new_session(session);
                 *inbound = Arc::new(Mutex::new(renewed));
             }
             inbound.lock().connected();
@@ -151,7 +152,7 @@ impl Applier {
         };
         let clients = &replication.node.clients;
         let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let client = clients.admit(nowhere, nowhere, -1, 0);
+        let client = clients.register(nowhere, nowhere, -1, 0);
         // This client is internal: CLIENT LIST and CLIENT KILL must not find it.
         clients.remove(client.id);
         Self {
@@ -160,7 +161,7 @@ impl Applier {
             inbound,
             session: Session::new(client, Caller::Replication),
             // The owner has replaced random choices by their results, so the seed does not matter.
-            tools: Tools::new(0),
+            tools: ThreadResources::new(0),
             scratch: Scratch::default(),
             charge: replication.node.memory.charge(0),
         }
@@ -168,14 +169,14 @@ impl Applier {
 
     /// The position of the last applied frame.
     #[must_use]
-    pub(crate) fn applied(&self) -> u64 {
+    pub(crate) fn applied_position(&self) -> u64 {
         self.inbound.lock().applied
     }
 
     /// Appends the earlier refusals, because the connection that carried them may have broken. They are sent first on a
     /// connection, before the position. The owner ignores refusals of replicas that it has rebuilt since.
-    pub(crate) fn put_refusals(&self, acks: &mut Vec<u8>) {
-        for (slot, Refused { position, at, reason }) in &self.inbound.lock().refusals {
+    pub(crate) fn append_earlier_refusals(&self, acks: &mut Vec<u8>) {
+        for (slot, SentRefusal { position, at, reason }) in &self.inbound.lock().refusals {
             put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });
         }
     }
@@ -209,18 +210,18 @@ impl Applier {
     ) -> Result<(), ReplicateError> {
         let node: &Node = &self.replication.node;
         let is_routine = |record| matches!(record, Ok(Record::Heartbeat { .. } | Record::Digest { .. }));
-        if node.activity.is_quiet() && !Records::new(records).all(is_routine) {
+        if node.activity.is_quiet_this_round() && !Records::new(records).all(is_routine) {
             node.stay_awake();
         }
         node.memory.note_written(records.len() as u64);
         let settings = node.settings.load();
-        let retention = settings.cluster.retention(clock::boot_ms());
+        let retention = settings.cluster.write_id_retention(clock::boot_ms());
         let options =
             Options { access_policy: settings.access_policy(), retention, random: position, ..Options::default() };
-        let mut ks = Keyspace::with_options(&node.store, &NoObserver, AS_REPLICA, options);
+        let mut ks = Keyspace::with_options(&node.store, &NoObserver, REPLICA_COMMAND_CONTEXT, options);
         let mut executor = Executor::new(node, &settings, &mut ks, &mut self.tools);
         self.scratch.refused.clear();
-        let mut frame = Frame {
+        let mut frame = FrameApplier {
             replication: &self.replication,
             executor: &mut executor,
             session: &mut self.session,
@@ -236,25 +237,25 @@ impl Applier {
         frame.inbound.parts = parts;
         self.replication.stats.applied.fetch_add(std::mem::take(&mut self.scratch.applied), Relaxed);
         applied?;
-        if self.scratch.out.capacity() > OUT_KEPT_MAX {
+        if self.scratch.out.capacity() > REPLY_BUFFER_RETAINED_MAX {
             self.scratch.out = Vec::new();
         }
         ks.release();
         while node.store.trim_small_queue() {}
         if std::mem::take(&mut self.scratch.has_copies) {
-            node.memory.grant_bonus();
-            node.memory.note_uncompressed_copies(&node.store);
+            node.memory.grant_rebalance_bonus();
+            node.memory.raise_limit_for_uncompressed_keys(&node.store);
         }
         node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
         Ok(())
     }
 }
 
-impl Frame<'_, '_, '_> {
+impl FrameApplier<'_, '_, '_> {
     /// Applies records. `parts` contains the beginning of a record that is sent in parts. `None`: the records are
     /// themselves such a record, in which parts are not allowed.
     fn apply_all(&mut self, mut coming: Records<'_>, mut parts: Option<&mut Vec<u8>>) -> Result<(), ReplicateError> {
-        let mut window = Window::new();
+        let mut window = PrefetchWindow::new();
         while window.fill(&mut coming, &self.replication.node.store)? {
             for ahead in window.records.drain(..) {
                 match (ahead, &mut parts) {
@@ -262,7 +263,7 @@ impl Frame<'_, '_, '_> {
                     (PreparedRecord::Other(Record::Part { is_last, bytes }), Some(parts)) => {
                         self.apply_part(is_last, bytes, parts)?;
                     }
-                    (PreparedRecord::Other(record), _) => self.apply_other(record),
+                    (PreparedRecord::Other(record), _) => self.apply_non_effect_record(record),
                 }
             }
         }
@@ -281,33 +282,37 @@ impl Frame<'_, '_, '_> {
         Ok(())
     }
 
-    fn apply_other(&mut self, record: Record<'_>) {
+    fn apply_non_effect_record(&mut self, record: Record<'_>) {
         match record {
             // The effect's words are malformed.
-            Record::Effect(effect) => self.refuse(effect.head.slot, effect.head.at.epoch, Refusal::Diverged),
+            Record::Effect(effect) => self.refuse_record(effect.head.slot, effect.head.at.epoch, Refusal::Diverged),
             Record::Entry(entry) => {
-                let result = self.put_entry(&entry);
+                let result = self.store_copied_key(&entry);
                 self.refuse_on_error(entry.slot, entry.epoch, result);
             }
             Record::Wrote { slot, epoch, write } => {
                 let retention = self.executor.ks.options().retention;
-                self.control(slot, |control| control.note_write(epoch, retention, &write));
+                self.with_slot_control(slot, |control| control.remember_write(epoch, retention, &write));
             }
-            Record::Changes { slot, epoch, changes } => self.control(slot, |control| control.inherit(epoch, &changes)),
-            Record::FillBegin(fill) => self.begin_fill(&fill),
-            Record::FillEnd { slot, at } => self.try_control(slot, at.epoch, |control| control.on_fill_end(at)),
+            Record::Changes { slot, epoch, changes } => {
+                self.with_slot_control(slot, |control| control.inherit_changes(epoch, &changes))
+            }
+            Record::FillBegin(fill) => self.begin_slot_copy(&fill),
+            Record::FillEnd { slot, at } => {
+                self.update_slot_or_refuse(slot, at.epoch, |control| control.on_fill_end(at))
+            }
             Record::Lead { slot, epoch, before } => {
-                self.try_control(slot, epoch, |control| control.lead(epoch, before));
+                self.update_slot_or_refuse(slot, epoch, |control| control.on_new_owner_epoch(epoch, before));
             }
             Record::Digest { slot, at, digest } => {
-                self.try_control(slot, at.epoch, |control| control.matches(at, digest));
+                self.update_slot_or_refuse(slot, at.epoch, |control| control.verify_digest(at, digest));
             }
             Record::Drop { slot, epoch } => {
                 // A sender that does not own the slot may only drop a replica that the slot table does not list.
                 let is_sender_owner = self.is_sender_owner(slot);
                 let routing = &self.replication.node.cluster.routing;
-                self.control(slot, |control| {
-                    if control.abandon_replica(epoch, is_sender_owner) {
+                self.with_slot_control(slot, |control| {
+                    if control.stop_replicating_epoch(epoch, is_sender_owner) {
                         routing.forget_replica(slot);
                     }
                 });
@@ -317,10 +322,10 @@ impl Frame<'_, '_, '_> {
         }
     }
 
-    fn begin_fill(&mut self, fill: &Fill<'_>) {
+    fn begin_slot_copy(&mut self, fill: &SlotCopyStart<'_>) {
         let (slot, routing) = (fill.slot, &self.replication.node.cluster.routing);
         let is_sender_owner = self.is_sender_owner(slot);
-        let begun = self.control(slot, |control| {
+        let begun = self.with_slot_control(slot, |control| {
             control.on_fill_begin(fill, is_sender_owner).map(|()| routing.forget_replica(slot))
         });
         if begun.is_ok() {
@@ -334,9 +339,9 @@ impl Frame<'_, '_, '_> {
         self.refuse_on_error(slot, fill.at.epoch, begun);
     }
 
-    fn control<R>(&mut self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
+    fn with_slot_control<R>(&mut self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
         self.executor.ks.release();
-        self.replication.node.store.control(slot, change)
+        self.replication.node.store.with_slot_control(slot, change)
     }
 
     /// Whether the stream's sender owns the slot, as far as this node knows.
@@ -345,21 +350,26 @@ impl Frame<'_, '_, '_> {
         routing.index_of(&self.from).is_some_and(|from| routing.route(slot) == Route::Peer(from))
     }
 
-    fn try_control(&mut self, slot: u16, epoch: u64, change: impl FnOnce(&mut SlotControl<'_>) -> Result<(), Refusal>) {
-        let result = self.control(slot, change);
+    fn update_slot_or_refuse(
+        &mut self,
+        slot: u16,
+        epoch: u64,
+        change: impl FnOnce(&mut SlotControl<'_>) -> Result<(), Refusal>,
+    ) {
+        let result = self.with_slot_control(slot, change);
         self.refuse_on_error(slot, epoch, result);
     }
 
     fn refuse_on_error(&mut self, slot: u16, epoch: u64, result: Result<(), Refusal>) {
         if let Err(reason) = result {
-            self.refuse(slot, epoch, reason);
+            self.refuse_record(slot, epoch, reason);
         }
     }
 
     /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. A record from a node that
     /// is not the replica's source leaves the replica intact.
     #[cold]
-    fn refuse(&mut self, slot: u16, epoch: u64, reason: Refusal) {
+    fn refuse_record(&mut self, slot: u16, epoch: u64, reason: Refusal) {
         if self.scratch.refused.contains(&slot) {
             return;
         }
@@ -367,11 +377,11 @@ impl Frame<'_, '_, '_> {
         let is_sender_owner = self.is_sender_owner(slot);
         let routing = &self.replication.node.cluster.routing;
         let lacks_memory = self.replication.node.memory.is_near_oom_kill();
-        let at = self.control(slot, |control| {
-            if !is_sender_owner && !control.follows(epoch) {
+        let at = self.with_slot_control(slot, |control| {
+            if !is_sender_owner && !control.follows_epoch(epoch) {
                 return control.position();
             }
-            let (at, was_replica) = control.abandon(reason == Refusal::Diverged || lacks_memory);
+            let (at, was_replica) = control.stop_replicating(reason == Refusal::Diverged || lacks_memory);
             if was_replica {
                 routing.forget_replica(slot);
             }
@@ -382,47 +392,48 @@ impl Frame<'_, '_, '_> {
             self.replication.stats.diverged.fetch_add(1, Relaxed);
             tracing::debug!(slot, ?at, "a replica differs from its owner");
             self.replication.node.cluster.problems.raise(
-                problems::SHOW_EVENT_FOR,
+                problems::ONE_TIME_PROBLEM_TTL,
                 "replicas on this node differed from their owners, and are made again".to_owned(),
                 "that is a bug or faulty memory: 'loglevel verbose' names the slots and commands",
             );
         }
         let position = self.position;
-        self.inbound.refusals.insert(slot, Refused { position, at, reason });
+        self.inbound.refusals.insert(slot, SentRefusal { position, at, reason });
         put_ack(self.acks, &Ack::Refused { slot, position, at, reason });
     }
 
-    fn apply_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) {
+    fn apply_effect(&mut self, planned: &ParsedEffect<'_>, args: &Args<'_>) {
         let result = self.run_effect(planned, args);
         let head = &planned.effect.head;
         self.refuse_on_error(head.slot, head.at.epoch, result);
     }
 
     #[inline]
-    fn run_effect(&mut self, planned: &Planned<'_>, args: &Args<'_>) -> Result<(), Refusal> {
+    fn run_effect(&mut self, planned: &ParsedEffect<'_>, args: &Args<'_>) -> Result<(), Refusal> {
         let head = &planned.effect.head;
         let command = planned.command;
         #[cfg(feature = "testing")]
         let command = command.or_else(|| {
             use rondache_commands::handlers::{next_version, registry};
-            next_version::command_of(args.get(0), &self.replication.node.settings.load()).and_then(registry::by_index)
+            next_version::command_index_of_effect(args.get(0), &self.replication.node.settings.load())
+                .and_then(registry::by_index)
         });
         let command = command.ok_or(Refusal::Diverged)?;
         let spec = command.spec;
         if spec.is_flush() {
             let db = spec.uses_selected_database().then_some(usize::from(head.db));
             let retention = self.executor.ks.options().retention;
-            return self.control(head.slot, |control| {
-                control.flushed(head.at, db)?;
-                head.write.iter().for_each(|write| control.note_write(head.at.epoch, retention, write));
+            return self.with_slot_control(head.slot, |control| {
+                control.on_flush(head.at, db)?;
+                head.write.iter().for_each(|write| control.remember_write(head.at.epoch, retention, write));
                 Ok(())
             });
         }
-        let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts(args.len());
+        let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts_arg_count(args.len());
         let db = self.replication.node.store.database(usize::from(head.db));
         let is_empty = !is_write && args.get(0) == EMPTY_EFFECT;
         let is_valid =
-            is_write && usize::from(head.db) < DATABASES && keys_are_of(head.slot, db, spec, args, planned.key);
+            is_write && usize::from(head.db) < DATABASES && all_keys_in_slot(head.slot, db, spec, args, planned.key);
         if !is_valid && !is_empty {
             return Err(Refusal::Diverged);
         }
@@ -431,7 +442,7 @@ impl Frame<'_, '_, '_> {
         }
         let shard = usize::from(head.slot) % SHARDS;
         let ks = &mut *self.executor.ks;
-        ks.hold_one(shard);
+        ks.hold_shard(shard);
         let retention = ks.options().retention;
         ks.shard_mut(shard).accept_effect(head.slot, head.at, retention, head.write.as_ref())?;
         if is_empty {
@@ -439,12 +450,17 @@ impl Frame<'_, '_, '_> {
         }
         let is_eviction = args.get(0) == EVICTION_EFFECT;
         // A non-zero client id marks the effect as a client's write in the change list. Evictions get 0.
-        ks.begin(CommandContext { now_ms: head.now_ms, client_id: u64::from(!is_eviction), ..AS_REPLICA });
+        ks.begin_command(CommandContext {
+            now_ms: head.now_ms,
+            client_id: u64::from(!is_eviction),
+            ..REPLICA_COMMAND_CONTEXT
+        });
         self.scratch.deleted += usize::from(is_eviction);
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
         out.clear();
-        let (result, _) = self.executor.call(self.session, command, args, planned.hashed(), Waiting::Never, out);
+        let (result, _) =
+            self.executor.call_handler(self.session, command, args, planned.hashed_keys(), BlockingContext::Never, out);
         self.scratch.applied += 1;
         result.map_err(|error| {
             tracing::debug!(slot = head.slot, command = spec.name, %error, "an owner's effect failed here");
@@ -453,7 +469,7 @@ impl Frame<'_, '_, '_> {
     }
 
     /// Stores a key of a slot copy, even if its deadline has passed: the owner decides when a key expires.
-    fn put_entry(&mut self, entry: &KeyRecord<'_>) -> Result<(), Refusal> {
+    fn store_copied_key(&mut self, entry: &KeyRecord<'_>) -> Result<(), Refusal> {
         let key = self.replication.node.store.key(usize::from(entry.db), entry.key);
         if usize::from(entry.db) >= DATABASES || key.slot != entry.slot {
             return Err(Refusal::Diverged);
@@ -461,24 +477,24 @@ impl Frame<'_, '_, '_> {
         if self.replication.node.memory.is_near_oom_kill() {
             return Err(Refusal::NoReplica);
         }
-        let limits = &limits_for(entry, &self.executor.settings.encoding);
-        let value = rdb::restore(entry.payload, limits, rdb::Checks::ALL).map_err(|error| {
+        let limits = &limits_preserving_encoding(entry, &self.executor.settings.encoding);
+        let value = rdb::restore(entry.payload, limits, rdb::RestoreChecks::ALL).map_err(|error| {
             tracing::debug!(slot = entry.slot, %error, "a value of a copy can't be read");
             Refusal::Diverged
         })?;
         let ks = &mut *self.executor.ks;
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
-        ks.begin(CommandContext { db: usize::from(entry.db), ..AS_REPLICA });
+        ks.begin_command(CommandContext { db: usize::from(entry.db), ..REPLICA_COMMAND_CONTEXT });
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
         let (shard, db) = (key.shard(), usize::from(entry.db));
         let len = |ks: &mut Keyspace<'_>| ks.shard_mut(shard).db(db).map_or(0, |db| db.table.len());
         let before = len(ks);
         ks.put_restored(&key, value, ttl);
-        ks.set_history(&key, entry.access);
+        ks.set_access_and_marks(&key, entry.access);
         self.scratch.has_copies = true;
         if len(ks) > before
-            && let Some(expected) = self.scratch.arriving.add((shard, db), key.hash)
+            && let Some(expected) = self.scratch.arriving.add_and_estimate_remaining((shard, db), key.hash)
         {
             ks.shard_mut(shard).reserve(db, before + expected);
         }
@@ -488,7 +504,7 @@ impl Frame<'_, '_, '_> {
 
 /// Whether all keys of an effect belong to its slot. This must hold because only the slot's shard is locked.
 #[inline]
-fn keys_are_of(
+fn all_keys_in_slot(
     slot: u16,
     db: Database,
     spec: &'static command::CommandSpec,
@@ -510,7 +526,10 @@ mod tests {
         let (mut rng, mut arriving) = (fastrand::Rng::with_seed(1), KeyCountEstimator::default());
         let mut hashes = Vec::from_iter((0..20_000).map(|_| rng.u64(..)));
         hashes.sort_unstable();
-        let totals = hashes.iter().enumerate().filter_map(|(len, hash)| Some(len + arriving.add((1, 0), *hash)?));
+        let totals = hashes
+            .iter()
+            .enumerate()
+            .filter_map(|(len, hash)| Some(len + arriving.add_and_estimate_remaining((1, 0), *hash)?));
         let totals = Vec::from_iter(totals.skip(1));
         assert!(totals.len() > 100 && totals.iter().all(|total| (16_000..23_000).contains(total)), "{totals:?}");
     }

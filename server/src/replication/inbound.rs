@@ -11,7 +11,7 @@ use rondache_protocol::bus::replicate::{Refusal, SlotPosition};
 /// A replica that the slot table does not list is dropped after this many checks (about one per second) without a
 /// working stream. The stream was disconnected, was replaced, or overflowed. Normally the replica is listed, or its
 /// owner reconnects, much sooner.
-pub(super) const ABANDONED_CHECKS: u8 = 10;
+pub(super) const CHECKS_UNTIL_ABANDONED: u8 = 10;
 
 /// The state of an incoming stream.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(super) struct Inbound {
     pub(super) parts: Vec<u8>,
     /// For each slot, the last refusal since its replica was started. It is kept because the connection that carried it
     /// may have broken. At most one per slot.
-    pub(super) refusals: BTreeMap<u16, Refused>,
+    pub(super) refusals: BTreeMap<u16, SentRefusal>,
     /// Replicas that were started. At most one per slot.
     begun: BTreeMap<u16, StartedReplica>,
     connections: usize,
@@ -34,7 +34,7 @@ pub(super) struct Inbound {
 
 /// A refusal that was sent for a slot: the refused frame's position, the replica's position, and the reason.
 #[derive(Debug)]
-pub(super) struct Refused {
+pub(super) struct SentRefusal {
     pub(super) position: u64,
     pub(super) at: SlotPosition,
     pub(super) reason: Refusal,
@@ -51,7 +51,7 @@ struct StartedReplica {
 
 impl Inbound {
     /// Returns the state of a new instance of the stream. Only the started replicas are kept.
-    pub(super) fn renew(&mut self, session: u64) -> Self {
+    pub(super) fn take_for_new_session(&mut self, session: u64) -> Self {
         Self { session, begun: std::mem::take(&mut self.begun), ..Self::default() }
     }
 
@@ -73,7 +73,7 @@ impl Inbound {
 
     /// Records that the peer was declared dead. If it is in fact alive, it may still start replicas over an open
     /// connection.
-    pub(super) fn close(&mut self) {
+    pub(super) fn on_peer_declared_dead(&mut self) {
         self.begun.values_mut().for_each(|begun| begun.session = None);
         self.is_closed = true;
         self.end_if_closed();
@@ -81,7 +81,7 @@ impl Inbound {
 
     fn end_if_closed(&mut self) {
         if self.is_closed && self.connections == 0 {
-            *self = self.renew(0);
+            *self = self.take_for_new_session(0);
         }
     }
 
@@ -93,13 +93,13 @@ impl Inbound {
 
     /// Checks the started replicas. Call it about once a second. Returns the slots and epochs of those that are
     /// abandoned, each only once.
-    pub(super) fn look(&mut self) -> Vec<(u16, u64)> {
+    pub(super) fn take_abandoned_replicas(&mut self) -> Vec<(u16, u64)> {
         let current = (self.connections > 0).then_some(self.session);
         let mut abandoned = Vec::new();
         self.begun.retain(|slot, begun| {
             let is_fed = begun.session.is_some() && begun.session == current;
             begun.looks = if is_fed { 0 } else { begun.looks + 1 };
-            let is_abandoned = begun.looks >= ABANDONED_CHECKS;
+            let is_abandoned = begun.looks >= CHECKS_UNTIL_ABANDONED;
             if is_abandoned {
                 abandoned.push((*slot, begun.epoch));
             }
@@ -109,7 +109,7 @@ impl Inbound {
     }
 
     /// Whether this state is not needed any more.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn can_be_dropped(&self) -> bool {
         self.session == 0 && self.begun.is_empty()
     }
 }
@@ -121,7 +121,7 @@ mod tests {
     const SESSION: u64 = 7;
 
     /// A connected stream on which a replica of slot 3 was started in epoch 2.
-    fn begun() -> Inbound {
+    fn stream_with_started_replica() -> Inbound {
         let mut inbound = Inbound { session: SESSION, ..Inbound::default() };
         inbound.connected();
         inbound.note_replica_started(3, 2);
@@ -129,68 +129,68 @@ mod tests {
     }
 
     /// The abandoned replicas that the last of `count` checks finds.
-    fn looks(inbound: &mut Inbound, count: u8) -> Vec<(u16, u64)> {
-        (0..count).map(|_| inbound.look()).last().unwrap_or_default()
+    fn abandoned_after_checks(inbound: &mut Inbound, count: u8) -> Vec<(u16, u64)> {
+        (0..count).map(|_| inbound.take_abandoned_replicas()).last().unwrap_or_default()
     }
 
     #[test]
     fn a_replica_is_not_abandoned_while_its_stream_is_connected() {
-        assert_eq!(looks(&mut begun(), 200), []);
+        assert_eq!(abandoned_after_checks(&mut stream_with_started_replica(), 200), []);
     }
 
     #[test]
     fn a_replica_is_abandoned_once_after_its_stream_was_gone_for_long() {
-        let mut inbound = begun();
+        let mut inbound = stream_with_started_replica();
         inbound.disconnected();
-        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS - 1), []);
-        assert_eq!(looks(&mut inbound, 1), [(3, 2)]);
-        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), []);
+        assert_eq!(abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED - 1), []);
+        assert_eq!(abandoned_after_checks(&mut inbound, 1), [(3, 2)]);
+        assert_eq!(abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED), []);
     }
 
     #[test]
     fn a_stream_that_comes_back_goes_on_with_its_replicas() {
-        let mut inbound = begun();
+        let mut inbound = stream_with_started_replica();
         inbound.disconnected();
-        looks(&mut inbound, ABANDONED_CHECKS - 1);
+        abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED - 1);
         inbound.connected();
-        assert_eq!(looks(&mut inbound, 2 * ABANDONED_CHECKS), []);
+        assert_eq!(abandoned_after_checks(&mut inbound, 2 * CHECKS_UNTIL_ABANDONED), []);
     }
 
     #[test]
-    fn a_stream_in_another_life_forsakes_what_it_does_not_begin_anew() {
-        let mut inbound = begun();
+    fn new_session_abandons_replicas_that_it_does_not_restart() {
+        let mut inbound = stream_with_started_replica();
         inbound.note_replica_started(4, 2);
-        let mut renewed = inbound.renew(SESSION + 1);
+        let mut renewed = inbound.take_for_new_session(SESSION + 1);
         renewed.connected();
         renewed.note_replica_started(4, 5);
-        assert_eq!(looks(&mut renewed, ABANDONED_CHECKS), [(3, 2)]);
+        assert_eq!(abandoned_after_checks(&mut renewed, CHECKS_UNTIL_ABANDONED), [(3, 2)]);
     }
 
     #[test]
-    fn a_stream_that_threw_something_away_forsakes_what_it_began_before() {
-        let mut inbound = begun();
+    fn replicas_started_before_skipped_frames_are_abandoned() {
+        let mut inbound = stream_with_started_replica();
         inbound.note_skipped_frames();
         inbound.note_replica_started(4, 2);
-        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(3, 2)]);
-        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), []);
+        assert_eq!(abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED), [(3, 2)]);
+        assert_eq!(abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED), []);
     }
 
     #[test]
     fn replica_of_a_peer_that_counted_as_dead_is_abandoned_after_its_connection_ends() {
-        let mut inbound = begun();
-        inbound.close();
+        let mut inbound = stream_with_started_replica();
+        inbound.on_peer_declared_dead();
         inbound.note_replica_started(4, 2);
-        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(3, 2)]);
+        assert_eq!(abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED), [(3, 2)]);
         inbound.disconnected();
-        assert_eq!(looks(&mut inbound, ABANDONED_CHECKS), [(4, 2)]);
-        assert!(inbound.is_over());
+        assert_eq!(abandoned_after_checks(&mut inbound, CHECKS_UNTIL_ABANDONED), [(4, 2)]);
+        assert!(inbound.can_be_dropped());
     }
 
     #[test]
-    fn of_a_peer_that_is_gone_nothing_is_remembered_once_its_replicas_are_looked_after() {
-        let mut gone = begun().renew(0);
-        assert!(!gone.is_over());
-        looks(&mut gone, ABANDONED_CHECKS);
-        assert!(gone.is_over());
+    fn state_of_a_gone_peer_is_dropped_once_its_replicas_are_abandoned() {
+        let mut gone = stream_with_started_replica().take_for_new_session(0);
+        assert!(!gone.can_be_dropped());
+        abandoned_after_checks(&mut gone, CHECKS_UNTIL_ABANDONED);
+        assert!(gone.can_be_dropped());
     }
 }

@@ -20,14 +20,15 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Replication, apply::Applier, shedding::ShedRequests};
+use super::{Replication, apply::Applier, shedding::EvictionRequester};
 
 /// The kind of frames with records.
-pub(crate) const KIND_RECORDS: u8 = frame::KINDS_FROM;
+pub(crate) const KIND_RECORDS: u8 = frame::FIRST_POST_HANDSHAKE_KIND;
 /// The kind of frames with acknowledgements and refusals.
-pub(crate) const KIND_ACKS: u8 = frame::KINDS_FROM + 1;
+pub(crate) const KIND_ACKS: u8 = frame::FIRST_POST_HANDSHAKE_KIND + 1;
 
-/// A flag of frames with records: the acknowledgement may wait for [`ACK_DELAY`]. A replica may ignore it, as 0.1 does.
+/// A flag on record frames: the replica may delay its acknowledgement by up to [`ACK_DELAY`]. It may also ignore the
+/// flag, as release 0.1 does.
 const MAY_DELAY_ACK: u8 = 1;
 const ACK_DELAY: Duration = Duration::from_millis(50);
 
@@ -42,19 +43,21 @@ const READ_LEN_MAX: usize = 256 * 1024;
 /// there is always something to acknowledge. The stream continues on the next connection.
 const ACK_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A side that accepts or sends nothing for this long counts as gone. The stream continues on the next connection.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
-const TURN_MIN: Duration = Duration::from_millis(1);
+const TIME_SLICE_MIN: Duration = Duration::from_millis(1);
 
 /// How long effects are batched if no client waits for them. A frame costs as much as about twenty effects, and each
 /// stream gets fewer effects as the cluster grows. A small cluster does not batch, because batched effects are lost if
 /// their owner dies.
-fn gathering_time(owners: u32) -> Duration {
-    const OWNERS_PER_STEP: u32 = 5;
-    const STEP_MS: u32 = 2;
-    const GATHERING_MS_MAX: u32 = 10;
-    Duration::from_millis((owners.saturating_sub(1) / OWNERS_PER_STEP * STEP_MS).min(GATHERING_MS_MAX).into())
+fn effect_batching_delay(owners: u32) -> Duration {
+    const OWNERS_PER_DELAY_STEP: u32 = 5;
+    const BATCHING_DELAY_STEP_MS: u32 = 2;
+    const BATCHING_DELAY_MS_MAX: u32 = 10;
+    Duration::from_millis(
+        (owners.saturating_sub(1) / OWNERS_PER_DELAY_STEP * BATCHING_DELAY_STEP_MS).min(BATCHING_DELAY_MS_MAX).into(),
+    )
 }
 
 /// Why a connection ended.
@@ -91,7 +94,7 @@ pub(crate) async fn send(
     let mut acks = FrameReader::new();
     let mut has_resumed = false;
     while !has_resumed {
-        timeout(SILENCE_MAX, acks.read(&mut reader)).await.map_err(|_| LinkError::Silent)??;
+        timeout(IO_TIMEOUT, acks.read(&mut reader)).await.map_err(|_| LinkError::Silent)??;
         acks.for_each(KIND_ACKS, |payload| {
             has_resumed |= replication.on_first_acks(outgoing, payload)?;
             Ok(())
@@ -104,11 +107,12 @@ pub(crate) async fn send(
         let mut sent_at = Instant::now();
         loop {
             poll_fn(|cx| outgoing.poll_work(cx)).await;
-            let gathering = gathering_time(replication.node.store.owners());
+            let gathering = effect_batching_delay(replication.node.store.owner_count());
             let mut is_busy = false;
             if !gathering.is_zero() {
                 let pause = sent_at.elapsed();
-                // A delay saves nothing unless further frames follow.
+                // Let the replica delay its acknowledgement only if frames follow each other quickly. Otherwise the
+                // delay saves nothing.
                 is_busy = pause < ACK_DELAY / 2;
                 if pause < gathering {
                     let _ = timeout_at(sent_at + gathering, poll_fn(|cx| outgoing.poll_urgent(cx))).await;
@@ -119,12 +123,16 @@ pub(crate) async fn send(
             if outgoing.is_closed() {
                 return Ok(());
             }
-            let flags = if outgoing.take_frames_with(&mut frames, WRITE_LEN_MAX, is_busy) { MAY_DELAY_ACK } else { 0 };
+            let flags = if outgoing.take_frames_with_ack_delay(&mut frames, WRITE_LEN_MAX, is_busy) {
+                MAY_DELAY_ACK
+            } else {
+                0
+            };
             for taken in frames.drain(..) {
                 frame::encode(&mut out, KIND_RECORDS, flags, &taken.bytes, PAYLOAD_LEN_MAX)?;
             }
             charge.set(out.capacity());
-            timeout(SILENCE_MAX, send_all(&mut writer, &out)).await.map_err(|_| LinkError::Silent)??;
+            timeout(IO_TIMEOUT, send_all(&mut writer, &out)).await.map_err(|_| LinkError::Silent)??;
             write_len = out.len().max(write_len - write_len / 8).min(WRITE_LEN_MAX);
             out.clear();
             if out.capacity() > 4 * write_len {
@@ -140,15 +148,15 @@ pub(crate) async fn send(
                 Err(_) if outgoing.lag(0).records > 0 => return Err(LinkError::Silent),
                 Err(_) => continue,
             }
-            // Each frame may ask for thousands of evictions.
+            // Handle one frame at a time, and yield after each time slice: a frame may ask for thousands of evictions.
             let mut began = Instant::now();
-            while acks.for_first(1, KIND_ACKS, |payload| replication.on_acks(outgoing, payload))?.is_some() {
-                if began.elapsed() >= TURN_MIN {
+            while acks.for_each_up_to(1, KIND_ACKS, |payload| replication.on_acks(outgoing, payload))?.is_some() {
+                if began.elapsed() >= TIME_SLICE_MIN {
                     tokio::task::yield_now().await;
                     began = Instant::now();
                 }
             }
-            replication.node.memory.publish();
+            replication.node.memory.publish_thread_usage();
         }
     };
     tokio::select! {
@@ -172,19 +180,19 @@ pub(crate) async fn receive(
     let mut charge = replication.node.memory.charge(0);
     let mut records = FrameReader::new();
     let (mut payload, mut out) = (Vec::new(), Vec::new());
-    let mut requests = ShedRequests::new(&replication.node);
-    let mut deadline = Instant::now() + SILENCE_MAX;
-    let mut turn_left = TURN_MIN;
-    applier.put_refusals(&mut payload);
+    let mut requests = EvictionRequester::new(&replication.node);
+    let mut deadline = Instant::now() + IO_TIMEOUT;
+    let mut turn_left = TIME_SLICE_MIN;
+    applier.append_earlier_refusals(&mut payload);
     // Set while the acknowledgement is delayed.
     let mut ack_at: Option<Instant> = None;
     loop {
         if ack_at.is_none() || !payload.is_empty() {
             ack_at = None;
-            put_ack(&mut payload, &Ack::Applied { position: applier.applied() });
+            put_ack(&mut payload, &Ack::Applied { position: applier.applied_position() });
             frame::encode(&mut out, KIND_ACKS, 0, &payload, PAYLOAD_LEN_MAX)?;
             payload.clear();
-            timeout(SILENCE_MAX, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
+            timeout(IO_TIMEOUT, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
             out.clear();
         }
         if turn_left.is_zero() {
@@ -192,7 +200,7 @@ pub(crate) async fn receive(
             // tasks took, so that busy clients do not make the replica fall behind.
             let yielded = Instant::now();
             tokio::task::yield_now().await;
-            turn_left = yielded.elapsed().max(TURN_MIN);
+            turn_left = yielded.elapsed().max(TIME_SLICE_MIN);
         }
         tokio::select! {
             biased;
@@ -206,16 +214,17 @@ pub(crate) async fn receive(
                 let began = Instant::now();
                 let flags = records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
                 let now = Instant::now();
-                (turn_left, deadline) = (turn_left.saturating_sub(now - began), now + SILENCE_MAX);
+                (turn_left, deadline) = (turn_left.saturating_sub(now - began), now + IO_TIMEOUT);
                 ack_at = Some(ack_at.unwrap_or(now + ACK_DELAY)).filter(|at| flags & MAY_DELAY_ACK != 0 && *at > now);
             }
-            () = requests.due() => {}
+            () = requests.wait_until_due() => {}
         }
-        if requests.put(&replication.node, &mut payload) {
-            // A round of evictions wakes the other streams, which begin the next one. Clients must get in between.
+        if requests.append_request_if_due(&replication.node, &mut payload) {
+            // Yield now, so that clients get a turn. Each round of evictions wakes the other streams, which would start
+            // the next round at once.
             turn_left = Duration::ZERO;
         }
-        replication.node.memory.publish();
+        replication.node.memory.publish_thread_usage();
     }
 }
 
@@ -248,11 +257,11 @@ impl FrameReader {
 
     /// Calls `visit` with the payload of each complete frame, and keeps the rest. Returns the flags that all of them have.
     fn for_each(&mut self, kind: u8, visit: impl FnMut(&[u8]) -> Result<(), ReplicateError>) -> Result<u8, LinkError> {
-        Ok(self.for_first(usize::MAX, kind, visit)?.unwrap_or(0))
+        Ok(self.for_each_up_to(usize::MAX, kind, visit)?.unwrap_or(0))
     }
 
     /// As `for_each`, for at most `count` frames. `None`: no frame is complete.
-    fn for_first(
+    fn for_each_up_to(
         &mut self,
         count: usize,
         kind: u8,
@@ -278,7 +287,7 @@ const REDIAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Sends a stream, and reconnects with `dial` after each failure, until its peer is gone for good or the node stops.
 /// [`super::Outlets::opened`] provides the streams that need this.
-pub(crate) async fn keep_sending<
+pub(crate) async fn send_with_reconnect<
     C: AsyncRead + AsyncWrite + Unpin,
     E: std::fmt::Display,
     D: Future<Output = Result<C, E>>,

@@ -67,23 +67,23 @@ pub struct Replication {
     /// The queue of slots to copy to new replicas. At most one per slot and peer.
     fills: Mutex<VecDeque<(u16, Identity)>>,
     fills_changed: Condvar,
-    reach: Mutex<AckWatch>,
+    reach: Mutex<AckProgressByPeer>,
     /// Stream failures whose replicas the store has not removed yet.
-    losses: Mutex<Losses>,
+    losses: Mutex<StreamFailures>,
     /// The node's counters.
     pub stats: Arc<ReplicationStats>,
 }
 
 /// Stream failures that [`Replication::forget_lost_replicas`] has to handle.
 #[derive(Debug, Default)]
-struct Losses {
+struct StreamFailures {
     has_overflowed: bool,
     /// The streams to peers that have died. Bound: the streams of one tick of the mover.
     closed: Vec<Arc<Outgoing>>,
 }
 
 /// The outputs of a [`Replication`].
-pub struct Outlets {
+pub struct ReplicationReceivers {
     /// Events for the coordinator.
     pub events: mpsc::UnboundedReceiver<(u16, Event)>,
     /// New streams that need a connection: see [`link::send`].
@@ -94,7 +94,7 @@ impl Replication {
     /// A node without replicas. `stream_count`: how many streams it opens to each peer. The caller passes the number of
     /// workers.
     #[must_use]
-    pub fn new(node: Arc<Node>, stream_count: u16) -> (Arc<Self>, Outlets) {
+    pub fn new(node: Arc<Node>, stream_count: u16) -> (Arc<Self>, ReplicationReceivers) {
         let (events, events_out) = mpsc::unbounded_channel();
         let (opened, opened_out) = mpsc::unbounded_channel();
         let stats = node.cluster.replication_stats.clone();
@@ -111,11 +111,11 @@ impl Replication {
             losses: Mutex::default(),
             stats,
         };
-        (Arc::new(replication), Outlets { events: events_out, opened: opened_out })
+        (Arc::new(replication), ReplicationReceivers { events: events_out, opened: opened_out })
     }
 
     /// Returns the stream to a peer that carries a slot. The first call for a peer creates its streams.
-    pub(crate) fn outgoing(&self, to: Identity, slot: u16) -> Arc<Outgoing> {
+    pub(crate) fn get_or_open_stream(&self, to: Identity, slot: u16) -> Arc<Outgoing> {
         let index = usize::from(slot) % SHARDS % usize::from(self.stream_count);
         if let Some(streams) = self.outgoing.read().get(&to) {
             return streams[index].clone();
@@ -161,7 +161,7 @@ impl Replication {
     pub(crate) fn close_peer(&self, peer: &Identity) {
         let streams = self.outgoing.write().remove(peer);
         for (_, inbound) in self.inbound.lock().iter().filter(|((from, _), _)| from == peer) {
-            inbound.lock().close();
+            inbound.lock().on_peer_declared_dead();
         }
         for stream in streams.iter().flat_map(|streams| streams.iter()) {
             stream.close();
@@ -210,7 +210,7 @@ impl Replication {
                 self.losses.lock().has_overflowed = true;
                 if let Some(peer) = peer_of(&stream.to).filter(|peer| !peer.is_dead) {
                     self.node.cluster.problems.raise(
-                        problems::SHOW_EVENT_FOR,
+                        problems::ONE_TIME_PROBLEM_TTL,
                         format!(
                             "replicas on {} fell too far behind, and were dropped to be made again",
                             peer.addrs.client
@@ -225,9 +225,9 @@ impl Replication {
 
     /// Sends heartbeats on idle streams, and checks which peers have stopped acknowledging. Call it about once a
     /// second.
-    pub(crate) fn beat(&self, now_ms: u64) {
+    pub(crate) fn send_heartbeats(&self, now_ms: u64) {
         self.check_peer_acks();
-        self.streams().iter().for_each(|stream| stream.beat(now_ms));
+        self.streams().iter().for_each(|stream| stream.send_heartbeat_if_idle(now_ms));
     }
 
     /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
@@ -235,7 +235,7 @@ impl Replication {
     pub(crate) fn forget_lost_replicas(&self, slots: u16) {
         let losses = std::mem::take(&mut *self.losses.lock());
         if losses.has_overflowed || !losses.closed.is_empty() {
-            self.forget_lost(slots);
+            self.remove_and_report_lost_replicas(slots);
         }
         // A write that found the stream closed has already removed the replica. Forward that event here, because the
         // stream has no connection to do it.
@@ -250,19 +250,19 @@ impl Replication {
 
     /// Drops replicas that were started but never listed in the slot table, and whose owner no longer feeds them. Call
     /// it about once a second.
-    pub(crate) fn drop_abandoned(&self) {
+    pub(crate) fn drop_abandoned_replicas(&self) {
         let mut abandoned = Vec::new();
         self.inbound.lock().retain(|_, stream| {
             // If the lock is taken, a frame is being applied, so the stream is connected.
             let Some(mut stream) = stream.try_lock() else { return true };
-            abandoned.append(&mut stream.look());
-            !stream.is_over()
+            abandoned.append(&mut stream.take_abandoned_replicas());
+            !stream.can_be_dropped()
         });
         let routing = &self.node.cluster.routing;
         for (slot, epoch) in abandoned {
             self.node.stay_awake();
-            self.node.store.control(slot, |control| {
-                if control.abandon_replica(epoch, false) {
+            self.node.store.with_slot_control(slot, |control| {
+                if control.stop_replicating_epoch(epoch, false) {
                     routing.forget_replica(slot);
                     tracing::debug!(
                         slot,
@@ -274,10 +274,10 @@ impl Replication {
         }
     }
 
-    fn forget_lost(&self, slots: u16) {
+    fn remove_and_report_lost_replicas(&self, slots: u16) {
         let mut lost = Vec::new();
         for slot in 0..slots {
-            self.node.store.control(slot, |control| control.forget_lost(&mut lost));
+            self.node.store.with_slot_control(slot, |control| control.remove_lost_replicas(&mut lost));
             for (epoch, to) in lost.drain(..) {
                 self.report_event(slot, Event::Lost { epoch, to });
             }
@@ -295,7 +295,7 @@ impl Replication {
                 Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
                 Ack::Shed { share, is_full, is_behind } => {
                     outgoing.is_replica_behind.store(is_behind, Relaxed);
-                    self.shed(outgoing, share, is_full);
+                    self.evict_for_replica(outgoing, share, is_full);
                 }
             }
         }
@@ -330,7 +330,9 @@ impl Replication {
     /// confirm the refused write.
     fn on_refused(&self, outgoing: &Outgoing, slot: u16, position: u64, (at, reason): (SlotPosition, Refusal)) {
         outgoing.note_refused(slot, position);
-        let lost = self.node.store.control(slot, |control| control.refused(outgoing.to, position, clock::unix_ms()));
+        let lost = self.node.store.with_slot_control(slot, |control| {
+            control.remove_refusing_replica(outgoing.to, position, clock::unix_ms())
+        });
         if let Some((epoch, to)) = lost {
             tracing::debug!(slot, epoch, ?to, ?reason, ?at, "a replica refused what it was sent");
             self.report_event(slot, Event::Lost { epoch, to });
@@ -338,20 +340,20 @@ impl Replication {
     }
 
     /// Sends digests of these slots to their replicas, which compare them with their own data.
-    pub(crate) fn compare(&self, slots: impl IntoIterator<Item = u16>, now_ms: u64) {
+    pub(crate) fn send_slot_digests(&self, slots: impl IntoIterator<Item = u16>, now_ms: u64) {
         for slot in slots {
-            self.node.store.control(slot, |control| control.compare(now_ms));
+            self.node.store.with_slot_control(slot, |control| control.send_digest_to_replicas(now_ms));
         }
     }
 }
 
 /// A peer counts as unreachable after this many beats, about as many seconds, without an acknowledgement. Every stream
 /// carries a heartbeat each second, so there is always something to acknowledge.
-const SILENT_BEATS: u8 = 4;
+const HEARTBEATS_UNTIL_UNREACHABLE: u8 = 4;
 
 /// The acknowledgements of each peer that has streams. Bound: the number of peers.
 #[derive(Debug, Default)]
-struct AckWatch(BTreeMap<Identity, PeerAcks>);
+struct AckProgressByPeer(BTreeMap<Identity, PeerAcks>);
 
 #[derive(Debug, Default)]
 struct PeerAcks {
@@ -368,7 +370,7 @@ impl Replication {
         let peers = self.outgoing.read();
         reach.0.retain(|peer, _| peers.contains_key(peer));
         for (peer, streams) in peers.iter() {
-            let acked = streams.iter().map(|stream| stream.acked()).sum();
+            let acked = streams.iter().map(|stream| stream.acked_position()).sum();
             let is_waiting = streams.iter().any(|stream| stream.lag(0).records > 0);
             let heard = reach.0.entry(*peer).or_default();
             let is_silent = is_waiting && heard.acked == acked;
@@ -379,8 +381,13 @@ impl Replication {
 
     /// The peers that have acknowledged nothing for some seconds.
     #[must_use]
-    pub fn unreachable(&self) -> Vec<Identity> {
+    pub fn unreachable_peers(&self) -> Vec<Identity> {
         let reach = self.reach.lock();
-        reach.0.iter().filter(|(_, heard)| heard.silent_beats >= SILENT_BEATS).map(|(peer, _)| *peer).collect()
+        reach
+            .0
+            .iter()
+            .filter(|(_, heard)| heard.silent_beats >= HEARTBEATS_UNTIL_UNREACHABLE)
+            .map(|(peer, _)| *peer)
+            .collect()
     }
 }

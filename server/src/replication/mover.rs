@@ -15,44 +15,46 @@ use rondache_store::{
 };
 use rondache_system::clock;
 
-use super::{Replication, window::Window};
+use super::{Replication, window::CongestionWindow};
 
 /// No chunk is sent while the replica's stream has more unacknowledged bytes than this, because live effects come
 /// first.
 const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// After this many bytes a slot goes to the end of the queue, so that a whole database does not delay the others.
-const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
+const BYTES_PER_SLOT_TURN_MAX: usize = 4 * 1024 * 1024;
 
 /// The mover works for this long at a time. Then it rests for a multiple of the time that the work took, because
 /// requests come first. If threads compete for the processors or for a shard, the work takes longer, and so does the
 /// rest.
-const WORK_MAX: Duration = Duration::from_micros(500);
+const WORK_TIME_SLICE: Duration = Duration::from_micros(500);
 /// At this many commands per second the mover rests as long as it has worked. The rest is proportional to the command
 /// rate.
-const COMMANDS_PER_FACTOR: u32 = 20_000;
+const COMMANDS_PER_S_AT_HALF_DUTY: u32 = 20_000;
 /// The maximum ratio of resting time to working time.
-const REST_FACTOR_MAX: u32 = 10;
+const SLEEP_TO_WORK_RATIO_MAX: u32 = 10;
 /// The longest rest. Without this limit, a frozen process or one huge value would cause a very long one.
-const REST_MAX: Duration = Duration::from_millis(50);
+const SLEEP_MAX: Duration = Duration::from_millis(50);
 
 /// How long to wait, in ms, if the only queued copy cannot be sent because its replica is behind.
-const BACKLOG_REST_MS: u64 = 5;
+const BACKLOG_SLEEP_MS: u64 = 5;
 /// The pause while slot copies wait for free memory on their target nodes.
-const FULL_REST_MS: u64 = 20;
+const FULL_PEER_SLEEP_MS: u64 = 20;
 
 /// How often existing replicas are checked, in ms.
 const CHECK_INTERVAL_MS: u64 = 100;
 /// Abandoned replicas are dropped once in this many checks: about once a second.
-const ABANDONED_EVERY: u64 = 10;
+const CHECKS_PER_REPLICA_CLEANUP: u64 = 10;
 /// How many shards are swept for keys of discarded slots in each check. A full pass takes about three seconds.
-const SWEPT_SHARDS: u64 = 32;
+const SHARDS_SWEPT_PER_CHECK: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour, and longer on an idle or a large node.
-const COMPARED_SLOTS: u16 = 2;
-/// A comparison reads all keys of the slot's shard. For each so many of them, one check compares nothing.
+const SLOT_DIGESTS_PER_CHECK: u16 = 2;
+/// Comparing a slot with its replicas reads all keys of its shard. To spread that cost, the next comparison is
+/// postponed by one check for every this many keys.
 const KEYS_PER_SKIPPED_CHECK: usize = 2048;
-/// A shard with a whole database can be much larger than the others, and is read only in part.
+/// The most checks by which a comparison is postponed. A shard with a whole database can be huge, but a comparison
+/// reads only part of it.
 const SKIPPED_CHECKS_MAX: usize = 100;
 
 /// The result of a step of the mover.
@@ -75,13 +77,13 @@ pub(crate) struct Mover {
     /// The bytes sent for `current` since it was taken from the queue.
     turn_bytes: usize,
     /// A flow-control window for each stream that has carried chunks since the mover was last idle.
-    windows: Vec<(Arc<Outgoing>, Window)>,
+    windows: Vec<(Arc<Outgoing>, CongestionWindow)>,
     /// The number of checks of existing replicas so far, and the time of the next check.
     check_count: u64,
     next_check_ms: u64,
     /// The next slot to be compared with its replicas.
     next_compared_slot: u16,
-    /// The checks that pass before that.
+    /// The number of checks to skip before the next comparison.
     checks_to_skip: usize,
 }
 
@@ -102,14 +104,17 @@ impl Mover {
         }
     }
 
-    /// Sends chunks for up to [`WORK_MAX`]. Returns the result of the last step.
-    fn work_from(&mut self, began: Instant) -> Step {
+    /// Sends chunks for up to [`WORK_TIME_SLICE`]. Returns the result of the last step.
+    fn send_for_time_slice(&mut self, began: Instant) -> Step {
         let bytes_per_s = self.replication.node.settings.load().cluster.rebalance_bytes_per_s;
         loop {
             let now_ms = clock::unix_ms();
-            let is_full = self.windows.iter_mut().any(|(stream, window)| window.is_full(stream.acked(), now_ms));
+            let is_full = self
+                .windows
+                .iter_mut()
+                .any(|(stream, window)| window.update_and_check_full(stream.acked_position(), now_ms));
             let step = if is_full { Step::Wait(1) } else { self.step(bytes_per_s, now_ms) };
-            if step != Step::Sent || began.elapsed() >= WORK_MAX {
+            if step != Step::Sent || began.elapsed() >= WORK_TIME_SLICE {
                 return step;
             }
         }
@@ -123,14 +128,17 @@ impl Mover {
         }
         (self.next_check_ms, self.check_count) = (boot_ms + CHECK_INTERVAL_MS, self.check_count + 1);
         self.replication.forget_lost_replicas(slots);
-        if self.check_count.is_multiple_of(ABANDONED_EVERY) || self.replication.node.activity.is_idle() {
-            self.replication.drop_abandoned();
+        if self.check_count.is_multiple_of(CHECKS_PER_REPLICA_CLEANUP) || self.replication.node.activity.is_idle() {
+            self.replication.drop_abandoned_replicas();
         }
-        // Downwards: a worker that counts the keys locks the shards upwards, and would wait behind each sweep in turn.
-        let swept = (0..SWEPT_SHARDS).rev().map(|at| ((self.check_count * SWEPT_SHARDS + at) % SHARDS as u64) as u16);
-        swept
-            .filter(|slot| *slot < slots)
-            .for_each(|slot| self.replication.node.store.control(slot, |control| control.sweep()));
+        // Sweep the shards in descending order. A worker that counts keys locks them in ascending order, and would
+        // otherwise wait behind the sweep at every shard.
+        let swept = (0..SHARDS_SWEPT_PER_CHECK)
+            .rev()
+            .map(|at| ((self.check_count * SHARDS_SWEPT_PER_CHECK + at) % SHARDS as u64) as u16);
+        swept.filter(|slot| *slot < slots).for_each(|slot| {
+            self.replication.node.store.with_slot_control(slot, |control| control.sweep_discarded_slots())
+        });
         if self.checks_to_skip > 0 {
             self.checks_to_skip -= 1;
             return;
@@ -140,15 +148,16 @@ impl Mover {
         let keys: usize = (0..shard.db_count()).filter_map(|db| shard.db(db)).map(|db| db.table.len()).sum();
         drop(shard);
         self.checks_to_skip = (keys / KEYS_PER_SKIPPED_CHECK).min(SKIPPED_CHECKS_MAX);
-        self.replication.compare((first..slots).take(usize::from(COMPARED_SLOTS)), now_ms);
-        self.next_compared_slot = if first + COMPARED_SLOTS < slots { first + COMPARED_SLOTS } else { 0 };
+        self.replication.send_slot_digests((first..slots).take(usize::from(SLOT_DIGESTS_PER_CHECK)), now_ms);
+        self.next_compared_slot =
+            if first + SLOT_DIGESTS_PER_CHECK < slots { first + SLOT_DIGESTS_PER_CHECK } else { 0 };
     }
 
     /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
     pub(crate) fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
-        let Some((slot, to)) = self.current.take().or_else(|| self.next_fill(now_ms)) else {
+        let Some((slot, to)) = self.current.take().or_else(|| self.start_next_slot_copy(now_ms)) else {
             self.windows.clear();
-            return if self.full_peers().is_empty() { Step::Idle } else { Step::Wait(FULL_REST_MS) };
+            return if self.full_peers().is_empty() { Step::Idle } else { Step::Wait(FULL_PEER_SLEEP_MS) };
         };
         let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
         if wait_ms > 0 {
@@ -156,22 +165,22 @@ impl Mover {
             return Step::Wait(wait_ms);
         }
         let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
-        let outgoing = self.replication.outgoing(to, slot);
+        let outgoing = self.replication.get_or_open_stream(to, slot);
         if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_behind.load(Relaxed) {
             // Put this replica at the end of the queue: the stream of another one may have room.
             let mut fills = self.replication.fills.lock();
             let others = fills.len();
             fills.push_back((slot, to));
-            return if others > 0 { Step::Wait(1) } else { Step::Wait(BACKLOG_REST_MS) };
+            return if others > 0 { Step::Wait(1) } else { Step::Wait(BACKLOG_SLEEP_MS) };
         }
-        let step = self.replication.node.store.control(slot, |control| control.fill(to, now_ms));
+        let step = self.replication.node.store.with_slot_control(slot, |control| control.send_fill_chunk(to, now_ms));
         let bytes = match step {
             FillStep::More(bytes) => {
                 self.turn_bytes += bytes;
-                if self.turn_bytes < TURN_BYTES_MAX {
+                if self.turn_bytes < BYTES_PER_SLOT_TURN_MAX {
                     self.current = Some((slot, to));
                 } else {
-                    self.replication.enqueue_fill(slot, to);
+                    self.replication.enqueue_slot_copy(slot, to);
                 }
                 bytes
             }
@@ -183,7 +192,7 @@ impl Mover {
         }
         self.pace.spend(bytes);
         let at = self.windows.iter().position(|(stream, _)| Arc::ptr_eq(stream, &outgoing)).unwrap_or_else(|| {
-            self.windows.push((outgoing.clone(), Window::default()));
+            self.windows.push((outgoing.clone(), CongestionWindow::default()));
             self.windows.len() - 1
         });
         self.windows[at].1.note_sent(outgoing.last_position(), bytes, now_ms);
@@ -193,15 +202,16 @@ impl Mover {
 
     /// Takes the next slot and its target node from the queue, and starts the copy if it is new. Reports copies that
     /// cannot be started as lost.
-    fn next_fill(&self, now_ms: u64) -> Option<(u16, Identity)> {
+    fn start_next_slot_copy(&self, now_ms: u64) -> Option<(u16, Identity)> {
         loop {
-            let (slot, to) = self.pop_fill()?;
-            let outgoing = self.replication.outgoing(to, slot);
-            let began = self.replication.node.store.control(slot, |control| control.begin_fill(&outgoing, now_ms));
+            let (slot, to) = self.pop_slot_copy()?;
+            let outgoing = self.replication.get_or_open_stream(to, slot);
+            let began =
+                self.replication.node.store.with_slot_control(slot, |control| control.begin_fill(&outgoing, now_ms));
             match began {
                 Some(true) => {
                     self.replication.stats.copies_begun.fetch_add(1, Relaxed);
-                    self.begin_rest_of_shard(slot, to, now_ms);
+                    self.start_copies_of_same_shard(slot, to, now_ms);
                     return Some((slot, to));
                 }
                 // The copy was started earlier, and was put back into the queue.
@@ -213,7 +223,7 @@ impl Mover {
 
     /// Also starts the queued copies of this shard's other slots to the same node, so that they share chunks. A slot
     /// that writes are waiting for is copied alone, to finish sooner.
-    fn begin_rest_of_shard(&self, slot: u16, to: Identity, now_ms: u64) {
+    fn start_copies_of_same_shard(&self, slot: u16, to: Identity, now_ms: u64) {
         let Replication { node, fills, stats, .. } = &*self.replication;
         if node.cluster.awaited.contains(slot) {
             return;
@@ -221,9 +231,9 @@ impl Mover {
         let is_sibling = |(other, of): &(u16, Identity)| usize::from(other ^ slot) % SHARDS == 0 && *of == to;
         let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
         for (other, _) in siblings {
-            let outgoing = self.replication.outgoing(to, other);
+            let outgoing = self.replication.get_or_open_stream(to, other);
             // Check the queue again under the shard's lock, which the coordinator also holds when it cancels a copy.
-            let is_new = node.store.control(other, |control| {
+            let is_new = node.store.with_slot_control(other, |control| {
                 fills.lock().contains(&(other, to)) && control.begin_fill(&outgoing, now_ms) == Some(true)
             });
             stats.copies_begun.fetch_add(is_new.into(), Relaxed);
@@ -240,7 +250,7 @@ impl Mover {
 
     /// Takes the next slot copy from the queue. Prefers a slot that writes are waiting for (`write-acks`). Copies to
     /// full peers stay queued.
-    fn pop_fill(&self) -> Option<(u16, Identity)> {
+    fn pop_slot_copy(&self) -> Option<(u16, Identity)> {
         let (awaited, full) = (&self.replication.node.cluster.awaited, self.full_peers());
         let mut fills = self.replication.fills.lock();
         let first = fills.iter().position(|(_, to)| !full.contains(to))?;
@@ -257,24 +267,24 @@ impl Mover {
     /// The thread cannot be started.
     pub(crate) fn spawn(replication: Arc<Replication>) -> std::io::Result<thread::JoinHandle<()>> {
         let memory = replication.node.memory.clone();
-        memory.spawn("mover", move || {
+        memory.spawn_metered_thread("mover", move || {
             let mut mover = Self::new(replication.clone(), clock::unix_ms());
             while !replication.node.shutdown.is_cancelled() {
                 mover.maintain(SLOTS, clock::boot_ms(), clock::unix_ms());
                 let began = Instant::now();
-                let step = mover.work_from(began);
-                replication.node.memory.publish();
+                let step = mover.send_for_time_slice(began);
+                replication.node.memory.publish_thread_usage();
                 if step != Step::Idle {
                     replication.node.stay_awake();
                 }
                 match step {
                     Step::Sent => {
                         let commands_per_s = replication.node.rates.commands.load(Relaxed);
-                        thread::sleep(rest_after(began.elapsed(), commands_per_s));
+                        thread::sleep(sleep_time_after_work(began.elapsed(), commands_per_s));
                     }
-                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms).min(REST_MAX)),
+                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms).min(SLEEP_MAX)),
                     Step::Idle if replication.node.activity.park_if_idle() => {}
-                    Step::Idle => replication.await_fills(Duration::from_millis(CHECK_INTERVAL_MS)),
+                    Step::Idle => replication.wait_for_queued_slot_copy(Duration::from_millis(CHECK_INTERVAL_MS)),
                 }
             }
         })
@@ -282,14 +292,14 @@ impl Mover {
 }
 
 /// How long to rest after work that took `worked`, on a node that executes this many commands per second.
-fn rest_after(worked: Duration, commands_per_s: u64) -> Duration {
-    let commands = commands_per_s.min((COMMANDS_PER_FACTOR * REST_FACTOR_MAX).into()) as u32;
-    (worked.saturating_mul(commands) / COMMANDS_PER_FACTOR).min(REST_MAX)
+fn sleep_time_after_work(worked: Duration, commands_per_s: u64) -> Duration {
+    let commands = commands_per_s.min((COMMANDS_PER_S_AT_HALF_DUTY * SLEEP_TO_WORK_RATIO_MAX).into()) as u32;
+    (worked.saturating_mul(commands) / COMMANDS_PER_S_AT_HALF_DUTY).min(SLEEP_MAX)
 }
 
 impl Replication {
-    /// Adds a replica to the queue.
-    pub(super) fn enqueue_fill(&self, slot: u16, to: Identity) {
+    /// Queues a copy of the slot to the node `to`, unless it is already queued.
+    pub(super) fn enqueue_slot_copy(&self, slot: u16, to: Identity) {
         let mut fills = self.fills.lock();
         if !fills.contains(&(slot, to)) {
             fills.push_back((slot, to));
@@ -297,19 +307,19 @@ impl Replication {
         }
     }
 
-    /// Removes a replica from the queue.
-    pub(super) fn cancel_fill(&self, slot: u16, to: &Identity) {
+    /// Removes the queued copy of the slot to the node `to`.
+    pub(super) fn cancel_queued_slot_copy(&self, slot: u16, to: &Identity) {
         self.fills.lock().retain(|(of, node)| *of != slot || node != to);
     }
 
-    /// The length of the queue.
+    /// The number of slot copies in the mover's queue.
     #[must_use]
     #[cfg(test)]
-    pub(crate) fn fills_waiting(&self) -> usize {
+    pub(crate) fn queued_slot_copy_count(&self) -> usize {
         self.fills.lock().len()
     }
 
-    fn await_fills(&self, timeout: Duration) {
+    fn wait_for_queued_slot_copy(&self, timeout: Duration) {
         let mut fills = self.fills.lock();
         if fills.is_empty() {
             self.fills_changed.wait_for(&mut fills, timeout);
@@ -364,10 +374,10 @@ mod tests {
 
     #[test]
     fn the_rest_grows_with_the_work_and_the_load_but_not_without_end() {
-        assert_eq!(rest_after(Duration::from_millis(1), 0), Duration::ZERO);
-        assert_eq!(rest_after(Duration::from_millis(1), 40_000), Duration::from_millis(2));
-        assert_eq!(rest_after(Duration::from_millis(1), u64::MAX), Duration::from_millis(10));
-        assert_eq!(rest_after(Duration::from_secs(3600), 1_000), REST_MAX);
+        assert_eq!(sleep_time_after_work(Duration::from_millis(1), 0), Duration::ZERO);
+        assert_eq!(sleep_time_after_work(Duration::from_millis(1), 40_000), Duration::from_millis(2));
+        assert_eq!(sleep_time_after_work(Duration::from_millis(1), u64::MAX), Duration::from_millis(10));
+        assert_eq!(sleep_time_after_work(Duration::from_secs(3600), 1_000), SLEEP_MAX);
     }
 
     #[test]

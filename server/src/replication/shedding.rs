@@ -6,14 +6,14 @@ use rondache_node::{
     memory::{pressure, pressure::EvictionDemand},
     peers::problems,
 };
-use rondache_protocol::bus::replicate::{Ack, SHARE_ALL, put_ack};
+use rondache_protocol::bus::replicate::{Ack, EVICTION_SHARE_ALL, put_ack};
 use rondache_store::replicate::outgoing::Outgoing;
 use tokio::sync::watch;
 
 use super::Replication;
 
-/// The replica's side, for one connection of a stream.
-pub(super) struct ShedRequests {
+/// Creates the eviction requests that a replica sends to an owner, over one replication connection.
+pub(super) struct EvictionRequester {
     demand: watch::Receiver<EvictionDemand>,
     /// [`EvictionDemand::shares`] at the last request.
     sent_shares: u64,
@@ -21,18 +21,18 @@ pub(super) struct ShedRequests {
     was_behind: bool,
 }
 
-impl ShedRequests {
+impl EvictionRequester {
     pub(super) fn new(node: &Node) -> Self {
-        let mut demand = node.memory.demand();
-        // Send the current state at once, because the previous connection may have lost it. Earlier shares are not
-        // repeated.
+        let mut demand = node.memory.subscribe_to_eviction_demand();
+        // Send the current memory state at once, because the previous connection may have lost it. Evictions that were
+        // requested earlier are not requested again.
         demand.mark_changed();
         let sent_shares = demand.borrow().shares;
         Self { demand, sent_shares, was_behind: false }
     }
 
     /// Waits until there is a request to send.
-    pub(super) async fn due(&mut self) {
+    pub(super) async fn wait_until_due(&mut self) {
         // Cannot fail: the channel's sender lives as long as the node.
         let _ = self.demand.changed().await;
         self.demand.mark_changed();
@@ -40,15 +40,20 @@ impl ShedRequests {
 
     /// Makes room if the node is short of memory, and appends a request if one is due.
     /// Returns whether the request asks for evictions.
-    pub(super) fn put(&mut self, node: &Node, acks: &mut Vec<u8>) -> bool {
-        if node.memory.needs_relief() {
-            blocking::with_keyspace(node, |ks, settings, rng| node.memory.relieve_pressure(ks, settings, rng));
+    pub(super) fn append_request_if_due(&mut self, node: &Node, acks: &mut Vec<u8>) -> bool {
+        if node.memory.is_under_pressure() {
+            blocking::with_background_keyspace(node, |ks, settings, rng| {
+                node.memory.relieve_pressure(ks, settings, rng)
+            });
         }
         let demand = self.demand.borrow_and_update();
         let is_behind = node.memory.is_compression_behind();
         if std::mem::replace(&mut self.was_behind, is_behind) != is_behind || demand.has_changed() {
             let share = demand.shares - std::mem::replace(&mut self.sent_shares, demand.shares);
-            put_ack(acks, &Ack::Shed { share: share.min(SHARE_ALL.into()) as u32, is_full: demand.is_full, is_behind });
+            put_ack(
+                acks,
+                &Ack::Shed { share: share.min(EVICTION_SHARE_ALL.into()) as u32, is_full: demand.is_full, is_behind },
+            );
             return share > 0;
         }
         false
@@ -58,17 +63,17 @@ impl ShedRequests {
 impl Replication {
     /// Evicts keys at a replica's request, and records whether the replica stays full. Every stream to the replica
     /// carries the same request, so each evicts its part of the share.
-    pub(super) fn shed(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
-        let share = f64::from(share) / f64::from(SHARE_ALL) / f64::from(self.stream_count);
-        let stays_full = blocking::with_keyspace(&self.node, |ks, settings, rng| {
-            if share > 0.0 && self.node.memory.shed(ks, settings, outgoing.to, share, rng) {
+    pub(super) fn evict_for_replica(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
+        let share = f64::from(share) / f64::from(EVICTION_SHARE_ALL) / f64::from(self.stream_count);
+        let stays_full = blocking::with_background_keyspace(&self.node, |ks, settings, rng| {
+            if share > 0.0 && self.node.memory.evict_for_replica(ks, settings, outgoing.to, share, rng) {
                 self.node.cluster.problems.raise(
-                    problems::SHOW_EVENT_FOR,
+                    problems::ONE_TIME_PROBLEM_TTL,
                     "this node has room, but evicts keys because a member that replicates them is full".to_owned(),
                     "give all members a maxmemory, and the smallest one more; 'rondache status' shows which is full",
                 );
             }
-            is_full && !pressure::can_shed(ks, settings, outgoing.to)
+            is_full && !pressure::can_evict_for_replica(ks, settings, outgoing.to)
         });
         // `None` means that CLIENT PAUSE forbids eviction. A replica that is still full afterwards repeats its request.
         let stays_full = stays_full.unwrap_or(false);

@@ -6,10 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_cluster::storage::{Data, Event, Held, Order, Start, Storage};
-use rondache_node::{peers::routing::Route, state::activity::ROUND_MS};
+use rondache_cluster::storage::{Data, EpochStartData, Event, HeldData, Order, Storage};
+use rondache_node::{peers::routing::Route, state::activity::IDLE_ROUND_MS};
 use rondache_protocol::bus::{
-    changes::{ALL_DATABASES, ChangeList, EVERY_KEY},
+    changes::{ALL_DATABASES, ChangeList, FULL_FLUSH_HASH},
     codec,
     identity::Identity,
 };
@@ -26,14 +26,14 @@ const LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 
 /// In a healthy cluster, a change stays in the change list for this long after the replicas have it. By then gossip
 /// suspects any member that has missed it.
-const CHANGES_KEPT_MS: u64 = 1_000;
+const CHANGE_LIST_RETENTION_MS: u64 = 1_000;
 /// Older changes are dropped once the cluster has been healthy for this long. A returning member has requested them by
 /// then.
-const CALM_MS: u64 = 5_000;
+const STABLE_BEFORE_TRIM_MS: u64 = 5_000;
 /// The change lists may use `maxmemory` divided by this.
-const CHANGES_SHARE: u64 = 32;
+const CHANGE_LIST_MAXMEMORY_DIVISOR: u64 = 32;
 /// The memory that the change lists may use if `maxmemory` is not set.
-const CHANGES_BYTES_WITHOUT_LIMIT: u64 = 64 * 1024 * 1024;
+const CHANGE_LIST_DEFAULT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Carries out the coordinator's orders on the node's store.
 pub struct NodeStorage {
@@ -85,11 +85,11 @@ impl NodeStorage {
     /// Call it after each batch of orders. Both are too expensive for each single slot.
     pub(crate) fn publish_routes(&mut self) {
         if std::mem::take(&mut self.has_new_routes) {
-            self.replication.node.cluster.routing.publish();
+            self.replication.node.cluster.routing.notify_routes_changed();
         }
         let hub = &self.replication.node.hub;
-        if std::mem::take(&mut self.must_invalidate_clients) && hub.interest().tracking() {
-            hub.invalidated_all(0, None);
+        if std::mem::take(&mut self.must_invalidate_clients) && hub.interest().is_tracking() {
+            hub.on_all_invalidated(0, None);
         }
     }
 
@@ -102,7 +102,7 @@ impl NodeStorage {
     pub(crate) fn retry_deferred(&mut self) {
         for (slot, mut orders) in std::mem::take(&mut self.late) {
             while let Some(order) = orders.front() {
-                if !self.carry_out(slot, order) {
+                if !self.try_execute_order(slot, order) {
                     self.late.insert(slot, orders);
                     break;
                 }
@@ -113,7 +113,7 @@ impl NodeStorage {
 
     /// Carries out an order. Returns `false` if the slot's shard stays locked. The route follows from the slot's role
     /// in the store, and both change under the shard's lock.
-    fn carry_out(&mut self, slot: u16, order: &Order) -> bool {
+    fn try_execute_order(&mut self, slot: u16, order: &Order) -> bool {
         let replication = self.replication.clone();
         let (cluster, now_ms) = (&replication.node.cluster, (self.now_ms)());
         let route = match order {
@@ -121,50 +121,54 @@ impl NodeStorage {
             _ => Route::Parked,
         };
         let streams: Vec<Arc<Outgoing>> = match order {
-            Order::Own { replicas, .. } => replicas.iter().map(|to| replication.outgoing(*to, slot)).collect(),
-            Order::Admit { to, .. } => vec![replication.outgoing(*to, slot)],
+            Order::Own { replicas, .. } => {
+                replicas.iter().map(|to| replication.get_or_open_stream(*to, slot)).collect()
+            }
+            Order::Admit { to, .. } => vec![replication.get_or_open_stream(*to, slot)],
             _ => Vec::new(),
         };
         let mut doubtful_keys = 0;
-        let done = self.try_control(slot, |control| {
+        let done = self.try_with_slot_control(slot, |control| {
             let mut must_invalidate_clients = false;
             match order {
                 Order::Doubt(is_in_doubt) => control.set_provisional(*is_in_doubt),
                 Order::Own { epoch, start, .. } => {
-                    must_invalidate_clients = *start != Start::Continued || control.role() == Role::Filling;
-                    control.own(*epoch, *start != Start::Empty, &streams, now_ms);
-                    if *start == Start::WholeDatabase {
-                        control.drop_spread_databases();
+                    must_invalidate_clients = *start != EpochStartData::Continued || control.role() == Role::Filling;
+                    control.become_owner(*epoch, *start != EpochStartData::Empty, &streams, now_ms);
+                    if *start == EpochStartData::WholeDatabase {
+                        control.drop_keys_outside_whole_database();
                     }
                 }
                 Order::Follow { epoch, is_replica, .. } => {
                     must_invalidate_clients = control.is_sealed();
-                    cluster.routing.set(slot, route, control.follow(*epoch, *is_replica, now_ms));
+                    cluster.routing.set(slot, route, control.follow_new_owner(*epoch, *is_replica, now_ms));
                 }
                 Order::Discard => {
-                    control.discard();
+                    control.discard_data();
                     cluster.routing.forget_replica(slot);
                 }
-                Order::Fill(to) => replication.enqueue_fill(slot, *to),
+                Order::Fill(to) => replication.enqueue_slot_copy(slot, *to),
                 Order::Merge(theirs) => {
-                    let deleted = control.merge(theirs, now_ms, clock::boot_ms());
+                    let deleted = control.merge_peer_changes(theirs, now_ms, clock::boot_ms());
                     replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
                     must_invalidate_clients = deleted > 0;
-                    if theirs.changes.iter().any(|change| change.db == ALL_DATABASES && change.hash != EVERY_KEY) {
+                    if theirs.changes.iter().any(|change| change.db == ALL_DATABASES && change.hash != FULL_FLUSH_HASH)
+                    {
                         doubtful_keys = deleted as u64;
                     }
                 }
                 Order::Admit { to, theirs, row } => {
-                    let is_begun = codec::encode(row).is_ok_and(|row| control.admit(&streams[0], theirs, &row, now_ms));
-                    match is_begun.then(|| control.fill(*to, now_ms)) {
-                        Some(FillStep::More(_)) => replication.enqueue_fill(slot, *to),
+                    let is_begun = codec::encode(row)
+                        .is_ok_and(|row| control.begin_partial_resync(&streams[0], theirs, &row, now_ms));
+                    match is_begun.then(|| control.send_fill_chunk(*to, now_ms)) {
+                        Some(FillStep::More(_)) => replication.enqueue_slot_copy(slot, *to),
                         Some(FillStep::Done(_) | FillStep::Gone) => {}
                         None => replication.report_event(slot, Event::Lost { epoch: row.epoch, to: *to }),
                     }
                 }
-                Order::List(to) => control.list_replica(*to),
+                Order::List(to) => control.mark_replica_listed(*to),
                 Order::Stop(to) => {
-                    replication.cancel_fill(slot, to);
+                    replication.cancel_queued_slot_copy(slot, to);
                     control.stop_replica(*to, now_ms);
                 }
                 Order::Park => control.park(now_ms),
@@ -176,7 +180,7 @@ impl NodeStorage {
                 Role::Parked => cluster.routing.set(slot, Route::Parked, false),
                 _ => {}
             }
-            (must_invalidate_clients, if *order == Order::Park { control.streams() } else { Vec::new() })
+            (must_invalidate_clients, if *order == Order::Park { control.replica_streams() } else { Vec::new() })
         });
         let Some((must_invalidate_clients, parked)) = done else { return false };
         // Replicas that have applied all effects already are reported at once.
@@ -192,35 +196,36 @@ impl NodeStorage {
     }
 
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
-    fn try_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
+    fn try_with_slot_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
         // If orders are already deferred, do not wait: other shards may be locked, too, and the waits would add up.
         let patience = if self.late.is_empty() { LOCK_TIMEOUT } else { Duration::ZERO };
-        self.replication.node.store.try_control(slot, Instant::now() + patience, change)
+        self.replication.node.store.try_with_slot_control(slot, Instant::now() + patience, change)
     }
 
     /// Reads the slot's state in the store. `None` if the slot has deferred orders, or its shard stays locked.
-    fn look<R>(&self, slot: u16, read: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
-        if self.late.contains_key(&slot) { None } else { self.try_control(slot, read) }
+    fn try_read_slot_state<R>(&self, slot: u16, read: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
+        if self.late.contains_key(&slot) { None } else { self.try_with_slot_control(slot, read) }
     }
 
     /// Sets the clock and the limits of the change lists. Call it with every tick. `is_stable`: the cluster is healthy,
     /// so old changes may be dropped.
     pub(crate) fn maintain_change_lists(&mut self, is_stable: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
-        let pause_ms = if node.activity.is_idle() { ROUND_MS } else { 0 };
-        // After a freeze the view is old, and seems calm.
-        if !is_stable || now_ms > self.last_upkeep_ms + pause_ms + CHANGES_KEPT_MS {
+        let pause_ms = if node.activity.is_idle() { IDLE_ROUND_MS } else { 0 };
+        // A long gap since the last call means that the process was frozen. `is_stable` is then based on an outdated
+        // view, so do not trust it.
+        if !is_stable || now_ms > self.last_upkeep_ms + pause_ms + CHANGE_LIST_RETENTION_MS {
             self.calm_since_ms = now_ms;
         }
         self.last_upkeep_ms = now_ms;
-        if now_ms >= self.calm_since_ms + CALM_MS {
+        if now_ms >= self.calm_since_ms + STABLE_BEFORE_TRIM_MS {
             let lag_ms = self.replication.lag((self.now_ms)()).ms;
-            self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGES_KEPT_MS).max(self.kept_from_ms);
+            self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGE_LIST_RETENTION_MS).max(self.kept_from_ms);
         }
         let settings = node.settings.load();
         let bytes_max = match settings.maxmemory_bytes {
-            0 => CHANGES_BYTES_WITHOUT_LIMIT,
-            limit => limit / CHANGES_SHARE,
+            0 => CHANGE_LIST_DEFAULT_BYTES_MAX,
+            limit => limit / CHANGE_LIST_MAXMEMORY_DIVISOR,
         };
         node.store.changes().configure(bytes_max as usize, settings.cluster.write_acks > 0);
         node.store.changes().tick(now_ms, self.kept_from_ms);
@@ -237,46 +242,46 @@ impl NodeStorage {
 }
 
 impl Storage for NodeStorage {
-    fn order(&mut self, slot: u16, order: Order) {
+    fn execute_order(&mut self, slot: u16, order: Order) {
         let node = &self.replication.node;
         node.stay_awake();
         if node.cluster.routing.is_clustered() {
-            node.store.record_effects(true);
-            node.memory.prolong_bonus();
+            node.store.set_records_effects(true);
+            node.memory.prolong_rebalance_bonus();
         }
         if let Some(late) = self.late.get_mut(&slot) {
             late.push_back(order);
-        } else if !self.carry_out(slot, &order) {
+        } else if !self.try_execute_order(slot, &order) {
             self.late.insert(slot, VecDeque::from([order]));
         }
     }
 
-    fn held(&self, slot: u16) -> Option<Held> {
-        self.look(slot, |control| {
+    fn local_data_state(&self, slot: u16) -> Option<HeldData> {
+        self.try_read_slot_state(slot, |control| {
             let data = match control.role() {
                 Role::Owner | Role::Parked => Data::Own,
                 Role::Replica => Data::Whole,
                 Role::Filling => Data::Part,
                 Role::Behind => Data::Behind,
-                Role::Nothing => return Held::default(),
+                Role::Nothing => return HeldData::default(),
             };
-            Held { data, at: control.position() }
+            HeldData { data, at: control.position() }
         })
     }
 
-    fn changes(&self, slot: u16, len_max: usize) -> Option<ChangeList> {
-        self.look(slot, |control| control.changes(len_max, clock::boot_ms()))
+    fn change_list(&self, slot: u16, len_max: usize) -> Option<ChangeList> {
+        self.try_read_slot_state(slot, |control| control.changes(len_max, clock::boot_ms()))
     }
 
-    fn unreachable(&self) -> Vec<Identity> {
-        self.replication.unreachable()
+    fn unreachable_members(&self) -> Vec<Identity> {
+        self.replication.unreachable_peers()
     }
 }
 
 impl Replication {
     /// Reports a replica that could not be started: this node does not own the slot, or the stream overflows.
     pub(super) fn report_unstarted_replica(&self, slot: u16, to: Identity) {
-        let epoch = self.node.store.control(slot, |control| control.position()).epoch;
+        let epoch = self.node.store.with_slot_control(slot, |control| control.position()).epoch;
         self.report_event(slot, Event::Lost { epoch, to });
     }
 }

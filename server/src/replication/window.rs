@@ -8,14 +8,14 @@
 use std::collections::VecDeque;
 
 /// The queueing delay that slot copies may add, on top of a quarter of the round-trip time.
-const DELAY_MS: u64 = 10;
-const BYTES_MIN: usize = 256 * 1024;
+const TARGET_QUEUE_DELAY_MS: u64 = 10;
+const WINDOW_BYTES_MIN: usize = 256 * 1024;
 /// A stream that acknowledges nothing for this long does not hold up the copies to other nodes.
 const STALL_MS: u64 = 500;
 
 /// The chunks of one stream that are not acknowledged yet.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct CongestionWindow {
     /// For each chunk: its position in the stream, its bytes, and when it was sent (ms). Bound: the mover's backlog.
     chunks: VecDeque<(u64, usize, u64)>,
     bytes: usize,
@@ -23,13 +23,13 @@ pub(super) struct Window {
     round_trip_ms: u64,
 }
 
-impl Default for Window {
+impl Default for CongestionWindow {
     fn default() -> Self {
-        Self { chunks: VecDeque::new(), bytes: 0, bytes_max: BYTES_MIN, round_trip_ms: STALL_MS }
+        Self { chunks: VecDeque::new(), bytes: 0, bytes_max: WINDOW_BYTES_MIN, round_trip_ms: STALL_MS }
     }
 }
 
-impl Window {
+impl CongestionWindow {
     pub(super) fn note_sent(&mut self, position: u64, bytes: usize, now_ms: u64) {
         self.chunks.push_back((position, bytes, now_ms));
         self.bytes += bytes;
@@ -37,14 +37,14 @@ impl Window {
 
     /// Removes the chunks up to the acknowledged position `acked`, and adapts the window's size to their delays.
     /// Returns whether the next chunk has to wait.
-    pub(super) fn is_full(&mut self, acked: u64, now_ms: u64) -> bool {
+    pub(super) fn update_and_check_full(&mut self, acked: u64, now_ms: u64) -> bool {
         let is_used = self.bytes >= self.bytes_max / 2;
         while let Some((_, bytes, sent_ms)) = self.chunks.pop_front_if(|(position, ..)| *position <= acked) {
             let took_ms = now_ms.saturating_sub(sent_ms);
             self.round_trip_ms = self.round_trip_ms.min(took_ms);
             self.bytes -= bytes;
-            if took_ms > self.round_trip_ms * 5 / 4 + DELAY_MS {
-                self.bytes_max = self.bytes_max.saturating_sub(bytes / 2).max(BYTES_MIN);
+            if took_ms > self.round_trip_ms * 5 / 4 + TARGET_QUEUE_DELAY_MS {
+                self.bytes_max = self.bytes_max.saturating_sub(bytes / 2).max(WINDOW_BYTES_MIN);
             } else if is_used {
                 self.bytes_max += bytes;
             }
@@ -61,9 +61,9 @@ mod tests {
     fn replica_is_kept_busy_with_a_short_queue_at_any_distance() {
         // The replica applies one chunk in a millisecond.
         for round_trip_ms in [1, 30, 150] {
-            let (mut window, mut sent, mut applied, mut queue_max) = (Window::default(), 0, vec![0], 0);
+            let (mut window, mut sent, mut applied, mut queue_max) = (CongestionWindow::default(), 0, vec![0], 0);
             for now_ms in 0..10_000_usize {
-                while !window.is_full(applied[now_ms.saturating_sub(round_trip_ms)], now_ms as u64) {
+                while !window.update_and_check_full(applied[now_ms.saturating_sub(round_trip_ms)], now_ms as u64) {
                     sent += 1;
                     window.note_sent(sent, 32 * 1024, now_ms as u64);
                 }

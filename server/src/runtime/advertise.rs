@@ -20,7 +20,7 @@ const NETWORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// The host name has no address.
-pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpAddr>> {
+pub(super) fn find_advertised_ip(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpAddr>> {
     let listen = settings.bus_addrs().first().copied();
     let prefers_v6 = listen.is_some_and(|addr| addr.is_ipv6());
     let host = &settings.cluster.advertise;
@@ -35,7 +35,7 @@ pub(super) fn find(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpA
     let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
     for attempt in 0.. {
         let own = own_addrs(prefers_v6);
-        let found = by_routes(seeds, prefers_v6).or(own.first().copied().filter(|_| own.len() == 1));
+        let found = local_ip_from_routes(seeds, prefers_v6).or(own.first().copied().filter(|_| own.len() == 1));
         if found.is_some() || !own.is_empty() || !waits || Instant::now() >= deadline {
             return Ok(found);
         }
@@ -55,7 +55,7 @@ fn own_addrs(is_v6: bool) -> Vec<IpAddr> {
 }
 
 /// The local address on the route to a seed, or else on the default route.
-fn by_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
+fn local_ip_from_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
     let seeds = seeds.iter().filter(|seed| seed.srv_name().is_none());
     let seeds = seeds.flat_map(|seed| (seed.host.as_str(), seed.bus_port).to_socket_addrs().ok()).flatten();
     // These addresses are reserved for documentation. No packet is sent to them.
@@ -86,21 +86,21 @@ fn local_ip_towards(there: SocketAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn listening(addr: &str) -> Settings {
+    fn settings_listening_on(addr: &str) -> Settings {
         Settings { listen: vec![addr.parse().unwrap()], ..Settings::default() }
     }
 
     fn advertised(settings: &Settings, seeds: &[&str]) -> IpAddr {
         let seeds: Vec<Seed> = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
         let mut settings = settings.clone();
-        settings.cluster.advertised_ip = find(&settings, &seeds).unwrap();
+        settings.cluster.advertised_ip = find_advertised_ip(&settings, &seeds).unwrap();
         let addr = settings.listen[0];
-        settings.advertised(addr).ip()
+        settings.advertised_addr(addr).ip()
     }
 
     #[test]
     fn a_host_name_is_advertised_as_its_address() {
-        let mut settings = listening("0.0.0.0:7001");
+        let mut settings = settings_listening_on("0.0.0.0:7001");
         settings.cluster.advertise = "localhost".to_owned();
         assert_eq!(advertised(&settings, &[]), Ipv4Addr::LOCALHOST);
         settings.cluster.advertise = "10.1.2.3".to_owned();
@@ -109,19 +109,22 @@ mod tests {
 
     #[test]
     fn a_name_without_an_address_is_an_error() {
-        let mut settings = listening("127.0.0.1:7001");
+        let mut settings = settings_listening_on("127.0.0.1:7001");
         settings.cluster.advertise = "no-such-host.invalid".to_owned();
-        assert!(find(&settings, &[]).is_err());
+        assert!(find_advertised_ip(&settings, &[]).is_err());
     }
 
     #[test]
     fn node_on_all_interfaces_advertises_the_address_that_seeds_see() {
-        assert_eq!(advertised(&listening("0.0.0.0:7001"), &["127.0.0.1:7002"]), Ipv4Addr::LOCALHOST);
-        assert!(!advertised(&listening("0.0.0.0:7001"), &[]).is_unspecified());
+        assert_eq!(advertised(&settings_listening_on("0.0.0.0:7001"), &["127.0.0.1:7002"]), Ipv4Addr::LOCALHOST);
+        assert!(!advertised(&settings_listening_on("0.0.0.0:7001"), &[]).is_unspecified());
     }
 
     #[test]
     fn node_on_one_address_advertises_it() {
-        assert_eq!(find(&listening("127.0.0.1:7001"), &["10.0.0.1:7002".parse().unwrap()]).unwrap(), None);
+        assert_eq!(
+            find_advertised_ip(&settings_listening_on("127.0.0.1:7001"), &["10.0.0.1:7002".parse().unwrap()]).unwrap(),
+            None
+        );
     }
 }

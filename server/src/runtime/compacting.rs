@@ -7,12 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_node::{Node, memory::compaction::Policy};
-use rondache_store::compact::{Compactor, STRIPES, Strings};
+use rondache_node::{Node, memory::compaction::CompactionPolicy};
+use rondache_store::compact::{ADDRESS_STRIPES, Compactor, CompressionScope};
 use rondache_system::{clock, os};
 
 /// The thread works for this long at a time, and then decides on its task again.
-const SLICE: Duration = Duration::from_micros(500);
+const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The longest sleep before the compactor checks for work. Evictions wake it earlier.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
 /// While blocks are moved or sampled, free pages are returned to the system at this interval.
@@ -22,14 +22,14 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) fn spawn(node: &Arc<Node>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory) = (node.clone(), node.memory.clone());
     memory.compaction.may_free_memory.store(node.settings.load().compresses, Relaxed);
-    memory.spawn("compactor", move || run(&node))
+    memory.spawn_metered_thread("compactor", move || run(&node))
 }
 
 fn run(node: &Node) {
     os::lower_thread_priority();
     let (memory, state) = (&*node.memory, &node.memory.compaction);
     state.thread.get_or_init(thread::current);
-    let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), Policy::default());
+    let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), CompactionPolicy::default());
     // `calm_passes` counts passes since the data last changed. After two full scans, one to sample and one to compress,
     // there is nothing left to gain.
     let (mut seen, mut calm_passes) = (None, 0);
@@ -37,23 +37,23 @@ fn run(node: &Node) {
     let mut sample = node.memory.charge(0);
     while !node.shutdown.is_cancelled() {
         let (settings, now_ms) = (node.settings.load(), clock::boot_ms());
-        if let Some(allocator) = memory.pages() {
+        if let Some(allocator) = memory.process_allocator() {
             allocator.bypass_thread_cache();
             if has_freed && purged_at.elapsed() >= PURGE_INTERVAL {
                 allocator.return_free_pages(true);
                 (purged_at, has_freed) = (Instant::now(), false);
             }
         }
-        let task = policy.task(memory, &settings, now_ms);
-        compactor.tend(task, memory.room_bytes(), now_ms);
+        let task = policy.plan_next_task(memory, &settings, now_ms);
+        compactor.maintain(task, memory.headroom_bytes(), now_ms);
         sample.set(compactor.sample_bytes());
         let activity = (task.strings, node.stats.sum(|worker| worker.changes.get()), memory.used_bytes() >> 18);
         if seen.replace(activity) != Some(activity) {
             calm_passes = 0;
         }
-        let is_compressing = task.strings != Strings::None && calm_passes <= 2 * STRIPES;
-        if !is_compressing && task.strings == Strings::All {
-            policy.give_up();
+        let is_compressing = task.strings != CompressionScope::None && calm_passes <= 2 * ADDRESS_STRIPES;
+        if !is_compressing && task.strings == CompressionScope::All {
+            policy.clear_compression_credit();
         }
         let began = Instant::now();
         let rest = match rested_at.saturating_duration_since(began) {
@@ -71,9 +71,9 @@ fn run(node: &Node) {
             thread::park_timeout(rest.min(IDLE_INTERVAL));
             continue;
         }
-        while began.elapsed() < SLICE {
+        while began.elapsed() < TIME_SLICE {
             let work = compactor.step(task, now_ms);
-            policy.note(task, &work);
+            policy.update_scan_credits(task, &work);
             calm_passes += usize::from(work.ends_pass);
             has_freed |= work.moved + work.sampled_bytes > 0;
             state.moved_blocks.fetch_add(work.moved, Relaxed);
@@ -81,6 +81,6 @@ fn run(node: &Node) {
         sample.set(compactor.sample_bytes());
         let worked = began.elapsed();
         state.busy_us.fetch_add(worked.as_micros() as u64, Relaxed);
-        rested_at = began + worked + policy.rest(task, worked, settings.threads);
+        rested_at = began + worked + policy.sleep_after_work(task, worked, settings.threads);
     }
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_commands::executor::blocking::with_keyspace;
+use rondache_commands::executor::blocking::with_background_keyspace;
 use rondache_node::Node;
 use rondache_system::clock;
 
@@ -17,13 +17,13 @@ use rondache_system::clock;
 const TICK: Duration = Duration::from_millis(100);
 
 /// An idle node measures once in this many ticks, because a measurement wakes the allocator's threads.
-const IDLE_TICKS: u64 = 10;
+const IDLE_TICKS_PER_MEASUREMENT: u64 = 10;
 
 /// The pause between two steps, in which clients are served.
-const REST: Duration = Duration::from_millis(1);
+const EVICTION_STEP_PAUSE: Duration = Duration::from_millis(1);
 
-/// The steps by which each tick advances the measurement of kept keys.
-const KEPT_STEPS: u64 = 256;
+/// How many steps each tick spends on measuring the memory of the keys that the `keep` setting protects from eviction.
+const KEPT_KEY_SCAN_STEPS_PER_TICK: u64 = 256;
 
 /// Measures the memory, and evicts keys when the limit falls. Runs until the node shuts down.
 pub(super) async fn run(node: Arc<Node>) {
@@ -34,18 +34,18 @@ pub(super) async fn run(node: Arc<Node>) {
             () = node.shutdown.cancelled() => return,
             () = ticks.tick() => {}
         }
-        if !node.activity.is_idle() || count.is_multiple_of(IDLE_TICKS) {
+        if !node.activity.is_idle() || count.is_multiple_of(IDLE_TICKS_PER_MEASUREMENT) {
             node.memory.tick();
         }
         if node.memory.is_limit_moving() {
             node.stay_awake();
         }
-        node.memory.measure_kept(&node.store, &node.settings.load(), KEPT_STEPS);
+        node.memory.advance_kept_keys_scan(&node.store, &node.settings.load(), KEPT_KEY_SCAN_STEPS_PER_TICK);
         let began = Instant::now();
         while began.elapsed() < TICK && !node.pause.delays_writes(clock::unix_ms()) && node.memory.lower_limit() {
             // If the policy permits no further eviction, writes are refused instead.
-            with_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));
-            tokio::time::sleep(REST).await;
+            with_background_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));
+            tokio::time::sleep(EVICTION_STEP_PAUSE).await;
         }
     }
 }

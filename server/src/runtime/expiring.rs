@@ -22,19 +22,19 @@ use rondache_system::clock;
 /// The interval between the starts of two rounds. A round visits all shards.
 const TICK: Duration = Duration::from_millis(100);
 /// The length of a time slice at the beginning of a round.
-const SLICE: Duration = Duration::from_micros(100);
+const TIME_SLICE_INITIAL: Duration = Duration::from_micros(100);
 /// A slice stops doubling once it is at least this long.
-const SLICE_MAX: Duration = Duration::from_millis(2);
+const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
 /// The time slices double each time a round has run for this much longer.
 const SLICE_DOUBLING_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a slice in which at least a tenth of the visited keys had expired.
-const REST: Duration = Duration::from_millis(1);
+const PAUSE_IF_MANY_EXPIRED: Duration = Duration::from_millis(1);
 /// The pause after any other slice. With slices of the initial length, the sweep then uses 1 % of a core.
-const LONG_REST: Duration = Duration::from_millis(10);
+const PAUSE_IF_FEW_EXPIRED: Duration = Duration::from_millis(10);
 
 /// Runs the sweep until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
+    let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
     let mut ticks = node.activity.ticks(TICK);
     loop {
         tokio::select! {
@@ -55,7 +55,7 @@ struct ExpiryRounds {
 }
 
 /// The result of a slice.
-struct Slice {
+struct TimeSliceOutcome {
     visited: usize,
     expired: usize,
     ends_round: bool,
@@ -65,13 +65,13 @@ impl ExpiryRounds {
     /// Visits every shard once. Stops early at CLIENT PAUSE, at shutdown, or if active expiry is turned off.
     async fn run(&mut self, node: &Node) {
         let started = Instant::now();
-        let mut slice_len = SLICE;
+        let mut slice_len = TIME_SLICE_INITIAL;
         let mut patience = SLICE_DOUBLING_INTERVAL;
         while node.housekeeping.expires_actively.load(Relaxed)
             && !node.pause.delays_writes(clock::unix_ms())
             && !node.shutdown.is_cancelled()
         {
-            let slice = self.slice(node, slice_len);
+            let slice = self.run_time_slice(node, slice_len);
             if let Some(permille) = (slice.expired * 1000).checked_div(slice.visited) {
                 // A moving average over about eight slices.
                 let before = node.housekeeping.stale_permille.load(Relaxed);
@@ -81,12 +81,12 @@ impl ExpiryRounds {
                 break;
             }
             let round = started.elapsed();
-            if round > patience && slice_len < SLICE_MAX {
+            if round > patience && slice_len < TIME_SLICE_MAX {
                 patience += SLICE_DOUBLING_INTERVAL;
                 slice_len *= 2;
             }
             let is_worthwhile = slice.expired * 10 >= slice.visited;
-            tokio::time::sleep(if is_worthwhile { REST } else { LONG_REST }).await;
+            tokio::time::sleep(if is_worthwhile { PAUSE_IF_MANY_EXPIRED } else { PAUSE_IF_FEW_EXPIRED }).await;
         }
         if started.elapsed() > TICK {
             node.housekeeping.long_rounds.fetch_add(1, Relaxed);
@@ -94,17 +94,18 @@ impl ExpiryRounds {
     }
 
     /// Deletes expired keys for about `slice_len`. Then offers free leases, and serves the clients that this unblocks.
-    fn slice(&mut self, node: &Node, slice_len: Duration) -> Slice {
+    fn run_time_slice(&mut self, node: &Node, slice_len: Duration) -> TimeSliceOutcome {
         let started = Instant::now();
         let settings = node.settings.load();
         let options = Options {
-            retention: settings.cluster.retention(clock::boot_ms()),
+            retention: settings.cluster.write_id_retention(clock::boot_ms()),
             frees_lazily: settings.frees_expired_lazily,
             rules: Some(&settings.shield),
             ..Options::default()
         };
-        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::at(clock::unix_ms()), options);
-        let mut slice = Slice { visited: 0, expired: 0, ends_round: false };
+        let mut ks =
+            Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(clock::unix_ms()), options);
+        let mut slice = TimeSliceOutcome { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);
             if swept.expires_soon {
@@ -118,14 +119,14 @@ impl ExpiryRounds {
                 break;
             }
         }
-        blocking::serve_removed(node, &mut ks);
+        blocking::serve_blocked_after_background_work(node, &mut ks);
         for rule in settings.shield.iter() {
-            // Leases become free by time, and clients may be waiting for one.
+            // Stay awake: leases become free when they time out, and blocked clients may be waiting for one.
             if rule.options.loads_max > 0 && !node.blocked.is_empty() {
                 node.stay_awake();
             }
             ks.offer_leases_of(rule);
-            blocking::serve_removed(node, &mut ks);
+            blocking::serve_blocked_after_background_work(node, &mut ks);
         }
         self.stats.add_keyspace(&ks.take_counts());
         let us = started.elapsed().as_micros() as u64;
@@ -144,19 +145,19 @@ mod tests {
 
     use super::*;
 
-    fn keys(node: &Node) -> usize {
-        let circumstances = CommandContext::at(0);
+    fn key_count(node: &Node) -> usize {
+        let circumstances = CommandContext::background_at(0);
         Keyspace::new(&node.store, &node.hub, circumstances).len()
     }
 
     fn node_with_expired_keys(count: u32) -> Arc<Node> {
         let node = Node::new(Settings::default());
-        let circumstances = CommandContext::at(0);
+        let circumstances = CommandContext::background_at(0);
         let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
         for index in 0..count {
             let name = index.to_string();
             let key = ks.key(name.as_bytes());
-            ks.hold_one(key.shard());
+            ks.hold_shard(key.shard());
             ks.put_string(&key, b"v", Ttl::At(1));
         }
         ks.release();
@@ -167,17 +168,17 @@ mod tests {
     #[tokio::test]
     async fn a_round_removes_expired_keys_and_counts_them() {
         let node = node_with_expired_keys(3000);
-        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
+        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
         rounds.run(&node).await;
-        assert_eq!((keys(&node), node.stats.sum(|worker| worker.expired.get())), (0, 3000));
+        assert_eq!((key_count(&node), node.stats.sum(|worker| worker.expired.get())), (0, 3000));
     }
 
     #[tokio::test]
     async fn a_switched_off_sweep_removes_nothing() {
         let node = node_with_expired_keys(10);
         node.housekeeping.expires_actively.store(false, Relaxed);
-        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register() };
+        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
         rounds.run(&node).await;
-        assert_eq!(keys(&node), 10);
+        assert_eq!(key_count(&node), 10);
     }
 }

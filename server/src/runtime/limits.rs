@@ -5,7 +5,7 @@ use std::time::Duration;
 use rondache_config::{settings::Settings, sizes::human_size};
 use rondache_node::{
     Node,
-    memory::budget::{BUDGET_BYTES_MIN, PROCESS_BYTES},
+    memory::budget::{BUDGET_BYTES_MIN, PROCESS_OVERHEAD_BYTES},
     peers::problems,
     report::log_queue,
 };
@@ -16,12 +16,13 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Sets `maxmemory` and `maxmemory-clients` to shares of the container's memory limit, unless they are configured.
 /// Only for a node that has the process to itself. Redis has no such defaults.
-pub fn fit_memory(settings: &mut Settings) {
-    let Some(limit) = os::container_bytes().filter(|_| settings.as_redis.is_none()) else { return };
+pub fn default_memory_limits_from_container(settings: &mut Settings) {
+    let Some(limit) = os::container_memory_limit_bytes().filter(|_| settings.as_redis.is_none()) else { return };
     let is_set = |name| settings.cluster.configured.contains(&name);
     let (has_maxmemory, has_clients) = (is_set("maxmemory"), is_set("maxmemory-clients"));
     if !has_maxmemory {
-        settings.maxmemory_bytes = (limit.saturating_sub(PROCESS_BYTES + BUDGET_BYTES_MIN) / 4 * 3).max(limit / 4);
+        settings.maxmemory_bytes =
+            (limit.saturating_sub(PROCESS_OVERHEAD_BYTES + BUDGET_BYTES_MIN) / 4 * 3).max(limit / 4);
     }
     if !has_clients {
         settings.maxmemory_clients = (limit / 10).cast_signed();
@@ -30,14 +31,14 @@ pub fn fit_memory(settings: &mut Settings) {
         "the container's memory limit is {}: maxmemory is {}, and maxmemory-clients is {}",
         human_size(limit),
         human_size(settings.maxmemory_bytes),
-        human_size(settings.client_bytes_max())
+        human_size(settings.client_buffers_bytes_max())
     );
 }
 
 /// Raises the limit of open files as far as the system allows, and lowers `maxclients` to what fits.
-pub(super) fn fit_files(settings: &mut Settings) {
-    limits::raise_files();
-    let (files, allowed) = (limits::files(), limits::files_for_clients());
+pub(super) fn fit_maxclients_to_file_limit(settings: &mut Settings) {
+    limits::raise_open_files_limit();
+    let (files, allowed) = (limits::open_files_max(), limits::open_files_max_for_clients());
     if settings.clients_max > allowed {
         tracing::warn!(
             open_files = files,
@@ -50,13 +51,13 @@ pub(super) fn fit_files(settings: &mut Settings) {
 }
 
 /// Reports problems if the node may run into its resource limits. `members` is the size of the cluster.
-pub(super) fn raise_problems(node: &Node, members: usize) {
+pub(super) fn report_resource_problems(node: &Node, members: usize) {
     let settings = node.settings.load();
-    let raise = |what, remedy| node.cluster.problems.raise(problems::SHOW_ONGOING_FOR, what, remedy);
+    let raise = |what, remedy| node.cluster.problems.raise(problems::ONGOING_PROBLEM_TTL, what, remedy);
     // Per peer and direction: one control link, plus a forward link and a replication stream for each worker.
     let links = members.saturating_sub(1) * (4 * settings.threads + 2);
-    let files = limits::files();
-    if links > files.saturating_sub(limits::files_for_clients().min(settings.clients_max)) {
+    let files = limits::open_files_max();
+    if links > files.saturating_sub(limits::open_files_max_for_clients().min(settings.clients_max)) {
         raise(
             format!("of {files} open files, clients may leave too few for the links to other nodes"),
             "raise the hard limit ('ulimit -n', LimitNOFILE), or lower maxclients",
@@ -71,25 +72,26 @@ pub(super) fn raise_problems(node: &Node, members: usize) {
             "let the queues drain, name fewer keys in 'keep', or raise maxmemory",
         );
     }
-    if disk::longest_wait() > DISK_WAIT_MAX {
+    if disk::oldest_active_write_age() > DISK_WAIT_MAX {
         raise(
             "a write to the disk of 'dir' hangs".to_owned(),
             "check that disk: snapshots and a planned stop wait for it, and a restart of all nodes may use outdated keys",
         );
     }
-    if log_queue::wait() > DISK_WAIT_MAX {
+    if log_queue::current_write_duration() > DISK_WAIT_MAX {
         raise("a write to the log hangs".to_owned(), "check its disk, or the program that reads it: lines are dropped");
     }
-    if node.memory.is_capped() {
+    if node.memory.is_capped_by_container() {
         node.cluster.problems.raise(
-            problems::SHOW_EVENT_FOR,
+            problems::ONE_TIME_PROBLEM_TTL,
             "this node holds less than maxmemory allows, because its process is near its container's limit".to_owned(),
             "that passes if values have changed their size; otherwise raise the limit, or lower maxmemory-clients",
         );
     }
-    let fits =
-        |limit: u64| (1..=limit.saturating_sub(PROCESS_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes);
-    if let Some(limit) = os::container_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
+    let fits = |limit: u64| {
+        (1..=limit.saturating_sub(PROCESS_OVERHEAD_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes)
+    };
+    if let Some(limit) = os::container_memory_limit_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
         raise(
             format!("maxmemory does not keep this node below its container's memory limit of {}", human_size(limit)),
             "the kernel may kill it when it is full: lower maxmemory, or leave it unset",

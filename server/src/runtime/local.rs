@@ -45,7 +45,7 @@ struct CallContext {
 const IDLE_CONTEXTS_MAX: usize = 64;
 
 /// If a reply buffer is larger than this, it is freed.
-const REPLY_KEPT_MAX: usize = 64 * 1024;
+const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
 
 impl LocalNode {
     /// Access to the keys of `node`.
@@ -63,7 +63,7 @@ impl LocalNode {
         if !self.may_run(name) {
             return false;
         }
-        let visit = self.node.memory.visit();
+        let visit = self.node.memory.meter_current_thread();
         let mut seat = self.seats.lock().pop().unwrap_or_else(|| CallContext::new(&self.node));
         // If a command has panicked, its `CallContext` is discarded, because its state may be inconsistent.
         let outcome = seat.run(&self.node, request);
@@ -74,19 +74,19 @@ impl LocalNode {
             true => {
                 drop(visit);
                 reply.extend_from_slice(&seat.reply);
-                (seat, self.node.memory.visit())
+                (seat, self.node.memory.meter_current_thread())
             }
             false => (seat, visit),
         };
         if !has_panicked {
-            self.give_back(seat);
+            self.return_to_pool(seat);
         }
         drop(visit);
         is_answered
     }
 
-    fn give_back(&self, mut seat: CallContext) {
-        if seat.reply.capacity() > REPLY_KEPT_MAX {
+    fn return_to_pool(&self, mut seat: CallContext) {
+        if seat.reply.capacity() > REPLY_BUFFER_RETAINED_MAX {
             seat.reply = Vec::new();
         }
         let mut seats = self.seats.lock();
@@ -104,12 +104,12 @@ impl LocalNode {
     fn may_run(&self, name: &[u8]) -> bool {
         let Some(spec) = command::lookup(name).map(command::spec) else { return false };
         let waits = spec.flags.contains(Flags::BLOCKING);
-        let is_stopped = self.node.pause.is_set() || self.node.shutdown.is_cancelled();
+        let is_stopped = self.node.pause.may_be_active() || self.node.shutdown.is_cancelled();
         spec.single_key
             && !waits
             && (spec.flags.contains(Flags::READONLY) || !self.may_await_replicas(spec.flags))
             && !is_stopped
-            && (!self.node.cluster.routing.is_clustered() || self.node.cluster.guard.may_run(clock::boot_ms()))
+            && (!self.node.cluster.routing.is_clustered() || self.node.cluster.guard.may_run_requests(clock::boot_ms()))
     }
 }
 
@@ -144,13 +144,13 @@ impl CallContext {
             let input = Input { parser, buf: request, from: &mut from };
             let end = worker.runner.run(node, session, input, reply, BatchMode::Collect(&mut *remote));
             let was_remote = !remote.is_empty();
-            worker.links.give_back(remote);
+            worker.links.recycle_batch(remote);
             (end, was_remote)
         } else {
             let input = Input { parser, buf: request, from: &mut from };
             (worker.runner.run(node, session, input, reply, BatchMode::Alone), false)
         };
-        node.hub.tracking.flush();
+        node.hub.tracking.flush_bcast_invalidations();
         let is_whole = from == request.len() && !was_remote;
         (!matches!(end, BatchEnd::Close) || session.modes.closes)
             .then_some(is_whole && matches!(end, BatchEnd::Drained | BatchEnd::Flush))
@@ -160,13 +160,13 @@ impl CallContext {
 #[cfg(test)]
 mod tests {
     use rondache_config::settings::Settings;
-    use rondache_protocol::resp::client::request;
+    use rondache_protocol::resp::client::encode_request;
 
     use super::*;
 
     fn run(local: &LocalNode, words: &[&str]) -> Option<String> {
         let mut reply = Vec::new();
-        let is_done = local.execute(words[0].as_bytes(), &request(words), &mut reply);
+        let is_done = local.execute(words[0].as_bytes(), &encode_request(words), &mut reply);
         is_done.then(|| reply.escape_ascii().to_string())
     }
 
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn incomplete_request_is_refused() {
         let local = LocalNode::new(&Node::new(Settings::default()));
-        let (whole, mut reply) = (request(&["SET", "k", "v"]), Vec::new());
+        let (whole, mut reply) = (encode_request(&["SET", "k", "v"]), Vec::new());
         assert!(!local.execute(b"SET", &whole[..whole.len() - 3], &mut reply));
         assert!(reply.is_empty());
         assert_eq!(run(&local, &["STRLEN", "k"]).as_deref(), Some(":0\\r\\n"));

@@ -12,7 +12,7 @@ use std::{
 
 use rondache_admin::History;
 use rondache_config::settings::EvictionPolicy;
-use rondache_node::{Node, advice::Size, peers::survey::RecentTraffic, report::histogram::Distribution};
+use rondache_node::{Node, advice::ScenarioSize, peers::survey::RecentTraffic, report::histogram::Distribution};
 use rondache_request::table;
 use rondache_store::sample::{self, Policy, SamplerInputs};
 use rondache_system::clock;
@@ -25,8 +25,8 @@ const CHART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the thread. It ends when the node shuts down.
 pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<thread::JoinHandle<()>> {
-    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
-    let mut observer = Observer {
+    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
+    let mut observer = ConsoleStatsCollector {
         size: None,
         counters: Counters::of(&node),
         status_checked_at: Instant::now(),
@@ -53,10 +53,10 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
             }
         }
     };
-    memory.spawn("admin", move || runtime.block_on(run))
+    memory.spawn_metered_thread("admin", move || runtime.block_on(run))
 }
 
-struct Observer {
+struct ConsoleStatsCollector {
     /// The configuration that the advice statistics apply to: `maxmemory`, its policy, and the numbers of nodes and
     /// replicas.
     size: Option<(u64, EvictionPolicy, rondache_node::advice::ClusterShape)>,
@@ -75,13 +75,13 @@ struct Counters {
 
 impl Counters {
     fn of(node: &Node) -> Self {
-        let (reads, now_ms) = (node.reads(), clock::unix_ms());
+        let (reads, now_ms) = (node.hits_and_misses(), clock::unix_ms());
         let saved = node.settings.load().shield.iter().map(|rule| rule.report(now_ms).saved).sum();
         let counts = [node.stats.sum(|worker| worker.executed.get()), reads.hits, reads.misses, saved];
-        Self { at: Instant::now(), counts, times: node.stats.times_in(0..table::counters()) }
+        Self { at: Instant::now(), counts, times: node.stats.latency_of_commands(0..table::command_counter_count()) }
     }
 
-    fn pulse_since(&self, before: &Self) -> RecentTraffic {
+    fn traffic_since(&self, before: &Self) -> RecentTraffic {
         let [commands, hits, misses, loads_saved] =
             std::array::from_fn(|at| self.counts[at].saturating_sub(before.counts[at]));
         let times = self.times.since(&before.times);
@@ -92,18 +92,20 @@ impl Counters {
     }
 }
 
-impl Observer {
+impl ConsoleStatsCollector {
     fn tick(&mut self, node: &Node) {
-        let (settings, shape, now_ms) = (node.settings.load(), node.shape(), clock::unix_ms());
+        let (settings, shape, now_ms) = (node.settings.load(), node.cluster_shape(), clock::unix_ms());
         let limit_bytes = settings.maxmemory_bytes;
         let size = Some((limit_bytes, settings.maxmemory_policy, shape));
         if std::mem::replace(&mut self.size, size) != size {
-            node.restart_observation();
+            node.reset_advice_stats();
         }
         let empty_bytes = node.startup_bytes.get().copied().unwrap_or(0);
-        let rooms =
-            Size::ALL.map(|size| node.memory.room_at(size.memory(), empty_bytes) * shape.relative_capacity(size));
-        let policy = policy_of(settings.maxmemory_policy);
+        let rooms = ScenarioSize::ALL.map(|size| {
+            node.memory.relative_capacity_if_scaled_by(size.memory_factor(), empty_bytes)
+                * shape.relative_capacity(size)
+        });
+        let policy = sampler_policy_for(settings.maxmemory_policy);
         node.store.sampler().tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
         if self.status_checked_at.elapsed() >= STATUS_INTERVAL {
             self.status_checked_at = Instant::now();
@@ -116,23 +118,23 @@ impl Observer {
         let mut pulse = *node.survey.pulse.lock();
         if is_step {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));
-            pulse = self.counters.pulse_since(&before);
-            node.store.take_census(now_ms);
+            pulse = self.counters.traffic_since(&before);
+            node.store.take_sample_census(now_ms);
         }
-        pulse.observed = node.observe();
+        pulse.observed = node.collect_advice_stats();
         *node.survey.pulse.lock() = pulse;
-        node.survey.end_round();
+        node.survey.drop_expired_details();
         let status = node.cluster.status(&node.settings.load());
-        self.history.note_changes(&status, now_ms);
+        self.history.record_status_changes(&status, now_ms);
         if is_step {
-            self.history.add_point(&status.pulses(pulse), now_ms);
+            self.history.add_point(&status.recent_traffic_of_members(pulse), now_ms);
         }
     }
 }
 
-fn policy_of(policy: EvictionPolicy) -> Policy {
+fn sampler_policy_for(policy: EvictionPolicy) -> Policy {
     use EvictionPolicy as P;
-    let is_volatile_only = !policy.evicts_all();
+    let is_volatile_only = !policy.is_allkeys();
     let queue = |frequency_max| Policy { has_small_queue: false, frequency_max, is_volatile_only };
     match policy {
         P::AllKeysLru | P::VolatileLru => queue(1),

@@ -6,10 +6,10 @@
 use rondache_config::{parameters, parameters::Parameter, settings::Settings};
 use rondache_node::{
     Node,
-    report::audit::{Event, cut},
+    report::audit::{Event, truncate_for_audit},
 };
 
-use super::start::prepare;
+use super::start::load_and_validate_settings;
 
 /// Applies the differences between two readings of the configuration. Logs each change, and which changes need a
 /// restart.
@@ -17,10 +17,10 @@ use super::start::prepare;
 /// # Errors
 /// The reason why the node cannot run with the new configuration. Nothing has changed then.
 pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), String> {
-    let _visit = node.memory.visit();
+    let _visit = node.memory.meter_current_thread();
     let mut after = after.clone();
-    prepare(&mut after).map_err(|error| error.to_string())?;
-    node.check_trust(&after).map_err(|refusal| refusal.to_string())?;
+    load_and_validate_settings(&mut after).map_err(|error| error.to_string())?;
+    node.check_settings_admit_peers(&after).map_err(|refusal| refusal.to_string())?;
     let changed = parameters::all().filter(|parameter| !parameter.is_in_catalog());
     let changed = changed.filter(|parameter| parameter.get(before) != parameter.get(&after));
     let (fixed, live): (Vec<&Parameter>, Vec<_>) = changed.partition(|parameter| parameter.is_fixed);
@@ -29,22 +29,22 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
         for parameter in &live {
             parameter.set(settings, &parameter.get(&after)).map_err(|error| format!("{}: {error}", parameter.name))?;
         }
-        settings.cluster.check_secrets_after(&cluster)?;
+        settings.cluster.check_secret_change_from(&cluster)?;
         Ok::<_, String>(settings.users.clone())
     })?;
     for parameter in live {
         let value = if parameter.is_secret { "(redacted)".to_owned() } else { parameter.get(&after) };
         tracing::info!(parameter = parameter.name, value, "a setting was changed");
         let (client, setting) = ("reload".to_owned(), parameter.name);
-        node.records.audit.add(&Event::SettingChanged { user: "", client, setting, value: cut(&value) });
+        node.records.audit.add(&Event::SettingChanged { user: "", client, setting, value: truncate_for_audit(&value) });
     }
     after.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for parameter in fixed {
         tracing::warn!("'{}' has changed, but applies only after a restart", parameter.name);
     }
     node.cluster.catalog.reconfigure(&after, &node.settings);
-    node.enforce_users(&users);
-    node.cluster.control.note_own_change();
+    node.enforce_acl_on_connections(&users);
+    node.cluster.control.notify_settings_changed();
     node.settings_changed.notify_one();
     Ok(())
 }

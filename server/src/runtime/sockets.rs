@@ -32,7 +32,8 @@ impl Sockets {
         let mut clients = Vec::new();
         let mut bind_clients = |ports: ClientPorts, uses_tls| {
             let mut bind_port = |addrs: Vec<SocketAddr>, purpose| {
-                let (sockets, addrs) = bind(&addrs, backlog, |addr, source| refused(addr, purpose, uses_tls, source))?;
+                let (sockets, addrs) =
+                    bind(&addrs, backlog, |addr, source| client_port_bind_error(addr, purpose, uses_tls, source))?;
                 clients.extend(sockets.into_iter().map(|socket| Port { socket: socket.into(), purpose, uses_tls }));
                 Ok::<_, StartError>(addrs)
             };
@@ -43,8 +44,9 @@ impl Sockets {
         let plain = bind_clients(plain, false)?;
         let tls = bind_clients(tls, true)?;
         let (purpose, uses_tls) = (PortKind::Sentinel, !tls.main.is_empty());
-        let (sentinel, _) =
-            bind(&settings.sentinel_addrs(), backlog, |addr, source| refused(addr, purpose, uses_tls, source))?;
+        let (sentinel, _) = bind(&settings.sentinel_addrs(), backlog, |addr, source| {
+            client_port_bind_error(addr, purpose, uses_tls, source)
+        })?;
         clients.extend(sentinel.into_iter().map(|socket| Port { socket: socket.into(), purpose, uses_tls }));
         clients.extend(bind_unix(settings)?);
         let (admin, admin_addrs) = bind(&settings.admin_addrs(), backlog, |addr, source| StartError::BindOtherPort {
@@ -77,7 +79,7 @@ impl Sockets {
 }
 
 /// The error for a client port on which the node cannot listen.
-fn refused(addr: SocketAddr, purpose: PortKind, uses_tls: bool, source: io::Error) -> StartError {
+fn client_port_bind_error(addr: SocketAddr, purpose: PortKind, uses_tls: bool, source: io::Error) -> StartError {
     let (purpose, flag) = match (purpose, uses_tls) {
         (PortKind::Main, _) => return StartError::Bind { addr, source },
         (PortKind::Redirect, false) => ("cluster clients", "redirect-listen"),

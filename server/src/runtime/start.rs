@@ -21,11 +21,11 @@ use rondache_node::{
     Node,
     peers::{
         saved,
-        saved::{ClusterFile, SavedCluster, SavedError},
+        saved::{ClusterFile, ClusterFileError, SavedCluster},
         thread::seeds::{Seed, SeedError},
     },
     report::{audit::Event, logging},
-    tls::{certificates::TlsError, current::Loaded},
+    tls::{certificates::TlsError, current::LoadedTlsConfig},
 };
 use rondache_protocol::bus::hello::Refusal;
 use rondache_system::secret::secret_u64;
@@ -89,7 +89,7 @@ pub enum StartError {
     /// `expect-nodes` is set, and `join` is not.
     #[error("--expect-nodes needs --join, by which the nodes find each other")]
     NoSeeds,
-    /// The node could never join: see `Settings::admits_node`.
+    /// The node could never join: see `Settings::check_peer_allowed`.
     #[error("cannot join: {0} (RONDACHE_CLUSTER_SECRET); 'rondache secret' makes one")]
     JoinWithoutSecret(Refusal),
     /// The host name in `advertise` has no address.
@@ -110,7 +110,7 @@ pub enum StartError {
         /// The file.
         path: PathBuf,
         /// The cause.
-        source: SavedError,
+        source: ClusterFileError,
     },
     /// The directory `dir` is not writable.
     #[error(
@@ -171,14 +171,14 @@ impl RunningNode {
     /// # Errors
     /// The settings or the node's files cannot be used, an address cannot be bound, or the system refuses a thread.
     pub fn start(mut settings: Settings) -> Result<Self, StartError> {
-        let seeds = prepare(&mut settings)?;
-        settings.cluster.advertised_ip = advertise::find(&settings, &seeds)
+        let seeds = load_and_validate_settings(&mut settings)?;
+        settings.cluster.advertised_ip = advertise::find_advertised_ip(&settings, &seeds)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
-            settings.admits_node(own).map_err(StartError::JoinWithoutSecret)?;
+            settings.check_peer_allowed(own).map_err(StartError::JoinWithoutSecret)?;
         }
         let dir_lock = files::lock_and_adopt_dir(&settings);
-        let mut saved = find_saved(&settings)?;
+        let mut saved = read_cluster_file(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
@@ -193,14 +193,14 @@ impl RunningNode {
             settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
         }
         // Load the TLS configuration again: it stores the settings, which now contain the bound ports.
-        let tls = Loaded::load(&settings)?;
-        limits::fit_files(&mut settings);
+        let tls = LoadedTlsConfig::load(&settings)?;
+        limits::fit_maxclients_to_file_limit(&mut settings);
         log_differences_from_redis(&settings);
         let node = Node::new(settings);
         node.tls.set(tls);
         catalog.iter_mut().for_each(|file| file.restore(&node));
         let memory = node.memory.clone();
-        let _visit = memory.visit();
+        let _visit = memory.meter_current_thread();
         node.apply_settings();
         let settings = node.settings.load();
         if settings.shield.has_lag() {
@@ -214,7 +214,7 @@ impl RunningNode {
         };
         threads.push(compacting::spawn(&node).map_err(give_up)?);
         threads.extend(member::start(&node, &workers, bus, seeds, (saved, remains)).map_err(give_up)?);
-        node.store.prepare_slots();
+        node.store.init_slot_states();
         node.memory.record_baseline();
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());
         let ports = std::mem::take(&mut sockets.clients);
@@ -286,9 +286,9 @@ impl RunningNode {
             }
         };
         self.threads.into_iter().for_each(join);
-        self.workers.take_reserve().into_iter().for_each(join);
+        self.workers.take_reserve_threads().into_iter().for_each(join);
         if self.node.settings.load().cluster.is_saved
-            && let Err(failure) = saving::finish(&self.node)
+            && let Err(failure) = saving::save_at_shutdown(&self.node)
         {
             self.node.cluster.control.loss.get_or_init(|| failure);
         }
@@ -317,16 +317,16 @@ pub fn enter_dir(settings: &Settings) -> Result<(), StartError> {
 ///
 /// # Errors
 /// The first reason why no node can run with them.
-pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
+pub fn load_and_validate_settings(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
     load_users(settings)?;
     let seeds = settings.cluster.join.iter().map(|seed| seed.parse()).collect::<Result<Vec<Seed>, _>>()?;
     if !seeds.is_empty() {
         // With a password a node needs a cluster secret, even if all seeds are on its own machine.
-        settings.admits_node(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
+        settings.check_peer_allowed(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
     } else if settings.cluster.nodes_expected > 1 {
         return Err(StartError::NoSeeds);
     }
-    check_as_redis(settings).map_err(StartError::Refused)?;
+    check_redis_config_supported(settings).map_err(StartError::Refused)?;
     let logs = [("audit-log", &settings.audit_log), ("logfile", &settings.process.log_file)];
     for (setting, name) in logs.into_iter().filter(|(_, name)| !["", "stdout"].contains(&name.as_str())) {
         let path = Path::new(name);
@@ -334,12 +334,12 @@ pub fn prepare(settings: &mut Settings) -> Result<Vec<Seed>, StartError> {
         rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)
             .map_err(|errno| StartError::Log { setting, path: path.to_owned(), source: errno.into() })?;
     }
-    Loaded::load(settings)?;
+    LoadedTlsConfig::load(settings)?;
     Ok(seeds)
 }
 
 /// Refuses a Redis configuration that relies on features that this node lacks.
-fn check_as_redis(settings: &Settings) -> Result<(), String> {
+fn check_redis_config_supported(settings: &Settings) -> Result<(), String> {
     let names = ["appenddirname", "appendfilename"].into_iter().filter_map(parameters::lookup);
     let mut logs = names.map(|parameter| Path::new(&settings.dir).join(parameter.get(settings)));
     let has_content = |path: &PathBuf| path.is_file() || path.read_dir().is_ok_and(|mut files| files.next().is_some());
@@ -364,7 +364,7 @@ fn check_as_redis(settings: &Settings) -> Result<(), String> {
 fn load_users(settings: &mut Settings) -> Result<(), StartError> {
     let is_configured = |name| settings.cluster.configured.contains(&name);
     if !settings.acl_file.is_empty() {
-        if is_configured("user") && !settings.users.lines().is_empty() {
+        if is_configured("user") && !settings.users.to_config_lines().is_empty() {
             return Err(StartError::Users(
                 "'user' and 'aclfile' are both set, but only one of them can name the users".to_owned(),
             ));
@@ -374,7 +374,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
     }
     // The password file overrides the passwords that ACL SAVE or CONFIG REWRITE have stored, which may be outdated.
     if !settings.password_file.path().is_empty() && !is_configured("requirepass") {
-        let set = Arc::make_mut(&mut settings.users).set_passwords(settings.password_file.lines());
+        let set = Arc::make_mut(&mut settings.users).set_default_passwords(settings.password_file.lines());
         set.map_err(|error| StartError::Users(error.to_string()))?;
     }
     Ok(())
@@ -382,7 +382,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
 
 /// The file in which the node saves its cluster, and its content. `None`: the node has no such file, or uses any free
 /// bus port, at which other members could not find it again.
-fn find_saved(settings: &Settings) -> Result<Option<ClusterFile>, StartError> {
+fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartError> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     if !settings.cluster.is_saved || port == 0 {
         return Ok(None);
@@ -413,39 +413,39 @@ fn start_listener(
     ports: Vec<listener::Port>,
     workers: Workers,
 ) -> io::Result<thread::JoinHandle<()>> {
-    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
+    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
     for port in ports {
         let (node, workers) = (node.clone(), workers.clone());
         runtime.spawn(async move {
-            if let Err(error) = listener::accept(port, node.clone(), workers).await {
+            if let Err(error) = listener::run_accept_loop(port, node.clone(), workers).await {
                 tracing::error!(%error, "cannot accept connections any more");
                 node.shutdown.cancel();
             }
         });
     }
-    runtime.spawn(workers.reassign(node.clone()));
-    memory.spawn("listener", move || runtime.block_on(node.run_rounds()))
+    runtime.spawn(workers.reassign_stuck_connections(node.clone()));
+    memory.spawn_metered_thread("listener", move || runtime.block_on(node.run_idle_timer()))
 }
 
 /// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
 fn start_control(node: &Arc<Node>, catalog: Option<CatalogFile>) -> io::Result<thread::JoinHandle<()>> {
-    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.runtime()?);
-    memory.spawn("control", move || {
-        runtime.block_on(control(node, catalog));
+    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
+    memory.spawn_metered_thread("control", move || {
+        runtime.block_on(run_control_tasks(node, catalog));
         // Does not wait for a disk that hangs.
         runtime.shutdown_background();
     })
 }
 
-async fn control(node: Arc<Node>, catalog: Option<CatalogFile>) {
+async fn run_control_tasks(node: Arc<Node>, catalog: Option<CatalogFile>) {
     let mut writers = JoinSet::new();
     writers.spawn(node.records.audit.clone().run(node.shutdown.clone()));
     if let Some(catalog) = catalog {
-        writers.spawn(catalog.keep(node.clone()));
+        writers.spawn(catalog.save_on_changes(node.clone()));
     }
     let mut tasks = JoinSet::new();
     tasks.spawn(net_housekeeping::run(node.clone()));
-    tasks.spawn(apply_settings(node.clone()));
+    tasks.spawn(apply_settings_on_change(node.clone()));
     tasks.spawn(periodic::watch_certificates(node.clone()));
     tasks.spawn(watch_secret_file(node.clone()));
     tasks.spawn(periodic::sample_rates(node.clone()));
@@ -464,7 +464,7 @@ async fn control(node: Arc<Node>, catalog: Option<CatalogFile>) {
     let _ = tokio::time::timeout(DISK_WAIT_MAX, writers.join_all()).await;
 }
 
-async fn apply_settings(node: Arc<Node>) {
+async fn apply_settings_on_change(node: Arc<Node>) {
     loop {
         node.settings_changed.notified().await;
         node.apply_settings();
@@ -482,8 +482,8 @@ async fn watch_secret_file(node: Arc<Node>) {
         seen = file.clone();
         let changed = node.settings.update(|settings| {
             let before = settings.cluster.clone();
-            settings.cluster.take_secrets(file)?;
-            settings.cluster.check_secrets_after(&before).map_err(str::to_owned)
+            settings.cluster.set_secrets_from_file(file)?;
+            settings.cluster.check_secret_change_from(&before).map_err(str::to_owned)
         });
         match changed {
             Ok(()) => {
@@ -534,7 +534,7 @@ fn log_differences_from_redis(settings: &Settings) {
     }
     let ports = [settings.plain_ports().main, settings.tls_ports().main];
     let is_open = ports.iter().flatten().any(|addr| !addr.ip().is_loopback());
-    if is_open && settings.is_protected() {
+    if is_open && settings.is_protected_mode_active() {
         tracing::warn!(
             "protected mode: there is no password, so clients on other machines are refused; set --requirepass \
              (RONDACHE_REQUIREPASS), or --protected-mode no"
@@ -543,6 +543,6 @@ fn log_differences_from_redis(settings: &Settings) {
     settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let in_vain = parameters::all().filter(|parameter| parameter.is_set_without_effect(settings)).map(|it| it.name);
     let unknown = settings.as_redis.iter().flat_map(|redis| &redis.ignored).map(String::as_str);
-    logging::warn_without_effect(&Vec::from_iter(in_vain.chain(unknown)));
+    logging::warn_of_ignored_settings(&Vec::from_iter(in_vain.chain(unknown)));
     logging::warn_of_append_only(settings);
 }

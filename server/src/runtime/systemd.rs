@@ -9,14 +9,14 @@ use sd_notify::NotifyState;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How far each progress report extends systemd's start or stop timeout.
-const EXTENSION_US: u32 = 60_000_000;
+const TIMEOUT_EXTENSION_US: u32 = 60_000_000;
 
 /// Reports until the process ends. Returns at once if systemd has not started it.
 pub async fn report(node: Arc<Node>) {
     let (mut was_ready, mut ticks) = (false, node.activity.ticks(INTERVAL));
     while env::var_os("NOTIFY_SOCKET").is_some() {
         ticks.tick().await;
-        let _visit = node.memory.visit();
+        let _visit = node.memory.meter_current_thread();
         let (status, is_ready) = (node.cluster.status(&node.settings.load()), node.is_ready());
         let is_leaving = node.cluster.control.is_leaving();
         let text = describe(&status);
@@ -27,8 +27,11 @@ pub async fn report(node: Arc<Node>) {
             (true, NotifyState::Status(&text)),
             (is_ready && !was_ready, NotifyState::Ready),
             (is_leaving, NotifyState::Stopping),
-            (uses_disk || is_moving && (is_leaving || !was_ready), NotifyState::ExtendTimeoutUsec(EXTENSION_US)),
-            (uses_disk || node.progress.stalled().is_none(), NotifyState::Watchdog),
+            (
+                uses_disk || is_moving && (is_leaving || !was_ready),
+                NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_US),
+            ),
+            (uses_disk || node.progress.stall_duration().is_none(), NotifyState::Watchdog),
         ];
         let states: Vec<_> = states.into_iter().filter_map(|(applies, state)| applies.then_some(state)).collect();
         match sd_notify::notify(&states) {
@@ -44,6 +47,6 @@ fn describe(status: &ClusterStatus) -> String {
         return "looking for its cluster; the log says what it has found".to_owned();
     }
     let problem = status.problems.first().map(|problem| problem.what.replace('\n', " "));
-    let state = status.trouble().or(problem).unwrap_or_else(|| "healthy".to_owned());
+    let state = status.unhealthy_reason().or(problem).unwrap_or_else(|| "healthy".to_owned());
     format!("live members: {}; {state}", status.live_members)
 }

@@ -15,12 +15,12 @@ const DEBOUNCE: Duration = Duration::from_millis(250);
 /// Sends a push message after each burst of route changes. Runs until the node ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let routing = &node.cluster.routing;
-    let mut seen = routing.changes();
+    let mut seen = routing.change_count();
     loop {
         routing.wait_for_change(seen).await;
         tokio::time::sleep(DEBOUNCE).await;
         // Changes from here on are part of the next message.
-        seen = routing.changes();
+        seen = routing.change_count();
         push_to_clients(&node, seen);
     }
 }
@@ -50,7 +50,7 @@ mod tests {
 
     fn client(node: &Node, wants: bool, is_resp3: bool) -> Arc<Client> {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let client = node.clients.admit(addr, addr, -1, 0);
+        let client = node.clients.register(addr, addr, -1, 0);
         client.wants_topology.store(wants, Ordering::Relaxed);
         client.is_resp3.store(is_resp3, Ordering::Relaxed);
         client

@@ -39,8 +39,10 @@ use rondache_cluster::simulation;
 use self::{
     scenarios::Scenario,
     world::{
-        Promise::{Linearizable, NoLie, OldKeysStay},
-        Situation::{self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, MergedRead, Outdated, TwoOwners},
+        CoveragePoint::{
+            self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, MergedRead, Outdated, TwoOwners,
+        },
+        Guarantee::{Linearizable, NoLie, OldKeysStay},
         World,
     },
 };
@@ -56,12 +58,12 @@ fn run(seed: u64, scenario: Scenario) -> World {
 }
 
 /// Runs the seeds of a scenario. Each of the `situations` must be reached by one of them.
-fn run_all(scenario: Scenario, situations: &[Situation]) {
+fn run_all(scenario: Scenario, situations: &[CoveragePoint]) {
     let reached = Mutex::new(BTreeSet::new());
-    let count = simulation::run_all(scenario as u64, SEEDS, |seed| {
+    let count = simulation::run_all_seeds(scenario as u64, SEEDS, |seed| {
         let mut world = run(seed, scenario);
         reached.lock().unwrap().append(&mut world.reached);
-        world.trace()
+        world.trace_digest()
     });
     let reached = reached.into_inner().unwrap();
     assert!(count < SEEDS || situations.iter().all(|wanted| reached.contains(wanted)), "only {reached:?} was reached");
@@ -73,7 +75,7 @@ fn single_faults_cause_no_error_and_no_inconsistent_read() {
 }
 
 #[test]
-fn no_faults_cost_more_than_the_guarantees_say() {
+fn guarantees_hold_under_arbitrary_faults() {
     run_all(Scenario::Rough, &[Failover, TwoOwners, Checked(NoLie)]);
 }
 
@@ -149,16 +151,16 @@ fn node_that_is_cut_off_again_and_again_revives_no_key() {
 
 #[test]
 fn upgrade_and_the_way_back_cause_no_error() {
-    run_all(Scenario::Upgrade, &[Situation::VersionRaised, Checked(Linearizable)]);
+    run_all(Scenario::Upgrade, &[CoveragePoint::VersionRaised, Checked(Linearizable)]);
 }
 
 #[test]
 fn planned_stops_lose_no_write_and_crashes_revive_no_key() {
-    run_all(Scenario::Restart, &[Situation::Restored, Checked(Linearizable)]);
+    run_all(Scenario::Restart, &[CoveragePoint::Restored, Checked(Linearizable)]);
 }
 
 #[test]
 fn one_seed_gives_one_trace() {
-    let [first, again, other] = [1_000_007, 1_000_007, 1_000_008].map(|seed| run(seed, Scenario::Rough).trace());
+    let [first, again, other] = [1_000_007, 1_000_007, 1_000_008].map(|seed| run(seed, Scenario::Rough).trace_digest());
     assert!(first == again && first != other);
 }

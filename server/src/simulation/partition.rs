@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondache_linearizable::Action;
 
 use super::{
-    clients::{MinorityReply, Subject},
+    clients::{CheckedKey, MinorityReply},
     scenarios::SETTLE_MS,
     world::World,
 };
 
 /// After this time, every member has noticed that it has no quorum.
-const NOTICED_MS: u64 = 6_000;
+const QUORUM_LOSS_DETECTION_MS: u64 = 6_000;
 
 /// Cuts off up to half of the nodes for a while, and checks the replies of the side without a quorum.
 pub(super) fn cut_in_two(world: &mut World) {
-    let hosts = world.staying();
+    let hosts = world.active_hosts();
     let count = world.random.usize(1..=hosts.len() / 2);
     let side = BTreeSet::from_iter(world.random.choose_multiple(hosts.iter().copied(), count));
     let without_quorum = if count * 2 < hosts.len() { side.clone() } else { BTreeSet::from_iter(hosts) };
@@ -23,13 +23,13 @@ pub(super) fn cut_in_two(world: &mut World) {
     let cut_ms = world.now_ms;
     let is_one_way = world.random.u8(..4) == 0;
     // In a one-way cut the minority still receives slot table updates, and gives up its slots.
-    let owners = if is_one_way { BTreeMap::new() } else { world.executors() };
+    let owners = if is_one_way { BTreeMap::new() } else { world.serving_host_by_slot() };
     world.cut_off(&side, is_one_way);
-    let ms = world.random.u64(500..4 * NOTICED_MS);
+    let ms = world.random.u64(500..4 * QUORUM_LOSS_DETECTION_MS);
     world.run(ms);
     world.heal();
     let healed_ms = world.now_ms;
-    check_minority_replies(world, cut_ms + NOTICED_MS..healed_ms, &owners);
+    check_minority_replies(world, cut_ms + QUORUM_LOSS_DETECTION_MS..healed_ms, &owners);
     let ms = world.random.u64(0..3_000);
     world.run(ms);
     world.settle(SETTLE_MS);
@@ -38,12 +38,13 @@ pub(super) fn cut_in_two(world: &mut World) {
 /// Checks the replies of nodes without a quorum, to requests that were sent after all of them had noticed it. They must
 /// refuse writes. They may serve reads of slots that they owned before the cut, but the values must not change.
 fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u16, usize>) {
-    let mut values: BTreeMap<(usize, Subject), Action> = BTreeMap::new();
+    let mut values: BTreeMap<(usize, CheckedKey), Action> = BTreeMap::new();
     for MinorityReply { host, ask, called_ms, told_ms, outcome } in &world.history.told {
         if !while_ms.contains(called_ms) || !while_ms.contains(told_ms) {
             continue;
         }
-        let is_owner = ask.slots().iter().all(|slot| owners.get(&world.options.slot_of(*slot)) == Some(host));
+        let is_owner =
+            ask.slots().iter().all(|slot| owners.get(&world.options.actual_slot_of_tag(*slot)) == Some(host));
         let is_right = match outcome {
             Err(error) => error.starts_with("CLUSTERDOWN ") && (ask.is_write() || !is_owner),
             Ok(_) if ask.is_write() => false,

@@ -6,7 +6,7 @@ use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 
 use super::{
     partition::cut_in_two,
-    world::{Options, Situation, Workload, World},
+    world::{CoveragePoint, Options, Workload, World},
 };
 
 /// The scenarios.
@@ -111,32 +111,32 @@ impl Scenario {
         world.start(nodes);
         world.settle(SETTLE_MS);
         world.history.unfilled_slots = world.options.slots;
-        world.fill_ledger();
+        world.write_canary_keys();
         world.set_clients_running(true);
         world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted | Self::Upgrade);
         if self == Self::Upgrade {
-            world.upgrade(|world| {
-                calm(world);
+            world.play_upgrade_and_rollback(|world| {
+                play_single_fault(world);
                 recover(world);
             });
         }
         for _ in 0..world.random.usize(2..4) {
             world.run(1_000);
             match self {
-                Self::Calm | Self::Several | Self::Replicas | Self::Upgrade => calm(world),
-                Self::Rough | Self::Pressure => rough(world),
-                Self::Blackout => blackout(world),
-                Self::Restart => restart(world),
-                Self::FalseStart => false_start(world),
-                Self::Isolation => isolation(world),
+                Self::Calm | Self::Several | Self::Replicas | Self::Upgrade => play_single_fault(world),
+                Self::Rough | Self::Pressure => play_overlapping_faults(world),
+                Self::Blackout => play_crash_of_all_nodes(world),
+                Self::Restart => play_cluster_restart(world),
+                Self::FalseStart => play_restart_while_isolated(world),
+                Self::Isolation => play_node_isolation(world),
                 Self::Majority => cut_in_two(world),
-                Self::Faltering => faltering(world),
-                Self::Dwindling => dwindling(world),
-                Self::Parted => parted(world),
-                Self::LostClaim => lost_claim(world),
-                Self::Split => split(world),
-                Self::Returning => returning(world),
-                Self::Flapping => flapping(world),
+                Self::Faltering => play_brief_recovery_then_failure(world),
+                Self::Dwindling => play_permanent_node_loss(world),
+                Self::Parted => play_single_link_cut(world),
+                Self::LostClaim => play_lost_ownership_claim(world),
+                Self::Split => play_partition(world),
+                Self::Returning => play_return_then_crash(world),
+                Self::Flapping => play_repeated_isolation(world),
             }
             world.end_round();
             world.history.cut_off.clear();
@@ -145,7 +145,7 @@ impl Scenario {
         recover(world);
         world.end_round();
         world.set_clients_running(false);
-        world.check_replicas();
+        world.check_replica_contents();
         assert!(world.history.answered > 100, "too little was asked to show anything: {}", world.history.answered);
     }
 }
@@ -157,26 +157,26 @@ fn recover(world: &mut World) {
     world.settle(SETTLE_MS);
 }
 
-fn calm(world: &mut World) {
-    let host = world.some_host();
+fn play_single_fault(world: &mut World) {
+    let host = world.random_active_host();
     match world.random.u8(..8) {
-        0 | 1 => drop(world.crash(host)),
-        2 => world.leave(host),
-        3 => drop(world.join()),
+        0 | 1 => drop(world.kill_if_quorum_remains(host)),
+        2 => world.terminate_if_enough_remain(host),
+        3 => drop(world.try_add_node()),
         4 => {
-            if world.crash(host) {
+            if world.kill_if_quorum_remains(host) {
                 let ms = world.random.u64(100..4_000);
                 world.run(ms);
                 world.restart_all();
             }
         }
-        5 if world.has_spare_node() => {
+        5 if world.can_lose_one_node() => {
             let ms = world.random.u64(100..3_500);
             world.freeze(host, ms);
             world.run(ms);
         }
         5 | 6 => {
-            world.spoil_links(5, 20);
+            world.degrade_links(5, 20);
             for _ in 0..world.random.usize(1..6) {
                 world.break_some_wire();
                 let ms = world.random.u64(0..400);
@@ -196,25 +196,25 @@ fn calm(world: &mut World) {
     world.heal();
 }
 
-fn rough(world: &mut World) {
-    // Any node may lose its quorum, and then its reads are old.
+fn play_overlapping_faults(world: &mut World) {
+    // Any node may lose its quorum and serve stale reads, so exempt all hosts' reads from the linearizability check.
     world.history.cut_off.extend(0..u8::MAX.into());
     for _ in 0..world.random.usize(1..7) {
-        let host = world.some_host();
+        let host = world.random_active_host();
         match world.random.u8(..11) {
-            0 | 1 => drop(world.crash(host)),
+            0 | 1 => drop(world.kill_if_quorum_remains(host)),
             2 => world.restart_all(),
-            3 => drop(world.join()),
-            4 => world.leave(host),
+            3 => drop(world.try_add_node()),
+            4 => world.terminate_if_enough_remain(host),
             5 => {
                 let ms = world.random.u64(500..8_000);
                 world.freeze(host, ms);
             }
             6 | 7 => {
-                let (side, is_one_way) = (some_side(world), world.random.u8(..4) == 0);
+                let (side, is_one_way) = (random_partition_side(world), world.random.u8(..4) == 0);
                 world.cut_off(&side, is_one_way);
             }
-            8 => world.spoil_links(20, 400),
+            8 => world.degrade_links(20, 400),
             9 => {
                 let skew_ms = world.random.i64(-HOUR_MS..HOUR_MS);
                 world.set_clock(host, skew_ms);
@@ -228,23 +228,28 @@ fn rough(world: &mut World) {
     recover(world);
 }
 
-fn split(world: &mut World) {
-    let (side, is_one_way) = (some_side(world), world.random.u8(..4) == 0);
+fn play_partition(world: &mut World) {
+    let (side, is_one_way) = (random_partition_side(world), world.random.u8(..4) == 0);
     world.cut_off(&side, is_one_way);
     let ms = world.random.u64(500..2 * FORGET_AFTER.as_millis() as u64);
     world.run(ms);
-    if world.hosts.iter().filter_map(|host| host.node.as_ref()).any(|node| node.view.counted() < world.hosts.len()) {
-        world.reached.insert(Situation::Forgotten);
+    if world
+        .hosts
+        .iter()
+        .filter_map(|host| host.node.as_ref())
+        .any(|node| node.view.quorum_population() < world.hosts.len())
+    {
+        world.reached.insert(CoveragePoint::Forgotten);
     }
     if world.random.u8(..5) == 0 {
-        let host = world.some_host();
+        let host = world.random_active_host();
         world.churn_catalog(host);
     }
     recover(world);
 }
 
-fn flapping(world: &mut World) {
-    let side = BTreeSet::from([world.some_host()]);
+fn play_repeated_isolation(world: &mut World) {
+    let side = BTreeSet::from([world.random_active_host()]);
     for _ in 0..world.random.usize(2..5) {
         world.cut_off(&side, false);
         let (cut_ms, whole_ms) = (world.random.u64(1_500..5_000), world.random.u64(..1_500));
@@ -255,10 +260,10 @@ fn flapping(world: &mut World) {
     recover(world);
 }
 
-fn returning(world: &mut World) {
-    let (host, ms) = (world.some_host(), world.random.u64(1_500..8_000));
+fn play_return_then_crash(world: &mut World) {
+    let (host, ms) = (world.random_active_host(), world.random.u64(1_500..8_000));
     world.history.cut_off.extend(0..world.hosts.len());
-    let away = BTreeSet::from([host, if world.random.u8(..3) == 0 { world.some_host() } else { host }]);
+    let away = BTreeSet::from([host, if world.random.u8(..3) == 0 { world.random_active_host() } else { host }]);
     if world.random.bool() {
         away.iter().for_each(|host| world.freeze(*host, ms));
     } else {
@@ -267,12 +272,12 @@ fn returning(world: &mut World) {
     world.run(ms);
     world.heal();
     if world.random.u8(..6) == 0 {
-        world.leave_unanswered(host);
+        world.drop_coordinator_messages_to(host);
         world.run(8_000);
         return recover(world);
     }
     let (any, kills_others, ms) =
-        (world.some_host(), world.random.u8(..3) == 0, world.random.u64(..600).saturating_sub(200));
+        (world.random_active_host(), world.random.u8(..3) == 0, world.random.u64(..600).saturating_sub(200));
     world.run(ms);
     let is_killed = |other: &usize| if kills_others { !away.contains(other) } else { *other == any };
     (0..world.hosts.len()).filter(is_killed).for_each(|other| world.kill(other));
@@ -281,13 +286,13 @@ fn returning(world: &mut World) {
     recover(world);
 }
 
-fn isolation(world: &mut World) {
-    if !world.has_spare_node() {
+fn play_node_isolation(world: &mut World) {
+    if !world.can_lose_one_node() {
         return;
     }
-    let host = world.some_host();
+    let host = world.random_active_host();
     world.avoided.insert(host);
-    // Commands in progress get their replies.
+    // Let the commands in progress finish before the host is cut off.
     world.run(500);
     let side = BTreeSet::from([host]);
     world.cut_off(&side, false);
@@ -301,15 +306,15 @@ fn isolation(world: &mut World) {
     world.avoided.clear();
 }
 
-fn faltering(world: &mut World) {
-    if !world.has_spare_node() {
+fn play_brief_recovery_then_failure(world: &mut World) {
+    if !world.can_lose_one_node() {
         return;
     }
     let ms = world.random.u64(500..2_000);
     world.run(ms);
     world.set_clients_running(false);
     world.settle(SETTLE_MS);
-    let host = world.some_host();
+    let host = world.random_active_host();
     let is_killed = world.random.bool();
     for _ in 0..if is_killed { 1 } else { 2 } {
         let ms = world.random.u64(1_700..3_000);
@@ -324,7 +329,7 @@ fn faltering(world: &mut World) {
         world.run(ms);
     }
     if is_killed {
-        world.crash(host);
+        world.kill_if_quorum_remains(host);
     }
     world.settle(SETTLE_MS);
     world.set_clients_running(true);
@@ -334,11 +339,11 @@ fn faltering(world: &mut World) {
 /// After this time without a change of members, every slot has its replicas, with or without a quorum.
 const REPLICATED_AFTER_MS: u64 = 9_000;
 
-fn dwindling(world: &mut World) {
-    let host = world.some_host();
-    match world.staying().len() {
+fn play_permanent_node_loss(world: &mut World) {
+    let host = world.random_active_host();
+    match world.active_hosts().len() {
         1 => return,
-        _ if world.random.u8(..3) == 0 && world.join() => {
+        _ if world.random.u8(..3) == 0 && world.try_add_node() => {
             let ms = world.random.u64(10..1_000);
             world.run(ms);
             world.kill(world.hosts.len() - 1);
@@ -346,25 +351,25 @@ fn dwindling(world: &mut World) {
         _ => world.kill(host),
     }
     world.run(REPLICATED_AFTER_MS);
-    world.check_replicated();
+    world.check_replica_counts();
 }
 
-fn parted(world: &mut World) {
-    let (left, right) = (world.some_host(), world.some_host());
-    world.part(left, right);
+fn play_single_link_cut(world: &mut World) {
+    let (left, right) = (world.random_active_host(), world.random_active_host());
+    world.cut_link(left, right);
     world.run(REPLICATED_AFTER_MS);
-    world.check_replicated();
+    world.check_replica_counts();
     let ms = world.random.u64(0..8_000);
     world.run(ms);
     world.heal();
     world.settle(SETTLE_MS);
 }
 
-fn blackout(world: &mut World) {
-    let mut hosts = world.staying();
+fn play_crash_of_all_nodes(world: &mut World) {
+    let mut hosts = world.active_hosts();
     hosts.iter().for_each(|&host| world.kill(host));
     if world.random.u8(..3) == 0 {
-        let side = some_side(world);
+        let side = random_partition_side(world);
         world.cut_off(&side, false);
     }
     world.random.shuffle(&mut hosts);
@@ -378,7 +383,7 @@ fn blackout(world: &mut World) {
 }
 
 /// Applies `act` to all hosts in a random order: at once, or with pauses.
-fn in_turn(world: &mut World, act: fn(&mut World, usize)) {
+fn for_each_host_in_random_order(world: &mut World, act: fn(&mut World, usize)) {
     let (mut hosts, pause_ms_max) = (Vec::from_iter(0..world.hosts.len()), [0, 200, 5_000][world.random.usize(..3)]);
     world.random.shuffle(&mut hosts);
     for host in hosts {
@@ -388,13 +393,13 @@ fn in_turn(world: &mut World, act: fn(&mut World, usize)) {
     }
 }
 
-fn restart(world: &mut World) {
+fn play_cluster_restart(world: &mut World) {
     for stop in 0..world.random.usize(1..4) {
         if stop > 0 && world.random.u8(..4) == 0 {
             (0..world.hosts.len()).for_each(|host| world.kill(host));
         }
         world.hosts.iter().for_each(|host| host.disk.set_full(false));
-        in_turn(world, World::terminate);
+        for_each_host_in_random_order(world, World::terminate);
         let is_running = |world: &World| world.hosts.iter().any(|host| host.node.is_some());
         world.run_while(SETTLE_MS, is_running);
         if is_running(world) {
@@ -404,15 +409,15 @@ fn restart(world: &mut World) {
             world.swap_disks();
         }
         world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
-        in_turn(world, World::restart);
+        for_each_host_in_random_order(world, World::restart);
         let ms = world.random.u64(..5_000);
         world.run(ms);
     }
     world.settle(SETTLE_MS);
 }
 
-fn false_start(world: &mut World) {
-    let host = world.some_host();
+fn play_restart_while_isolated(world: &mut World) {
+    let host = world.random_active_host();
     world.avoided.insert(host);
     world.run(500);
     world.cut_off(&BTreeSet::from([host]), false);
@@ -427,20 +432,20 @@ fn false_start(world: &mut World) {
 
 /// Injects into a replica the first record from a node that claims the slot. That node would have to die within a
 /// millisecond of sending it, which random faults do not achieve.
-fn lost_claim(world: &mut World) {
+fn play_lost_ownership_claim(world: &mut World) {
     let slot = world.random.u16(..world.options.slots);
     let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
     let replica = nodes.find(|node| node.node.cluster.routing.is_replica(slot)).expect("a settled cluster");
-    replica.node.store.control(slot, |control| {
+    replica.node.store.with_slot_control(slot, |control| {
         let at = control.position();
-        assert_eq!(control.lead(at.epoch + 1, at), Ok(()));
+        assert_eq!(control.on_new_owner_epoch(at.epoch + 1, at), Ok(()));
     });
     world.run(REPLICATED_AFTER_MS);
-    world.check_replicated();
+    world.check_replica_counts();
     world.settle(SETTLE_MS);
 }
 
-fn some_side(world: &mut World) -> BTreeSet<usize> {
+fn random_partition_side(world: &mut World) -> BTreeSet<usize> {
     let hosts = world.hosts.len();
     let count = world.random.usize(1..hosts.max(2));
     (0..count).map(|_| world.random.usize(..hosts)).collect()

@@ -6,21 +6,21 @@ use rondache_cluster::simulation;
 
 use super::{
     SEEDS,
-    clients::look_aside::{CONVERGED_MS, WAIT_MS},
+    clients::look_aside::{CONVERGENCE_TIME_MS, WAIT_MS},
     scenarios::SETTLE_MS,
     world::{Options, World},
 };
 
 /// The scenario id of these runs.
-const SCENARIO: u64 = 20;
+const SCENARIO_ID: u64 = 20;
 /// The time for which a change of owner may delay any request. A read may also wait once at each owner.
-const HANDOFF_MS: u64 = 250;
-const CRASH_MS: u64 = 1_000;
-const CUT_MS: u64 = 3_500;
+const HANDOFF_DELAY_MS_MAX: u64 = 250;
+const CRASH_DELAY_MS_MAX: u64 = 1_000;
+const PARTITION_DELAY_MS_MAX: u64 = 3_500;
 
 #[test]
 fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
-    simulation::run_all(SCENARIO, SEEDS, |seed| {
+    simulation::run_all_seeds(SCENARIO_ID, SEEDS, |seed| {
         let mut world =
             World::new(seed, Options { is_shielded: true, write_acks: 0, clients: 20, ..Options::default() });
         world.set_clients_running(false);
@@ -31,34 +31,35 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
             world.look_aside.allows_concurrent_loads = allows_concurrent_loads;
             change_owners(&mut world);
         }
-        world.trace()
+        world.trace_digest()
     });
 }
 
 /// Writers work until shortly after a fault. Readers continue until the cache must have converged, and a little longer.
 fn change_owners(world: &mut World) {
-    let (host, compared) = (world.some_host(), world.look_aside.compared);
-    world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_MS;
+    let (host, compared) = (world.random_active_host(), world.look_aside.compared);
+    world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_DELAY_MS_MAX;
     world.look_aside.is_writing = true;
-    // The cache cannot know of a DEL that is lost together with its entry node.
+    // Keep clients away from this host: a DEL that is lost with its entry node would leave a stale value, through no
+    // fault of the cache.
     world.avoided.insert(host);
     world.run(2_000);
     match world.random.u8(..4) {
-        0 => world.leave(host),
-        1 => assert!(world.join()),
+        0 => world.terminate_if_enough_remain(host),
+        1 => assert!(world.try_add_node()),
         2 => {
-            world.look_aside.read_ms_max = 2 * WAIT_MS + CRASH_MS;
-            assert!(world.crash(host));
+            world.look_aside.read_ms_max = 2 * WAIT_MS + CRASH_DELAY_MS_MAX;
+            assert!(world.kill_if_quorum_remains(host));
         }
         _ => {
-            world.look_aside.read_ms_max = 2 * WAIT_MS + CUT_MS;
+            world.look_aside.read_ms_max = 2 * WAIT_MS + PARTITION_DELAY_MS_MAX;
             world.cut_off(&BTreeSet::from([host]), false);
         }
     }
     let ms = world.random.u64(..1_500);
     world.run(ms);
     world.look_aside.is_writing = false;
-    world.run(CONVERGED_MS + 1_000);
+    world.run(CONVERGENCE_TIME_MS + 1_000);
     world.heal();
     world.restart_all();
     world.settle(SETTLE_MS);

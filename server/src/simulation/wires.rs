@@ -17,7 +17,7 @@ pub(super) enum WirePurpose {
 
 /// An event at one end of a wire.
 #[derive(Clone, Debug)]
-pub(super) enum Signal {
+pub(super) enum WireEvent {
     /// Another node connects.
     Accept(WirePurpose, Identity),
     /// The other node has accepted.
@@ -30,14 +30,14 @@ pub(super) enum Signal {
 }
 
 /// One end of a connection: the host, and the node that runs there.
-pub(super) type End = (usize, Identity);
+pub(super) type Endpoint = (usize, Identity);
 
 #[derive(Debug)]
 pub(super) struct Wire {
     /// The node that connects, and the node that accepts.
-    pub(super) ends: [End; 2],
+    pub(super) ends: [Endpoint; 2],
     /// The node that passes the bytes on, if the two ends cannot reach each other.
-    pub(super) via: Option<End>,
+    pub(super) via: Option<Endpoint>,
     pub(super) is_open: bool,
     /// For each sender: when its last bytes arrive.
     last_ms: [u64; 2],
@@ -48,10 +48,10 @@ pub(super) struct Wire {
 }
 
 /// How long a sender tries before it gives up: see `set_tcp_timeouts` in `bus/relay.rs`.
-const PATIENCE_MS: std::ops::Range<u64> = 1_000..2_200;
+const SEND_TIMEOUT_MS: std::ops::Range<u64> = 1_000..2_200;
 
 /// Bytes that were held during a cut: their wire, the index of the sender's end, and the bytes.
-pub(super) type Held = (u64, usize, Vec<u8>);
+pub(super) type DelayedBytes = (u64, usize, Vec<u8>);
 
 #[derive(Debug, Default)]
 pub(super) struct Wires {
@@ -60,7 +60,7 @@ pub(super) struct Wires {
 }
 
 impl Wires {
-    pub(super) fn dial(&mut self, random: &mut fastrand::Rng, ends: [End; 2], via: Option<End>) -> u64 {
+    pub(super) fn dial(&mut self, random: &mut fastrand::Rng, ends: [Endpoint; 2], via: Option<Endpoint>) -> u64 {
         self.dialled += 1;
         let wire = Wire {
             ends,
@@ -69,7 +69,7 @@ impl Wires {
             last_ms: [0; 2],
             held: Default::default(),
             held_since_ms: None,
-            patience_ms: random.u64(PATIENCE_MS),
+            patience_ms: random.u64(SEND_TIMEOUT_MS),
         };
         self.wires.insert(self.dialled, wire);
         self.dialled
@@ -88,24 +88,24 @@ impl Wires {
     }
 
     /// A random open wire.
-    pub(super) fn any(&self, random: &mut fastrand::Rng) -> Option<u64> {
+    pub(super) fn random_open(&self, random: &mut fastrand::Rng) -> Option<u64> {
         random.choice(self.wires.iter().filter(|(_, wire)| wire.is_open).map(|(id, _)| *id).collect::<Vec<_>>())
     }
 
     /// The wires of a node, including those that it relays.
-    pub(super) fn of(&self, node_identity: &Identity) -> Vec<u64> {
+    pub(super) fn involving_node(&self, node_identity: &Identity) -> Vec<u64> {
         let is_of = |wire: &Wire| wire.ends.iter().chain(&wire.via).any(|(_, identity)| identity == node_identity);
         self.wires.iter().filter(|(_, wire)| is_of(wire)).map(|(id, _)| *id).collect()
     }
 
     /// Returns the wires whose senders have given up, and the bytes to deliver because a cut has ended.
-    pub(super) fn look(&mut self, network: &Network, now_ms: u64) -> (Vec<u64>, Vec<Held>) {
+    pub(super) fn poll_stalled_wires(&mut self, network: &Network, now_ms: u64) -> (Vec<u64>, Vec<DelayedBytes>) {
         let (mut given_up, mut goes_on) = (Vec::new(), Vec::new());
         for (id, wire) in &mut self.wires {
             let Some(since_ms) = wire.held_since_ms else { continue };
             if now_ms - since_ms > wire.patience_ms {
                 given_up.push(*id);
-            } else if wire.is_whole(network) {
+            } else if wire.is_path_up(network) {
                 wire.held_since_ms = None;
                 for side in 0..2 {
                     goes_on.extend(wire.held[side].drain(..).map(|bytes| (*id, side, bytes)));
@@ -118,11 +118,11 @@ impl Wires {
 
 impl Wire {
     /// Whether the network between the two ends works.
-    fn is_whole(&self, network: &Network) -> bool {
+    fn is_path_up(&self, network: &Network) -> bool {
         let (left, right) = (self.ends[0].0, self.ends[1].0);
         match self.via {
-            Some((via, _)) => network.is_joined(left, via) && network.is_joined(via, right),
-            None => network.is_joined(left, right),
+            Some((via, _)) => network.is_connected_both_ways(left, via) && network.is_connected_both_ways(via, right),
+            None => network.is_connected_both_ways(left, right),
         }
     }
 
@@ -143,7 +143,7 @@ impl Wire {
     ) -> Option<u64> {
         let hosts = (self.ends[side].0, self.ends[1 - side].0);
         // A cut in one direction also stops the acknowledgements for the other.
-        if self.held_since_ms.is_some() || !self.is_whole(network) {
+        if self.held_since_ms.is_some() || !self.is_path_up(network) {
             self.held_since_ms.get_or_insert(now_ms);
             self.held[side].push_back(std::mem::take(bytes));
             return None;

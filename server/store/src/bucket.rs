@@ -18,7 +18,7 @@ const ADDRESS_MASK: u64 = (1 << META_SHIFT) - 1;
 /// The bits that count an entry's accesses for S3-FIFO, from 0 to 3.
 pub(crate) const META_FREQUENCY: u8 = 0b011;
 /// The bit that is set while the entry is in S3-FIFO's small queue.
-pub(crate) const META_SMALL: u8 = 0b100;
+pub(crate) const META_IN_SMALL_QUEUE: u8 = 0b100;
 
 #[derive(Default)]
 #[repr(C, align(64))]
@@ -116,13 +116,13 @@ impl Bucket {
         self.overflow.load(Relaxed) != 0
     }
 
-    pub(crate) fn count_overflow(&self) {
+    pub(crate) fn increment_overflow(&self) {
         let count = self.overflow.load(Relaxed);
         self.overflow.store(count.saturating_add(1), Relaxed);
     }
 
-    /// Undoes [`Bucket::count_overflow`]. A count that has reached 255 stays there until the table is rebuilt.
-    pub(crate) fn uncount_overflow(&self) {
+    /// Undoes [`Bucket::increment_overflow`]. A count that has reached 255 stays there until the table is rebuilt.
+    pub(crate) fn decrement_overflow(&self) {
         let count = self.overflow.load(Relaxed);
         if count != u8::MAX {
             self.overflow.store(count.saturating_sub(1), Relaxed);
@@ -192,10 +192,10 @@ mod tests {
     #[test]
     fn touching_saturates_at_three_and_keeps_the_queue_bit() {
         let bucket = Bucket::default();
-        bucket.set(8, 1, 8, META_SMALL);
+        bucket.set(8, 1, 8, META_IN_SMALL_QUEUE);
         for _ in 0..5 {
             bucket.touch(8);
         }
-        assert_eq!(bucket.meta(8), META_SMALL | 3);
+        assert_eq!(bucket.meta(8), META_IN_SMALL_QUEUE | 3);
     }
 }

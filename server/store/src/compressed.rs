@@ -17,9 +17,10 @@ use std::{
 
 use zstd::zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, compress_bound};
 
-/// On JSON and HTML, level 1 saves 7 % less. Level 5 takes twice the time, and saves more only on long values.
+/// The Zstandard level. On JSON and HTML, level 1 saves 7 % less. Level 5 takes twice the time, and saves more only on
+/// long values.
 pub(crate) const LEVEL: i32 = 3;
-const LEN_BYTES: usize = 3;
+const LEN_PREFIX_BYTES: usize = 3;
 /// The longest string that is compressed. A read holds the shard while it unpacks, for some 0.1 ms at this length.
 pub(crate) const PLAIN_LEN_MAX: usize = 256 * 1024;
 /// The maximum compressed length. Compressed bytes are always embedded in their entry, whose length field has 16 bits.
@@ -47,7 +48,8 @@ pub(crate) struct Totals {
 /// string.
 pub(crate) struct Dictionary {
     prepared: DDict<'static>,
-    /// The tables for compressing. They go with the [`Encoder`], unless hashes keep them in `kept_tables`.
+    /// The tables for compressing. They are freed with the [`Encoder`], unless `kept_tables` holds them for
+    /// recompressing changed hashes.
     tables: Weak<CDict<'static>>,
     kept_tables: OnceLock<Option<Arc<CDict<'static>>>>,
     totals: Arc<Totals>,
@@ -57,26 +59,27 @@ pub(crate) struct Dictionary {
 
 impl Dictionary {
     /// Keeps the tables for compressing as long as the dictionary, if its [`Encoder`] still exists.
-    pub(crate) fn keep_tables(&self) -> Option<&CDict<'static>> {
+    pub(crate) fn retain_compression_tables(&self) -> Option<&CDict<'static>> {
         self.kept_tables.get_or_init(|| self.tables.upgrade()).as_deref()
     }
 
     /// Compresses a changed value in the calling thread. `None`: the tables were not kept, or it would not shrink.
     pub(crate) fn compress(&self, plain: &[u8]) -> Option<Vec<u8>> {
-        let (tables, mut form) = (self.keep_tables().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
+        let (tables, mut form) =
+            (self.retain_compression_tables().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
         let len = CONTEXT.with_borrow_mut(|context| context.encode(tables, plain, &mut form));
         (len < plain.len().min(COMPRESSED_LEN_MAX)).then_some(form)
     }
 
     /// Adds a stored string to the totals.
-    pub(crate) fn count(&self, form: &[u8]) {
+    pub(crate) fn add_to_totals(&self, form: &[u8]) {
         self.totals.values.fetch_add(1, Relaxed);
         self.totals.plain_bytes.fetch_add(plain_len(form) as u64, Relaxed);
         self.totals.stored_bytes.fetch_add(form.len() as u64, Relaxed);
     }
 
-    /// Undoes [`Dictionary::count`].
-    pub(crate) fn uncount(&self, form: &[u8]) {
+    /// Undoes [`Dictionary::add_to_totals`].
+    pub(crate) fn subtract_from_totals(&self, form: &[u8]) {
         self.totals.values.fetch_sub(1, Relaxed);
         self.totals.plain_bytes.fetch_sub(plain_len(form) as u64, Relaxed);
         self.totals.stored_bytes.fetch_sub(form.len() as u64, Relaxed);
@@ -121,10 +124,10 @@ pub(crate) struct Context(CCtx<'static>);
 
 impl Context {
     fn encode(&mut self, tables: &CDict<'static>, plain: &[u8], out: &mut Vec<u8>) -> usize {
-        out.reserve(LEN_BYTES + compress_bound(plain.len()));
-        out.extend_from_slice(&plain.len().to_le_bytes()[..LEN_BYTES]);
-        let written = self.0.compress_with_cdict(&mut at_end(out), plain, tables);
-        LEN_BYTES + written.expect("there is room for the worst case")
+        out.reserve(LEN_PREFIX_BYTES + compress_bound(plain.len()));
+        out.extend_from_slice(&plain.len().to_le_bytes()[..LEN_PREFIX_BYTES]);
+        let written = self.0.compress_with_cdict(&mut cursor_at_end(out), plain, tables);
+        LEN_PREFIX_BYTES + written.expect("there is room for the worst case")
     }
 }
 
@@ -157,9 +160,9 @@ impl Compressed<'_> {
     #[inline(never)]
     pub(crate) fn append_to(self, out: &mut Vec<u8>) {
         out.reserve(self.len());
-        let (frame, dictionary) = (&self.form[LEN_BYTES..], &self.dictionary.prepared);
-        let len =
-            DECODER.with_borrow_mut(|context| context.decompress_using_ddict(&mut at_end(out), frame, dictionary));
+        let (frame, dictionary) = (&self.form[LEN_PREFIX_BYTES..], &self.dictionary.prepared);
+        let len = DECODER
+            .with_borrow_mut(|context| context.decompress_using_ddict(&mut cursor_at_end(out), frame, dictionary));
         assert_eq!(len, Ok(self.len()), "a compressed string was damaged in memory");
     }
 }
@@ -175,7 +178,7 @@ fn plain_len(form: &[u8]) -> usize {
 }
 
 /// Returns a cursor at the end of `out`, so that Zstandard appends instead of overwriting.
-fn at_end(out: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
+fn cursor_at_end(out: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
     let end = out.len() as u64;
     let mut cursor = Cursor::new(out);
     cursor.set_position(end);

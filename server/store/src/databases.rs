@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use rondache_protocol::bus::changes::{ALL_DATABASES, EVERY_KEY, Kind};
+use rondache_protocol::bus::changes::{ALL_DATABASES, FULL_FLUSH_HASH, Kind};
 
 use super::{
     DATABASES, SHARDS,
     entry::EntryBox,
-    keyspace::{Keyspace, shielded::end_ms},
+    keyspace::{Keyspace, shielded::removal_time_ms},
     replicate::{ShardSlots, append_flush, changes::ChangeEntry, content::DroppedKeys},
     shard::{Db, Shard},
     shield::{load::WrappingTime, rules::Rules},
@@ -16,10 +16,10 @@ use super::{
 };
 
 /// [`Flushed::free`] frees this many single entries at a time.
-const ENTRIES_PER_PART: usize = 1024;
+const ENTRIES_FREED_PER_BATCH: usize = 1024;
 
 /// Up to this many small values are freed by the thread that has removed them.
-const FREED_INLINE_MAX: usize = 10_000;
+const KEYS_FREED_INLINE_MAX: usize = 10_000;
 
 /// Flushed keys or deleted large collections that are not freed yet. Dropping this value frees them and may take long,
 /// so drop it where no client has to wait.
@@ -56,7 +56,7 @@ impl Flushed {
             }
             is_found
         };
-        self.len() > FREED_INLINE_MAX
+        self.len() > KEYS_FREED_INLINE_MAX
             || self.entries.iter().any(|entry| entry.as_ref().value().is_slow_to_free())
             || self.databases.iter().filter(|db| db.table.len() > 0).any(has_large)
     }
@@ -70,11 +70,11 @@ impl Flushed {
     /// Frees the keys in parts, and calls `after_part` after each.
     pub fn free(self, mut after_part: impl FnMut()) {
         for db in self.databases {
-            db.table.free(&mut after_part);
+            db.table.free_part_by_part(&mut after_part);
         }
         let mut entries = self.entries;
         while !entries.is_empty() {
-            entries.truncate(entries.len().saturating_sub(ENTRIES_PER_PART));
+            entries.truncate(entries.len().saturating_sub(ENTRIES_FREED_PER_BATCH));
             after_part();
         }
     }
@@ -103,7 +103,7 @@ impl DbSize {
     fn add(&mut self, db: &Db, served: ShardSlots) {
         self.table_bytes += db.table.memory_usage();
         let len = db.table.len();
-        let keys = db.len_of(served);
+        let keys = db.len_in_slots(served);
         if keys == 0 {
             return;
         }
@@ -173,13 +173,13 @@ impl Keyspace<'_> {
                 return;
             }
             if has_lag || shard.loads.is_some() {
-                shard.loads.get_or_insert_default().note_flush(WrappingTime::at(now_ms));
+                shard.loads.get_or_insert_default().note_flush(WrappingTime::from_unix_ms(now_ms));
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
-                raise_watchers(shard, |shard, of, key| {
+                invalidate_watches(shard, |shard, of, key| {
                     of == index && slots.has_key(shard.database(index), key) && has_entry(shard, index, key)
                 });
-                let awaited = shard.waiters.as_ref().map(|waiters| waiters.keys(index)).unwrap_or_default();
+                let awaited = shard.waiters.as_ref().map(|waiters| waiters.awaited_keys(index)).unwrap_or_default();
                 let dropped = awaited
                     .into_iter()
                     .filter(|key| slots.has_key(shard.database(index), key) && has_entry(shard, index, key));
@@ -187,12 +187,15 @@ impl Keyspace<'_> {
             }
             let before = dropped.len;
             shard.drop_slots(slots, db, &mut dropped);
-            evictor.forget(shard_index, dropped.len - before);
+            evictor.note_keys_removed(shard_index, dropped.len - before);
             let only = db.and_then(|db| shard.database(db).whole_slot());
             for slot in slots.indexes().map(|index| (index * SHARDS + shard_index) as u16) {
                 if is_listed && only.is_none_or(|only| only == slot) {
                     let (seq, db) = (shard.position(slot).seq + 1, db.map_or(ALL_DATABASES, |db| db as u8));
-                    shard.list_change(ChangeEntry { hash: EVERY_KEY, seq, at_ms, slot, db, kind: Kind::Flush }, limits);
+                    shard.add_to_change_list(
+                        ChangeEntry { hash: FULL_FLUSH_HASH, seq, at_ms, slot, db, kind: Kind::Flush },
+                        limits,
+                    );
                 }
             }
             if !is_whole {
@@ -203,8 +206,8 @@ impl Keyspace<'_> {
         self.store().snapshot.holds_flushed.fetch_or(dropped.len > 0, Relaxed);
         self.effects.wakes = wakes;
         self.ready.append(&mut ready);
-        if self.interest.tracking() {
-            self.observer.invalidated_all(self.circumstances.client_id, db);
+        if self.interest.is_tracking() {
+            self.observer.on_all_invalidated(self.circumstances.client_id, db);
         }
         self.counts.changes += dropped.len as u64;
         dropped.into()
@@ -217,30 +220,30 @@ impl Keyspace<'_> {
             return;
         }
         self.hold_all();
-        self.store().snapshot.disturb();
+        self.store().snapshot.abort();
         let now_ms = self.now_ms();
-        self.report_swap([a, b], has_entry);
+        self.notify_watchers_and_waiters([a, b], has_entry);
         if self.store().database(a) == self.store().database(b) {
-            self.for_each_shard(|_, shard| shard.swap(a, b));
+            self.for_each_shard(|_, shard| shard.swap_dbs(a, b));
         } else {
             self.swap_keys(a, b);
         }
         let rules = self.options.rules;
-        self.report_swap([a, b], |shard, db, key| has_live(shard, db, key, rules, now_ms));
+        self.notify_watchers_and_waiters([a, b], |shard, db, key| has_unexpired_key(shard, db, key, rules, now_ms));
         self.counts.changes += 1;
-        if self.interest.tracking() {
-            self.observer.invalidated_all(self.circumstances.client_id, None);
+        if self.interest.is_tracking() {
+            self.observer.on_all_invalidated(self.circumstances.client_id, None);
         }
     }
 
     /// Notifies the clients that watch or are blocked on a key of these databases, for each key for which `exists`
     /// returns true.
-    fn report_swap(&mut self, dbs: [usize; 2], exists: impl Fn(&Shard, usize, &[u8]) -> bool) {
+    fn notify_watchers_and_waiters(&mut self, dbs: [usize; 2], exists: impl Fn(&Shard, usize, &[u8]) -> bool) {
         let mut ready = Vec::new();
         self.for_each_shard(|_, shard| {
-            raise_watchers(shard, |shard, db, key| dbs.contains(&db) && exists(shard, db, key));
+            invalidate_watches(shard, |shard, db, key| dbs.contains(&db) && exists(shard, db, key));
             for db in dbs {
-                let awaited = shard.waiters.as_ref().map(|waiters| waiters.keys(db)).unwrap_or_default();
+                let awaited = shard.waiters.as_ref().map(|waiters| waiters.awaited_keys(db)).unwrap_or_default();
                 ready.extend(awaited.into_iter().filter(|key| exists(shard, db, key)).map(|key| (db, key)));
             }
         });
@@ -253,8 +256,8 @@ impl Keyspace<'_> {
         let mut taken = Vec::new();
         for (from, to) in [(a, b), (b, a)] {
             self.for_each_shard_of(Some(from), |index, shard| {
-                if let Some(content) = shard.take(from) {
-                    store.evictor.forget(index, content.table.len());
+                if let Some(content) = shard.take_db(from) {
+                    store.evictor.note_keys_removed(index, content.table.len());
                     taken.push((content, to));
                 }
             });
@@ -262,7 +265,7 @@ impl Keyspace<'_> {
         for (mut content, to) in taken {
             content.table.drain(|entry| {
                 let shard = store.key(to, entry.as_ref().key()).shard();
-                self.shard_mut(shard).db_mut(to).adopt(entry, &store.evictor);
+                self.shard_mut(shard).db_mut(to).insert_moved_entry(entry, &store.evictor);
             });
         }
     }
@@ -275,22 +278,22 @@ fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
 }
 
 /// Whether a key is in a database of this shard and has not expired.
-fn has_live(shard: &Shard, db: usize, key: &[u8], rules: Option<&Rules>, now_ms: u64) -> bool {
+fn has_unexpired_key(shard: &Shard, db: usize, key: &[u8], rules: Option<&Rules>, now_ms: u64) -> bool {
     shard.db(db).is_some_and(|db| {
         let place = db.table.find(db.table.hash(key), key);
-        place.is_some_and(|place| end_ms(rules, db.table.entry(place)).is_none_or(|end_ms| end_ms > now_ms))
+        place.is_some_and(|place| removal_time_ms(rules, db.table.entry(place)).is_none_or(|end_ms| end_ms > now_ms))
     })
 }
 
 impl Shard {
     /// Aborts the transactions that watch a key of these slots.
-    pub(crate) fn raise_watchers_of(&mut self, slots: ShardSlots) {
-        raise_watchers(self, |shard, db, key| slots.has_key(shard.database(db), key));
+    pub(crate) fn invalidate_watches_in_slots(&mut self, slots: ShardSlots) {
+        invalidate_watches(self, |shard, db, key| slots.has_key(shard.database(db), key));
     }
 }
 
 /// Aborts the transactions that watch keys of this shard for which `changes` returns true.
-fn raise_watchers(shard: &mut Shard, changes: impl Fn(&Shard, usize, &[u8]) -> bool) {
+fn invalidate_watches(shard: &mut Shard, changes: impl Fn(&Shard, usize, &[u8]) -> bool) {
     let Some(mut watchers) = shard.watchers.take() else { return };
     watchers.retain(|(db, key), flags| {
         let changes = changes(shard, *db, key);
@@ -314,13 +317,13 @@ mod tests {
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(1000) })
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(1000) })
     }
 
     fn put(ks: &mut Keyspace<'_>, db: usize, name: &str) {
         ks.circumstances.db = db;
         let key = ks.key(name.as_bytes());
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         ks.put_string(&key, name.as_bytes(), Ttl::At(5000));
         ks.release();
     }

@@ -39,26 +39,29 @@ use bitflags::bitflags;
 
 use crate::{
     compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary},
-    object::{Kind, Object, Typed, WrongType},
+    object::{CollectionType, Kind, Object, WrongType},
     size_class::{round_down, round_up},
     string::{LongString, SharedString, StringRef},
-    types::flat::{Buffer, EMPTY_LEN_MAX, Flatten, Form, HASH_LEN_MAX, Shape, TRAILER_LEN, read_trailer, trailer},
+    types::flat::{
+        Buffer, EMPTY_FORM_LEN_MAX, FLAT_HASH_BYTES_MAX, FlatEncoding, FlatForm, Flatten, TRAILER_LEN, encode_trailer,
+        read_trailer,
+    },
 };
 
 /// The longest string that is stored inside its entry. A longer one is shared by reference, so that the shard need not
 /// be locked while a reply or a replica's copy of it is being sent.
 pub const EMBEDDED_LEN_MAX: usize = 16 * 1024;
 
-/// A value is split if its block would have more unused bytes than `UNUSED_LEN_MIN` plus 1/20 of the used ones.
-const UNUSED_LEN_MIN: usize = 20;
-const UNUSED_SHARE: usize = 20;
+/// A value is split over two blocks if one block would waste more than this many bytes plus 1/20 of the used ones.
+const TOLERATED_SLACK_BYTES: usize = 20;
+const TOLERATED_SLACK_DIVISOR: usize = 20;
 
 /// Smaller blocks are never split, because their size classes are close enough.
 const UNSPLIT_LEN_MAX: usize = 256;
 
 const HEADER_LEN: usize = 8;
-const SHAPE_AT: usize = 5;
-const _: () = assert!(size_of::<Option<Shape>>() == 1);
+const SHAPE_OFFSET: usize = 5;
+const _: () = assert!(size_of::<Option<FlatEncoding>>() == 1);
 const KIND_MASK: u32 = 0b11;
 const KIND_EMBEDDED: u32 = 0;
 const KIND_SHARED: u32 = 1;
@@ -70,7 +73,7 @@ const KIND_COMPRESSED: u32 = 4;
 const _: () = assert!(size_of::<Arc<Dictionary>>() == size_of::<SharedString>());
 const HAS_DEADLINE: u32 = 1 << 2;
 const LONG_KEY: u32 = 1 << 3;
-const RAW: u32 = 1 << 4;
+const RAW_ENCODING_FLAG: u32 = 1 << 4;
 const MARKS_SHIFT: u32 = 5;
 const ACCESS_SHIFT: u32 = 8;
 
@@ -94,12 +97,12 @@ impl Marks {
 }
 
 /// The bytes of a split value that are not in the entry.
-type Rest = Box<[u8]>;
+type ValueTail = Box<[u8]>;
 
 /// The payload's length for each kind, one byte each.
 const PAYLOAD_LENS: u32 = ((size_of::<SharedString>() as u32) << (8 * KIND_SHARED))
     | ((size_of::<Object>() as u32) << (8 * KIND_OBJECT))
-    | ((size_of::<Rest>() as u32) << (8 * KIND_SPLIT));
+    | ((size_of::<ValueTail>() as u32) << (8 * KIND_SPLIT));
 
 const ACCESS_BITS: u32 = 24;
 
@@ -134,26 +137,26 @@ impl EntryBox {
         }
         match payload {
             Payload::Object(object) => Self::of_object(key, object, deadline_ms, access),
-            payload => Self::plain(key, payload, deadline_ms, access),
+            payload => Self::new_split_if_smaller(key, payload, deadline_ms, access),
         }
     }
 
     /// Builds an entry for a collection, which is flat if it is small.
     pub(crate) fn of_object(key: &[u8], mut object: Object, deadline_ms: Option<u64>, access: u32) -> Self {
         let Some(mut form) = object.flatten() else {
-            Buffer::renew_spare();
+            Buffer::replenish_thread_spare();
             return Self::build(key, Payload::Object(object), None, deadline_ms, access);
         };
-        Self::new(key, Payload::Bytes(form.finish(0)), deadline_ms, access).shaped(Some(form.shape))
+        Self::new(key, Payload::Bytes(form.finish(0)), deadline_ms, access).with_shape(Some(form.shape))
     }
 
     #[inline]
-    fn plain(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
+    fn new_split_if_smaller(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
         if let Payload::Bytes(bytes) = payload
             && bytes.len() <= EMBEDDED_LEN_MAX
         {
-            let fixed_len = payload_at(layout_flags(key, deadline_ms)) + key.len();
-            if let Some(len) = split_at(fixed_len, bytes.len()) {
+            let fixed_len = payload_offset(layout_flags(key, deadline_ms)) + key.len();
+            if let Some(len) = value_split_point(fixed_len, bytes.len()) {
                 let (embedded, rest) = bytes.split_at(len);
                 return Self::build(key, Payload::Bytes(embedded), Some(rest.into()), deadline_ms, access);
             }
@@ -162,13 +165,13 @@ impl EntryBox {
     }
 
     /// Builds an entry whose value, if embedded, is in one block, so that it can be changed in place.
-    pub(crate) fn undivided(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
+    pub(crate) fn new_unsplit(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
         Self::build(key, payload, None, deadline_ms, access)
     }
 
     /// Builds an entry with the key and metadata of `old`, and with another encoding of its value.
-    pub(crate) fn replacing(old: EntryRef<'_>, payload: Payload<'_>) -> Self {
-        Self::new(old.key(), payload, old.deadline_ms(), old.access()).marked(old.marks())
+    pub(crate) fn with_metadata_of(old: EntryRef<'_>, payload: Payload<'_>) -> Self {
+        Self::new(old.key(), payload, old.deadline_ms(), old.access_clock()).with_marks(old.marks())
     }
 
     /// Builds an entry that is like `old`, with the compressed form of its string or hash.
@@ -178,9 +181,9 @@ impl EntryBox {
             _ => old.shape(),
         };
         if shape.is_some() {
-            compressed.dictionary.keep_tables();
+            compressed.dictionary.retain_compression_tables();
         }
-        Self::replacing(old, Payload::Compressed(compressed)).shaped(shape)
+        Self::with_metadata_of(old, Payload::Compressed(compressed)).with_shape(shape)
     }
 
     /// Builds an entry that is like the compressed `old`, with a changed collection. A packed hash stays compressed.
@@ -189,36 +192,36 @@ impl EntryBox {
         if let Object::Hash(hash) = &object
             && let Some((shape, count, pairs)) = hash.as_packed()
             && let Some(Compressed { dictionary, .. }) = old.as_compressed()
-            && let Some(form) = dictionary.compress(&[pairs, &trailer(count, 0)].concat())
+            && let Some(form) = dictionary.compress(&[pairs, &encode_trailer(count, 0)].concat())
         {
-            return Self::replacing(old, Payload::Compressed(Compressed { dictionary, form: &form }))
-                .shaped(Some(shape));
+            return Self::with_metadata_of(old, Payload::Compressed(Compressed { dictionary, form: &form }))
+                .with_shape(Some(shape));
         }
-        Self::replacing(old, Payload::Object(object))
+        Self::with_metadata_of(old, Payload::Object(object))
     }
 
     /// Builds an entry that is like the compressed `old`, with a plain value.
     pub(crate) fn uncompressed(old: EntryRef<'_>) -> Self {
         match old.value() {
-            Value::Flat(flat) => Self::replacing(old, Payload::Object(flat.to_object())),
-            value => Self::replacing(old, Payload::Bytes(&value.as_bytes().unwrap_or_default())),
+            Value::Flat(flat) => Self::with_metadata_of(old, Payload::Object(flat.to_object())),
+            value => Self::with_metadata_of(old, Payload::Bytes(&value.as_bytes().unwrap_or_default())),
         }
     }
 
     /// Declares the bytes of a new entry to be a flat collection.
-    fn shaped(self, shape: Option<Shape>) -> Self {
+    fn with_shape(self, shape: Option<FlatEncoding>) -> Self {
         // SAFETY: the header has one byte for the shape, and `self` is owned.
-        unsafe { self.0.as_ptr().add(SHAPE_AT).cast::<Option<Shape>>().write(shape) };
+        unsafe { self.0.as_ptr().add(SHAPE_OFFSET).cast::<Option<FlatEncoding>>().write(shape) };
         self
     }
 
     /// Stores a changed flat collection. If it does not fit, returns the entry that must replace this one.
     #[inline]
     #[must_use]
-    pub(crate) fn rewrite(&mut self, form: &mut Form) -> Option<Self> {
+    pub(crate) fn rewrite_flat_collection(&mut self, form: &mut FlatForm) -> Option<Self> {
         let (view, shape) = (self.as_ref(), Some(form.shape));
-        let (flags, old_len, has_same_shape) = (view.flags(), view.value_len(), view.shape() == shape);
-        let (place, key_len) = (payload_at(flags), view.key().len());
+        let (flags, old_len, has_same_shape) = (view.flags(), view.embedded_len(), view.shape() == shape);
+        let (place, key_len) = (payload_offset(flags), view.key().len());
         let bytes = match flags & KIND_MASK {
             KIND_EMBEDDED if has_same_shape => {
                 let (bytes, start) = (form.finish(old_len), place + key_len);
@@ -233,12 +236,12 @@ impl EntryBox {
                 bytes
             }
             KIND_SPLIT if has_same_shape => {
-                // SAFETY: the flags say that a `Rest` stands at the payload's place, followed by the key and `old_len`
+                // SAFETY: the flags say that a `ValueTail` is at the payload offset, followed by the key and `old_len`
                 // bytes of the value. Access is unique.
                 let (embedded, rest) = unsafe {
                     let rest = self.0.as_ptr().add(place);
-                    let start = rest.add(size_of::<Rest>() + key_len);
-                    (std::slice::from_raw_parts_mut(start, old_len), &mut *rest.cast::<Rest>())
+                    let start = rest.add(size_of::<ValueTail>() + key_len);
+                    (std::slice::from_raw_parts_mut(start, old_len), &mut *rest.cast::<ValueTail>())
                 };
                 let bytes = form.finish(old_len + rest.len());
                 if let Some((begin, end)) = bytes.split_at_checked(old_len)
@@ -256,28 +259,29 @@ impl EntryBox {
             }
             _ => form.finish(0),
         };
-        Some(Self::replacing(self.as_ref(), Payload::Bytes(bytes)).shaped(shape))
+        Some(Self::with_metadata_of(self.as_ref(), Payload::Bytes(bytes)).with_shape(shape))
     }
 
     /// Makes a split or compressed string one piece, so that it can be changed in place.
-    pub(crate) fn join(self) -> Self {
+    pub(crate) fn into_contiguous(self) -> Self {
         let view = self.as_ref();
         let value = view.value().as_bytes().unwrap_or_default();
-        Self::undivided(view.key(), Payload::Bytes(&value), view.deadline_ms(), view.access()).marked(view.marks())
+        Self::new_unsplit(view.key(), Payload::Bytes(&value), view.deadline_ms(), view.access_clock())
+            .with_marks(view.marks())
     }
 
     /// Sets the marks of a new entry.
-    pub(crate) fn marked(self, marks: Marks) -> Self {
+    pub(crate) fn with_marks(self, marks: Marks) -> Self {
         self.as_ref().set_marks(marks);
         self
     }
 
-    fn build(key: &[u8], payload: Payload<'_>, rest: Option<Rest>, deadline_ms: Option<u64>, access: u32) -> Self {
+    fn build(key: &[u8], payload: Payload<'_>, rest: Option<ValueTail>, deadline_ms: Option<u64>, access: u32) -> Self {
         let (kind, payload_len, value_len) = match &payload {
-            Payload::Bytes(bytes) if rest.is_some() => (KIND_SPLIT, size_of::<Rest>(), bytes.len()),
+            Payload::Bytes(bytes) if rest.is_some() => (KIND_SPLIT, size_of::<ValueTail>(), bytes.len()),
             Payload::Bytes(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => (KIND_EMBEDDED, 0, bytes.len()),
             Payload::Bytes(bytes) => {
-                let string = Arc::new(LongString::copied(bytes));
+                let string = Arc::new(LongString::copy_from_slice(bytes));
                 return Self::build(key, Payload::Shared(string), None, deadline_ms, access);
             }
             Payload::Shared(_) => (KIND_SHARED, size_of::<SharedString>(), 0),
@@ -289,7 +293,7 @@ impl EntryBox {
         };
         let flags = kind | layout_flags(key, deadline_ms);
         let long_key = flags & LONG_KEY != 0;
-        let size = round_up(payload_at(flags) + payload_len + key.len() + value_len);
+        let size = round_up(payload_offset(flags) + payload_len + key.len() + value_len);
         // SAFETY: the block of `size` bytes is allocated with alignment 8 and every write below stays within the sum
         // that `size` was computed from; offsets of wide fields are multiples of 8.
         unsafe {
@@ -298,28 +302,28 @@ impl EntryBox {
             base.cast::<u32>().write(flags | (access & ACCESS_MAX) << ACCESS_SHIFT);
             let short_key_len = if long_key { 0 } else { key.len() as u8 };
             base.add(4).write(short_key_len);
-            base.add(SHAPE_AT).cast::<Option<Shape>>().write(None);
+            base.add(SHAPE_OFFSET).cast::<Option<FlatEncoding>>().write(None);
             base.add(6).cast::<u16>().write(value_len as u16);
             if let Some(deadline_ms) = deadline_ms {
                 base.add(HEADER_LEN).cast::<u64>().write(deadline_ms);
             }
             if long_key {
-                base.add(payload_at(flags) - 8).cast::<u64>().write(key.len() as u64);
+                base.add(payload_offset(flags) - 8).cast::<u64>().write(key.len() as u64);
             }
-            let payload_place = base.add(payload_at(flags));
+            let payload_place = base.add(payload_offset(flags));
             let key_place = payload_place.add(payload_len);
             ptr::copy_nonoverlapping(key.as_ptr(), key_place, key.len());
             match payload {
                 Payload::Bytes(bytes) => {
                     if let Some(rest) = rest {
-                        payload_place.cast::<Rest>().write(rest);
+                        payload_place.cast::<ValueTail>().write(rest);
                     }
                     ptr::copy_nonoverlapping(bytes.as_ptr(), key_place.add(key.len()), bytes.len());
                 }
                 Payload::Shared(shared) => payload_place.cast::<SharedString>().write(shared),
                 Payload::Object(object) => payload_place.cast::<Object>().write(object),
                 Payload::Compressed(Compressed { dictionary, form }) => {
-                    dictionary.count(form);
+                    dictionary.add_to_totals(form);
                     payload_place.cast::<Arc<Dictionary>>().write(dictionary.clone());
                     ptr::copy_nonoverlapping(form.as_ptr(), key_place.add(key.len()), form.len());
                 }
@@ -353,18 +357,18 @@ impl EntryBox {
             return None;
         }
         // SAFETY: the flags say that an `Object` is at the payload offset, and `&mut self` makes access unique.
-        Some(unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<Object>() })
+        Some(unsafe { &mut *self.0.as_ptr().add(payload_offset(view.flags())).cast::<Object>() })
     }
 
     /// Returns a long string's bytes for mutation. Copies them first if a reply still references them.
-    pub(crate) fn shared_mut(&mut self) -> Option<&mut Vec<u8>> {
+    pub(crate) fn long_string_mut(&mut self) -> Option<&mut Vec<u8>> {
         let view = self.as_ref();
         if view.kind() != KIND_SHARED {
             return None;
         }
         // SAFETY: the flags say that a `SharedString` is at the payload offset, and access is unique.
-        let shared = unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<SharedString>() };
-        Some(Arc::make_mut(shared).whole_mut())
+        let shared = unsafe { &mut *self.0.as_ptr().add(payload_offset(view.flags())).cast::<SharedString>() };
+        Some(Arc::make_mut(shared).make_contiguous())
     }
 
     /// Returns an embedded string's bytes for mutation in place.
@@ -373,9 +377,9 @@ impl EntryBox {
         if view.flags() & KIND_MASK != KIND_EMBEDDED || view.shape().is_some() {
             return None;
         }
-        let start = payload_at(view.flags()) + view.key().len();
-        // SAFETY: an embedded value of `value_len` bytes follows the key, inside the block.
-        Some(unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(start), view.value_len()) })
+        let start = payload_offset(view.flags()) + view.key().len();
+        // SAFETY: an embedded value of `embedded_len` bytes follows the key, inside the block.
+        Some(unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(start), view.embedded_len()) })
     }
 
     /// Overwrites a string in several blocks with one of the same length. Returns `false` if the lengths differ, or if
@@ -387,7 +391,7 @@ impl EntryBox {
             KIND_SPLIT if view.shape().is_none() => {}
             KIND_SHARED => {
                 // SAFETY: the flags say that a `SharedString` is at the payload offset, and access is unique.
-                let shared = unsafe { &mut *self.0.as_ptr().add(payload_at(view.flags())).cast::<SharedString>() };
+                let shared = unsafe { &mut *self.0.as_ptr().add(payload_offset(view.flags())).cast::<SharedString>() };
                 return match Arc::get_mut(shared) {
                     Some(string) if string.len() == bytes.len() => {
                         string.overwrite(bytes);
@@ -398,13 +402,13 @@ impl EntryBox {
             }
             _ => return false,
         }
-        let (place, embedded_len) = (payload_at(view.flags()), view.value_len());
-        let start = place + size_of::<Rest>() + view.key().len();
-        // SAFETY: the flags say that a `Rest` is at the payload offset, followed by the key and `embedded_len` bytes of
-        // the value. `&mut self` makes access unique.
+        let (place, embedded_len) = (payload_offset(view.flags()), view.embedded_len());
+        let start = place + size_of::<ValueTail>() + view.key().len();
+        // SAFETY: the flags say that a `ValueTail` is at the payload offset, followed by the key and `embedded_len`
+        // bytes of the value. `&mut self` makes access unique.
         let (embedded, rest) = unsafe {
             let base = self.0.as_ptr();
-            (std::slice::from_raw_parts_mut(base.add(start), embedded_len), &mut *base.add(place).cast::<Rest>())
+            (std::slice::from_raw_parts_mut(base.add(start), embedded_len), &mut *base.add(place).cast::<ValueTail>())
         };
         if bytes.len() != embedded_len + rest.len() {
             return false;
@@ -423,14 +427,14 @@ impl EntryBox {
         if view.flags() & KIND_MASK != KIND_EMBEDDED || view.shape().is_some() || len > EMBEDDED_LEN_MAX {
             return false;
         }
-        if len == view.value_len() {
+        if len == view.embedded_len() {
             return true;
         }
-        let fixed = payload_at(view.flags()) + view.key().len();
-        if round_up(fixed + len) != round_up(fixed + view.value_len()) {
+        let fixed = payload_offset(view.flags()) + view.key().len();
+        if round_up(fixed + len) != round_up(fixed + view.embedded_len()) {
             return false;
         }
-        let grown_from = view.value_len().min(len);
+        let grown_from = view.embedded_len().min(len);
         // SAFETY: the class, and so the block, is large enough; the length field is ours alone under `&mut self`.
         // Grown bytes are zeroed, because the unused bytes after a value were never written.
         unsafe {
@@ -457,15 +461,15 @@ impl EntryBox {
     /// Moves key and value to a new block, with or without a deadline, and optionally with another key.
     pub(crate) fn rebuild(self, key: Option<&[u8]>, deadline_ms: Option<u64>) -> Self {
         let view = self.as_ref();
-        let (access, is_raw, marks) = (view.access(), view.is_raw(), view.marks());
+        let (access, is_raw, marks) = (view.access_clock(), view.is_raw(), view.marks());
         let (key, shape) = (key.unwrap_or(view.key()), view.shape());
-        let built = match view.stored() {
+        let built = match view.stored_representation() {
             Value::String(StringRef::Whole(bytes)) if is_raw => {
-                Self::undivided(key, Payload::Bytes(bytes), deadline_ms, access)
+                Self::new_unsplit(key, Payload::Bytes(bytes), deadline_ms, access)
             }
             Value::String(StringRef::Whole(bytes)) => Self::new(key, Payload::Bytes(bytes), deadline_ms, access),
             Value::String(string @ StringRef::Split(..)) => {
-                let mut bytes = Buffer::for_copy(string.len());
+                let mut bytes = Buffer::take_spare_or_allocate(string.len());
                 string.append_to(&mut bytes);
                 Self::new(key, Payload::Bytes(&bytes), deadline_ms, access)
             }
@@ -484,7 +488,7 @@ impl EntryBox {
         if is_raw {
             built.as_ref().mark_raw();
         }
-        built.marked(marks).shaped(shape)
+        built.with_marks(marks).with_shape(shape)
     }
 
     /// Returns the value. An embedded or compressed one is copied.
@@ -495,14 +499,14 @@ impl EntryBox {
         let kind = self.as_ref().kind();
         if kind != KIND_SHARED && kind != KIND_OBJECT {
             let bytes = self.as_ref().value().as_bytes().unwrap_or_default();
-            return OwnedValue::String(Arc::new(LongString::copied(&bytes)));
+            return OwnedValue::String(Arc::new(LongString::copy_from_slice(&bytes)));
         }
         let this = ManuallyDrop::new(self);
         let view = this.as_ref();
         // SAFETY: the kind gives the payload's type. The payload is moved out once, and the block is freed without
         // being dropped.
         unsafe {
-            let place = this.0.as_ptr().add(payload_at(view.flags()));
+            let place = this.0.as_ptr().add(payload_offset(view.flags()));
             let value = match kind {
                 KIND_SHARED => OwnedValue::String(place.cast::<SharedString>().read()),
                 _ => OwnedValue::Object(place.cast::<Object>().read()),
@@ -514,17 +518,18 @@ impl EntryBox {
 
     /// Defragments the entry: reallocates each of its blocks for which `must_move(address, length)` returns true.
     pub(crate) fn relocate(mut self, mut must_move: impl FnMut(*const u8, usize) -> bool) -> Self {
-        let (kind, size, place) = (self.as_ref().kind(), self.as_ref().block_size(), payload_at(self.as_ref().flags()));
+        let (kind, size, place) =
+            (self.as_ref().kind(), self.as_ref().block_size(), payload_offset(self.as_ref().flags()));
         if kind == KIND_SPLIT {
-            // SAFETY: the kind says that a `Rest` is at the payload offset, and `self` is owned.
-            let rest = unsafe { &mut *self.0.as_ptr().add(place).cast::<Rest>() };
+            // SAFETY: the kind says that a `ValueTail` is at the payload offset, and `self` is owned.
+            let rest = unsafe { &mut *self.0.as_ptr().add(place).cast::<ValueTail>() };
             if !rest.is_empty() && must_move(rest.as_ptr(), rest.len()) {
                 *rest = rest.clone();
             }
         } else if kind == KIND_SHARED {
             // SAFETY: the kind says that a `SharedString` is at the payload offset, and `self` is owned.
             let shared = unsafe { &mut *self.0.as_ptr().add(place).cast::<SharedString>() };
-            Arc::get_mut(shared).into_iter().for_each(|string| string.relocate(&mut must_move));
+            Arc::get_mut(shared).into_iter().for_each(|string| string.relocate_last_piece_if(&mut must_move));
         }
         let moves = must_move(self.0.as_ptr(), size);
         // A collection's blocks were mostly allocated together with its entry. If the entry's page has become sparse,
@@ -555,10 +560,10 @@ impl EntryBox {
     /// Called after the whole string was overwritten: undoes [`EntryRef::mark_raw`], and sets the marks.
     #[inline]
     pub(crate) fn mark_overwritten(&self, marks: Marks) {
-        const REPLACED: u32 = RAW | Marks::all().as_flags();
+        const FLAGS_RESET_ON_OVERWRITE: u32 = RAW_ENCODING_FLAG | Marks::all().as_flags();
         let flags = self.as_ref().flags();
-        if flags & REPLACED != marks.as_flags() {
-            self.as_ref().header().fetch_and(!REPLACED, Relaxed);
+        if flags & FLAGS_RESET_ON_OVERWRITE != marks.as_flags() {
+            self.as_ref().header().fetch_and(!FLAGS_RESET_ON_OVERWRITE, Relaxed);
             self.as_ref().set_marks(marks);
         }
     }
@@ -568,17 +573,17 @@ impl Drop for EntryBox {
     fn drop(&mut self) {
         let view = self.as_ref();
         let size = view.block_size();
-        let place = payload_at(view.flags());
+        let place = payload_offset(view.flags());
         // SAFETY: the flags give the payload's type. The payload is dropped once, then the block is freed with the size
         // it was allocated with (a function of its lengths).
         unsafe {
             match view.kind() {
                 KIND_SHARED => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<SharedString>()),
                 KIND_OBJECT => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<Object>()),
-                KIND_SPLIT => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<Rest>()),
+                KIND_SPLIT => ptr::drop_in_place(self.0.as_ptr().add(place).cast::<ValueTail>()),
                 KIND_COMPRESSED => {
                     let dictionary = self.0.as_ptr().add(place).cast::<Arc<Dictionary>>().read();
-                    dictionary.uncount(view.embedded());
+                    dictionary.subtract_from_totals(view.embedded());
                 }
                 _ => {}
             }
@@ -606,7 +611,7 @@ impl<'a> EntryRef<'a> {
         self.header().load(Relaxed) & 0xff
     }
 
-    fn value_len(self) -> usize {
+    fn embedded_len(self) -> usize {
         // SAFETY: the header holds the length at offset 6.
         usize::from(unsafe { self.block.as_ptr().add(6).cast::<u16>().read() })
     }
@@ -614,20 +619,24 @@ impl<'a> EntryRef<'a> {
     #[inline]
     fn kind(self) -> u32 {
         match self.flags() & KIND_MASK {
-            KIND_SHARED if self.value_len() > 0 => KIND_COMPRESSED,
+            KIND_SHARED if self.embedded_len() > 0 => KIND_COMPRESSED,
             kind => kind,
         }
     }
 
     #[inline]
-    fn shape(self) -> Option<Shape> {
+    fn shape(self) -> Option<FlatEncoding> {
         // SAFETY: this byte of the header is only ever written as an `Option<Shape>`.
-        unsafe { self.block.as_ptr().add(SHAPE_AT).cast::<Option<Shape>>().read() }
+        unsafe { self.block.as_ptr().add(SHAPE_OFFSET).cast::<Option<FlatEncoding>>().read() }
     }
 
     /// The compressed form of a string or a hash.
     pub(crate) fn as_compressed(self) -> Option<Compressed<'a>> {
-        if let Value::String(StringRef::Compressed(compressed)) = self.stored() { Some(compressed) } else { None }
+        if let Value::String(StringRef::Compressed(compressed)) = self.stored_representation() {
+            Some(compressed)
+        } else {
+            None
+        }
     }
 
     /// Whether the value is compressed.
@@ -644,9 +653,9 @@ impl<'a> EntryRef<'a> {
     /// The bytes that follow the key.
     #[inline]
     fn embedded(self) -> &'a [u8] {
-        let start = payload_at(self.flags()) + self.payload_len() + self.key().len();
-        // SAFETY: `value_len` bytes follow the key, inside the block.
-        unsafe { std::slice::from_raw_parts(self.block.as_ptr().add(start), self.value_len()) }
+        let start = payload_offset(self.flags()) + self.payload_len() + self.key().len();
+        // SAFETY: `embedded_len` bytes follow the key, inside the block.
+        unsafe { std::slice::from_raw_parts(self.block.as_ptr().add(start), self.embedded_len()) }
     }
 
     #[inline]
@@ -665,9 +674,9 @@ impl<'a> EntryRef<'a> {
             let len = if flags & LONG_KEY == 0 {
                 usize::from(base.add(4).read())
             } else {
-                base.add(payload_at(flags) - 8).cast::<u64>().read() as usize
+                base.add(payload_offset(flags) - 8).cast::<u64>().read() as usize
             };
-            std::slice::from_raw_parts(base.add(payload_at(flags) + self.payload_len()), len)
+            std::slice::from_raw_parts(base.add(payload_offset(flags) + self.payload_len()), len)
         }
     }
 
@@ -676,21 +685,21 @@ impl<'a> EntryRef<'a> {
     #[must_use]
     pub fn value(self) -> Value<'a> {
         match self.shape() {
-            None => self.stored(),
+            None => self.stored_representation(),
             Some(shape) => Value::Flat(Flat { entry: self, shape }),
         }
     }
 
     /// The value, with a flat collection as the string of its bytes.
     #[inline(always)]
-    pub(crate) fn stored(self) -> Value<'a> {
+    pub(crate) fn stored_representation(self) -> Value<'a> {
         let flags = self.flags();
         // SAFETY: the flags determine the payload's type and offset.
         unsafe {
-            let payload = self.block.as_ptr().add(payload_at(flags));
+            let payload = self.block.as_ptr().add(payload_offset(flags));
             match flags & KIND_MASK {
                 KIND_EMBEDDED => Value::String(StringRef::Whole(self.embedded())),
-                KIND_SPLIT => Value::String(StringRef::Split(self.embedded(), &*payload.cast::<Rest>())),
+                KIND_SPLIT => Value::String(StringRef::Split(self.embedded(), &*payload.cast::<ValueTail>())),
                 KIND_OBJECT => Value::Object(&*payload.cast::<Object>()),
                 _ if self.is_compressed() => {
                     let dictionary = &*payload.cast::<Arc<Dictionary>>();
@@ -716,18 +725,18 @@ impl<'a> EntryRef<'a> {
     /// LFU.
     #[inline]
     #[must_use]
-    pub fn access(self) -> u32 {
+    pub fn access_clock(self) -> u32 {
         self.header().load(Relaxed) >> ACCESS_SHIFT
     }
 
     /// Packs the access clock (low bits) and the shield's marks (high bits), to send them to a new replica.
-    pub(crate) fn history(self) -> u32 {
-        self.access() | u32::from(self.marks().bits()) << ACCESS_BITS
+    pub(crate) fn packed_access_and_marks(self) -> u32 {
+        self.access_clock() | u32::from(self.marks().bits()) << ACCESS_BITS
     }
 
     /// Sets the access clock. Writes nothing if it is unchanged, so that a hot key's cache line stays clean.
     #[inline]
-    pub fn set_access(self, access: u32) {
+    pub fn set_access_clock(self, access: u32) {
         let word = self.header().load(Relaxed);
         if word >> ACCESS_SHIFT != access {
             self.header().store((word & 0xff) | (access & ACCESS_MAX) << ACCESS_SHIFT, Relaxed);
@@ -739,19 +748,19 @@ impl<'a> EntryRef<'a> {
     /// compressed.
     #[must_use]
     pub fn is_raw(self) -> bool {
-        self.flags() & RAW != 0
+        self.flags() & RAW_ENCODING_FLAG != 0
     }
 
     /// See [`EntryRef::is_raw`].
     pub(crate) fn mark_raw(self) {
-        self.header().fetch_or(RAW, Relaxed);
+        self.header().fetch_or(RAW_ENCODING_FLAG, Relaxed);
     }
 
     /// Lets the compactor try a changed collection again.
     #[inline]
     pub(crate) fn unmark_raw(self) {
         if self.is_raw() {
-            self.header().fetch_and(!RAW, Relaxed);
+            self.header().fetch_and(!RAW_ENCODING_FLAG, Relaxed);
         }
     }
 
@@ -762,9 +771,9 @@ impl<'a> EntryRef<'a> {
         Marks::from_bits_truncate((self.flags() >> MARKS_SHIFT) as u8)
     }
 
-    /// Restores the access clock and the marks that [`EntryRef::history`] packed.
-    pub(crate) fn set_history(self, history: u32) {
-        self.set_access(history & ACCESS_MAX);
+    /// Restores the access clock and the marks that [`EntryRef::packed_access_and_marks`] packed.
+    pub(crate) fn restore_access_and_marks(self, history: u32) {
+        self.set_access_clock(history & ACCESS_MAX);
         self.set_marks(Marks::from_bits_truncate((history >> ACCESS_BITS) as u8));
     }
 
@@ -780,13 +789,13 @@ impl<'a> EntryRef<'a> {
     /// The size of the entry's block in bytes.
     #[must_use]
     pub fn block_size(self) -> usize {
-        round_up(payload_at(self.flags()) + self.payload_len() + self.key().len() + self.value_len())
+        round_up(payload_offset(self.flags()) + self.payload_len() + self.key().len() + self.embedded_len())
     }
 
     /// All heap bytes of the key: the block and everything that it refers to.
     #[must_use]
     pub fn memory_usage(self) -> usize {
-        let behind = match self.stored() {
+        let behind = match self.stored_representation() {
             Value::String(StringRef::Whole(_) | StringRef::Compressed(_)) | Value::Flat(_) => 0,
             Value::String(StringRef::Split(_, rest)) => round_up(rest.len()),
             Value::String(StringRef::Long(string)) => {
@@ -800,13 +809,13 @@ impl<'a> EntryRef<'a> {
     /// As [`EntryRef::memory_usage`], but as if the value were not compressed. The compressed length is a side channel:
     /// it would let one user test guesses about another user's values, on which the dictionary was trained.
     #[must_use]
-    pub fn plain_memory_usage(self) -> usize {
+    pub fn uncompressed_memory_usage(self) -> usize {
         let Some(compressed) = self.as_compressed() else { return self.memory_usage() };
-        if self.shape().is_some() && compressed.len() > HASH_LEN_MAX + TRAILER_LEN {
-            let block_len = payload_at(self.flags()) + size_of::<Object>() + self.key().len();
+        if self.shape().is_some() && compressed.len() > FLAT_HASH_BYTES_MAX + TRAILER_LEN {
+            let block_len = payload_offset(self.flags()) + size_of::<Object>() + self.key().len();
             return round_up(block_len) + round_up(compressed.len() - TRAILER_LEN);
         }
-        EntryBox::plain(self.key(), Payload::Bytes(&vec![0; compressed.len()]), self.deadline_ms(), 0)
+        EntryBox::new_split_if_smaller(self.key(), Payload::Bytes(&vec![0; compressed.len()]), self.deadline_ms(), 0)
             .as_ref()
             .memory_usage()
     }
@@ -822,19 +831,21 @@ fn layout_flags(key: &[u8], deadline_ms: Option<u64>) -> u32 {
 /// Decides whether to split a value of `len` bytes. Returns how many of its bytes fill the entry's block, or `None` if
 /// one block for all of it does not waste too much. `fixed_len` bytes precede the value in the block.
 #[inline]
-fn split_at(fixed_len: usize, len: usize) -> Option<usize> {
+fn value_split_point(fixed_len: usize, len: usize) -> Option<usize> {
     let whole_len = fixed_len + len;
-    if whole_len <= UNSPLIT_LEN_MAX || round_up(whole_len) - whole_len <= UNUSED_LEN_MIN + whole_len / UNUSED_SHARE {
+    if whole_len <= UNSPLIT_LEN_MAX
+        || round_up(whole_len) - whole_len <= TOLERATED_SLACK_BYTES + whole_len / TOLERATED_SLACK_DIVISOR
+    {
         return None;
     }
-    let block_len = round_down(whole_len + size_of::<Rest>());
-    let embedded_len = block_len.checked_sub(fixed_len + size_of::<Rest>())?;
+    let block_len = round_down(whole_len + size_of::<ValueTail>());
+    let embedded_len = block_len.checked_sub(fixed_len + size_of::<ValueTail>())?;
     let split_len = block_len + round_up(len.checked_sub(embedded_len)?);
     (split_len < round_up(whole_len)).then_some(embedded_len)
 }
 
 /// Where the payload starts in a block with these flags.
-const fn payload_at(flags: u32) -> usize {
+const fn payload_offset(flags: u32) -> usize {
     HEADER_LEN + if flags & HAS_DEADLINE != 0 { 8 } else { 0 } + if flags & LONG_KEY != 0 { 8 } else { 0 }
 }
 
@@ -891,17 +902,17 @@ pub enum Value<'a> {
 #[derive(Clone, Copy)]
 pub struct Flat<'a> {
     entry: EntryRef<'a>,
-    shape: Shape,
+    shape: FlatEncoding,
 }
 
 impl Flat<'_> {
     #[inline]
     pub(crate) fn kind(self) -> Kind {
         match self.shape {
-            Shape::List => Kind::List,
-            Shape::IntSet | Shape::Set => Kind::Set,
-            Shape::ZSet => Kind::ZSet,
-            Shape::Hash | Shape::HashAsTable => Kind::Hash,
+            FlatEncoding::List => Kind::List,
+            FlatEncoding::IntSet | FlatEncoding::Set => Kind::Set,
+            FlatEncoding::ZSet => Kind::ZSet,
+            FlatEncoding::Hash | FlatEncoding::HashAsTable => Kind::Hash,
         }
     }
 
@@ -909,22 +920,22 @@ impl Flat<'_> {
     #[must_use]
     pub fn encoding(self) -> &'static str {
         match self.shape {
-            Shape::IntSet => "intset",
-            Shape::HashAsTable => "hashtable",
-            Shape::List | Shape::Set | Shape::ZSet | Shape::Hash => "listpack",
+            FlatEncoding::IntSet => "intset",
+            FlatEncoding::HashAsTable => "hashtable",
+            FlatEncoding::List | FlatEncoding::Set | FlatEncoding::ZSet | FlatEncoding::Hash => "listpack",
         }
     }
 
     pub(crate) fn is_empty(self) -> bool {
-        let form = self.entry.stored().as_string().unwrap_or_default();
-        form.len() <= EMPTY_LEN_MAX && read_trailer(&form.joined()).0 == 0
+        let form = self.entry.stored_representation().as_string().unwrap_or_default();
+        form.len() <= EMPTY_FORM_LEN_MAX && read_trailer(&form.joined()).0 == 0
     }
 
-    /// `T` must be the type of [`Flat::kind`].
+    /// Decodes the flat collection into an owned `T`, which must be the type that [`Flat::kind`] names.
     #[inline]
-    pub(crate) fn copy<T: Flatten>(self) -> T {
-        let form = self.entry.stored().as_string().unwrap_or_default();
-        T::unflatten(self.shape, Buffer::for_copy(form.len()), |buf| {
+    pub(crate) fn to_collection<T: Flatten>(self) -> T {
+        let form = self.entry.stored_representation().as_string().unwrap_or_default();
+        T::unflatten(self.shape, Buffer::take_spare_or_allocate(form.len()), |buf| {
             match form {
                 StringRef::Whole(bytes) => buf.extend_from_slice(bytes),
                 StringRef::Split(begin, rest) => {
@@ -943,10 +954,10 @@ impl Flat<'_> {
     #[must_use]
     pub fn to_object(self) -> Object {
         match self.shape {
-            Shape::List => Object::List(self.copy()),
-            Shape::IntSet | Shape::Set => Object::Set(self.copy()),
-            Shape::ZSet => Object::ZSet(self.copy()),
-            Shape::Hash | Shape::HashAsTable => Object::Hash(self.copy()),
+            FlatEncoding::List => Object::List(self.to_collection()),
+            FlatEncoding::IntSet | FlatEncoding::Set => Object::Set(self.to_collection()),
+            FlatEncoding::ZSet => Object::ZSet(self.to_collection()),
+            FlatEncoding::Hash | FlatEncoding::HashAsTable => Object::Hash(self.to_collection()),
         }
     }
 }
@@ -961,17 +972,19 @@ impl<'a> Value<'a> {
     /// Whether freeing the value takes longer than handing it to another thread.
     pub(crate) fn is_slow_to_free(self) -> bool {
         /// Collections up to this length are a single block, or a few.
-        const QUICK_LEN_MAX: usize = 512;
-        matches!(self, Self::Object(object) if object.len() > QUICK_LEN_MAX)
+        const QUICK_FREE_LEN_MAX: usize = 512;
+        matches!(self, Self::Object(object) if object.len() > QUICK_FREE_LEN_MAX)
     }
 
     /// Returns the collection if it is too large to encode in one go under the shard's lock.
-    pub(crate) fn as_large(self) -> Option<&'a Object> {
-        const LEN_MAX: usize = 4096;
-        const BYTES_MAX: usize = 1024 * 1024;
+    pub(crate) fn as_large_collection(self) -> Option<&'a Object> {
+        const SMALL_COLLECTION_LEN_MAX: usize = 4096;
+        const SMALL_COLLECTION_BYTES_MAX: usize = 1024 * 1024;
         let Self::Object(object) = self else { return None };
         let is_one_block = matches!(object.encoding(), "listpack" | "intset");
-        (!is_one_block && (object.len() > LEN_MAX || object.memory_usage() > BYTES_MAX)).then_some(object)
+        (!is_one_block
+            && (object.len() > SMALL_COLLECTION_LEN_MAX || object.memory_usage() > SMALL_COLLECTION_BYTES_MAX))
+            .then_some(object)
     }
 
     /// The type of the value.
@@ -999,9 +1012,9 @@ impl<'a> Value<'a> {
     /// # Errors
     /// The value has another type.
     #[inline]
-    pub fn as_typed<T: Typed + Flatten + Clone>(self) -> Result<Cow<'a, T>, WrongType> {
+    pub fn as_typed<T: CollectionType + Flatten + Clone>(self) -> Result<Cow<'a, T>, WrongType> {
         match self {
-            Value::Flat(flat) if flat.kind() == T::KIND => Ok(Cow::Owned(flat.copy::<T>())),
+            Value::Flat(flat) if flat.kind() == T::KIND => Ok(Cow::Owned(flat.to_collection::<T>())),
             Value::Object(object) => T::from_object(object).map(Cow::Borrowed).ok_or(WrongType),
             _ => Err(WrongType),
         }
@@ -1034,7 +1047,7 @@ mod tests {
         let view = entry.as_ref();
         assert_eq!(view.key(), b"key");
         assert_eq!(view.value().as_bytes().as_deref(), Some(&b"value"[..]));
-        assert_eq!((view.deadline_ms(), view.access(), view.block_size()), (None, 7, 16));
+        assert_eq!((view.deadline_ms(), view.access_clock(), view.block_size()), (None, 7, 16));
     }
 
     #[test]
@@ -1089,12 +1102,12 @@ mod tests {
     #[test]
     fn marks_stay_with_the_value_when_its_block_changes() {
         for len in [10, 2_500] {
-            let entry = EntryBox::new(b"k", Payload::Bytes(&vec![b'v'; len]), None, 9).marked(Marks::IN_DOUBT);
-            let entry = entry.rebuild(None, Some(5)).join();
+            let entry = EntryBox::new(b"k", Payload::Bytes(&vec![b'v'; len]), None, 9).with_marks(Marks::IN_DOUBT);
+            let entry = entry.rebuild(None, Some(5)).into_contiguous();
             let copy = EntryBox::new(b"k", Payload::Bytes(b"v"), None, 0);
-            copy.as_ref().set_history(entry.as_ref().history());
-            assert_eq!((copy.as_ref().marks(), copy.as_ref().access()), (Marks::IN_DOUBT, 9));
-            assert_eq!((entry.as_ref().marks(), entry.as_ref().access()), (Marks::IN_DOUBT, 9));
+            copy.as_ref().restore_access_and_marks(entry.as_ref().packed_access_and_marks());
+            assert_eq!((copy.as_ref().marks(), copy.as_ref().access_clock()), (Marks::IN_DOUBT, 9));
+            assert_eq!((entry.as_ref().marks(), entry.as_ref().access_clock()), (Marks::IN_DOUBT, 9));
             entry.as_ref().mark_raw();
             entry.mark_overwritten(Marks::NEVER_DUE);
             assert_eq!((entry.as_ref().marks(), entry.as_ref().is_raw()), (Marks::NEVER_DUE, false));
@@ -1105,8 +1118,8 @@ mod tests {
     fn changing_the_access_clock_keeps_the_flags() {
         let entry = EntryBox::new(b"k", Payload::Bytes(b"v"), Some(5), 0);
         entry.as_ref().mark_raw();
-        entry.as_ref().set_access(ACCESS_MAX);
+        entry.as_ref().set_access_clock(ACCESS_MAX);
         let view = entry.as_ref();
-        assert_eq!((view.access(), view.is_raw(), view.deadline_ms()), (ACCESS_MAX, true, Some(5)));
+        assert_eq!((view.access_clock(), view.is_raw(), view.deadline_ms()), (ACCESS_MAX, true, Some(5)));
     }
 }

@@ -13,27 +13,27 @@ use std::sync::Arc;
 use super::{
     SHARDS,
     key::Key,
-    keyspace::{ExpiryRole, Keyspace, shielded::end_ms},
-    object::{Object, Typed},
+    keyspace::{ExpiryRole, Keyspace, shielded::removal_time_ms},
+    object::{CollectionType, Object},
     observer::EventClass,
-    shard::Sweep,
+    shard::ExpirySweepProgress,
     shield::load::WrappingTime,
 };
 use crate::types::{bytestr::ByteStr, hash::Hash};
 
-/// Buckets in one chunk. It takes well below 50 µs, even if all of their keys have expired.
-const CHUNK_BUCKETS: usize = 16;
+/// Sweeping one chunk takes well below 50 µs, even if all of its keys have expired.
+const BUCKETS_PER_CHUNK: usize = 16;
 /// The largest number of hashes whose fields one chunk removes.
-const CHUNK_HASHES: usize = 4;
+const HASHES_PER_CHUNK_MAX: usize = 4;
 /// The largest number of fields of one hash that one chunk removes.
-const CHUNK_FIELDS: usize = 32;
+const CHUNK_FIELDS_PER_HASH_MAX: usize = 32;
 
 /// The largest number of chunks of one shard in a round. A whole database may have expired keys at all times, and must
 /// not starve the other shards.
-const TURN_CHUNKS_MAX: usize = 2048;
+const CHUNKS_PER_SHARD_VISIT_MAX: usize = 2048;
 
-/// See [`SweepResult::expires_soon`].
-pub const SOON_MS: u64 = 2_500;
+/// A deadline at most this far ahead sets [`SweepResult::expires_soon`].
+pub const EXPIRES_SOON_MS: u64 = 2_500;
 
 /// The result of one chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,9 +42,9 @@ pub struct SweepResult {
     pub visited: usize,
     /// The number of removed keys and fields.
     pub expired: usize,
-    /// Whether this shard has more expired keys.
+    /// Whether this shard may have more expired keys or fields.
     pub has_more: bool,
-    /// Whether something in this shard may have expired, or may expire within [`SOON_MS`].
+    /// Whether something in this shard may have expired, or may expire within [`EXPIRES_SOON_MS`].
     pub expires_soon: bool,
     /// Whether this completed the last shard of a round.
     pub ends_round: bool,
@@ -63,12 +63,11 @@ pub struct Sweeper {
 impl Sweeper {
     /// Sweeps one chunk. `ks` has no locked shard, before and after.
     pub fn step(&mut self, ks: &mut Keyspace<'_>) -> SweepResult {
-        // If a command has locked the shard for long, skip it, so that it delays neither the other shards nor the
-        // sweeping thread.
-        let mut swept = if ks.try_hold_one(self.shard) { self.sweep_shard(ks) } else { SweepResult::default() };
+        // Skip a locked shard, so that a long command does not delay the sweep of the other shards.
+        let mut swept = if ks.try_hold_shard(self.shard) { self.sweep_shard(ks) } else { SweepResult::default() };
         ks.release();
         self.chunks += 1;
-        if !swept.has_more || self.chunks == TURN_CHUNKS_MAX {
+        if !swept.has_more || self.chunks == CHUNKS_PER_SHARD_VISIT_MAX {
             self.chunks = 0;
             self.shard = (self.shard + 1) % SHARDS;
             swept.ends_round = self.shard == 0;
@@ -80,7 +79,7 @@ impl Sweeper {
         let now_ms = ks.now_ms();
         let mut swept = SweepResult::default();
         let loads = &mut ks.shard_mut(self.shard).loads;
-        if loads.as_mut().is_some_and(|loads| loads.clean_sometimes(WrappingTime::at(now_ms))) {
+        if loads.as_mut().is_some_and(|loads| loads.clean_if_due(WrappingTime::from_unix_ms(now_ms))) {
             *loads = None;
         }
         let (retention, limits) = (ks.options.retention, ks.store().changes());
@@ -92,9 +91,9 @@ impl Sweeper {
             return swept;
         }
         for db in 0..ks.shard(self.shard).db_count() {
-            let soon = ks.shard(self.shard).db(db).filter(|db| db.has_due(now_ms + SOON_MS));
+            let soon = ks.shard(self.shard).db(db).filter(|db| db.may_have_expired(now_ms + EXPIRES_SOON_MS));
             swept.expires_soon |= soon.is_some();
-            if !soon.is_some_and(|db| db.has_due(now_ms)) {
+            if !soon.is_some_and(|db| db.may_have_expired(now_ms)) {
                 continue;
             }
             if swept.visited > 0 {
@@ -104,7 +103,7 @@ impl Sweeper {
             ks.circumstances.db = db;
             self.sweep_keys(ks, db, &mut swept);
             self.sweep_fields(ks, db, &mut swept);
-            swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.has_due(now_ms));
+            swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.may_have_expired(now_ms));
         }
         swept
     }
@@ -116,19 +115,19 @@ impl Sweeper {
         due.clear();
         due_lens.clear();
         let (owned, rules) = (ks.shard(self.shard).owned_slots(), ks.options.rules);
-        let tracking = Some(ks.observer).filter(|_| ks.interest.tracking());
+        let tracking = Some(ks.observer).filter(|_| ks.interest.is_tracking());
         let database = ks.shard_mut(self.shard).db_mut(db);
         if database.sweep.is_none() && database.deadline_min_ms > now_ms {
             return;
         }
         // Deadlines that are set during the sweep also lower the new bound.
-        let mut sweep = database.sweep.take().unwrap_or_else(|| Sweep {
+        let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
             rest_min_ms: u64::MAX,
             from_ms: std::mem::replace(&mut database.deadline_min_ms, u64::MAX),
         });
         let mut next = Some(sweep.position);
-        for _ in 0..CHUNK_BUCKETS {
+        for _ in 0..BUCKETS_PER_CHUNK {
             let Some(position) = next else { break };
             next = database.table.scan(position, |entry| {
                 swept.visited += 1;
@@ -136,7 +135,7 @@ impl Sweeper {
                     return;
                 }
                 let has_expired = entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
-                match if has_expired { end_ms(rules, entry) } else { entry.deadline_ms() } {
+                match if has_expired { removal_time_ms(rules, entry) } else { entry.deadline_ms() } {
                     Some(deadline_ms) if deadline_ms <= now_ms => {
                         due.extend_from_slice(entry.key());
                         due_lens.push(entry.key().len());
@@ -148,7 +147,7 @@ impl Sweeper {
                         if let Some(observer) =
                             tracking.filter(|_| has_expired && entry.deadline_ms() >= Some(sweep.from_ms))
                         {
-                            observer.invalidated(0, db, entry.key());
+                            observer.on_key_invalidated(0, db, entry.key());
                         }
                     }
                     None => {}
@@ -162,7 +161,7 @@ impl Sweeper {
             let key = ks.key(bytes);
             let place = ks.db_mut(&key).table.find(key.hash, bytes);
             if let Some(place) = place {
-                ks.expire_at(&key, place);
+                ks.remove_expired_at(&key, place);
             }
         }
         swept.expired += due_lens.len();
@@ -194,15 +193,15 @@ impl Sweeper {
         }
         let later = (now_ms + 1, Arc::default());
         let due = noted.by_time.range(..&later).map(|(_, key)| key).filter(|key| owned.has_key(database, key));
-        let due: Vec<Arc<[u8]>> = due.take(CHUNK_HASHES).cloned().collect();
-        if due.len() < CHUNK_HASHES {
+        let due: Vec<Arc<[u8]>> = due.take(HASHES_PER_CHUNK_MAX).cloned().collect();
+        if due.len() < HASHES_PER_CHUNK_MAX {
             noted.min_ms = noted.by_time.range(later..).next().map_or(u64::MAX, |(deadline_ms, _)| *deadline_ms);
         }
         for bytes in due {
             swept.visited += 1;
             let key = ks.key(&bytes);
             let now_ms = ks.now_ms();
-            swept.expired += ks.expire_fields(&key, |hash| hash.take_expired(now_ms, CHUNK_FIELDS));
+            swept.expired += ks.expire_fields(&key, |hash| hash.take_expired(now_ms, CHUNK_FIELDS_PER_HASH_MAX));
         }
     }
 }
@@ -212,7 +211,7 @@ impl Keyspace<'_> {
     /// removed fields.
     pub fn expire_fields(&mut self, key: &Key<'_>, take: impl FnOnce(&mut Hash) -> Vec<ByteStr>) -> usize {
         self.db_mut(key).forget_field_deadlines(key.bytes);
-        let Some(place) = self.locate(key) else { return 0 };
+        let Some(place) = self.locate_for_write(key) else { return 0 };
         let object = self.db_mut(key).table.entry_mut(place).into_object_mut();
         let Some(Object::Hash(hash)) = object else { return 0 };
         let fields = take(hash);
@@ -225,16 +224,16 @@ impl Keyspace<'_> {
         self.counts.expired_fields += fields.len() as u64;
         let mut effect: Vec<&[u8]> = vec![b"HDEL", key.bytes];
         effect.extend(fields.iter().map(|field| field.as_bytes()));
-        self.queue_effect(key, &effect);
-        self.changed(key, EventClass::HASH, "hexpired");
+        self.record_background_effect(key, &effect);
+        self.notify_change(key, EventClass::HASH, "hexpired");
         let is_empty = self.peek(key).is_some_and(|entry| match entry.value() {
-            super::entry::Value::Object(object) => Hash::from_object(object).is_some_and(Typed::is_empty),
+            super::entry::Value::Object(object) => Hash::from_object(object).is_some_and(CollectionType::is_empty),
             _ => false,
         });
         if is_empty && self.remove(key) {
             // Replicate a DEL. On a replica, HDEL would find only expired fields and leave an empty hash behind.
-            self.queue_effect(key, &[b"DEL", key.bytes]);
-            self.changed(key, EventClass::GENERIC, "del");
+            self.record_background_effect(key, &[b"DEL", key.bytes]);
+            self.notify_change(key, EventClass::GENERIC, "del");
         }
         fields.len()
     }
@@ -251,18 +250,18 @@ mod tests {
     };
 
     fn keyspace(store: &Store, now_ms: u64) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(now_ms) })
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(now_ms) })
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, deadline_ms: u64) {
         let key = ks.key(name.as_bytes());
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         ks.put_string(&key, b"v", Ttl::At(deadline_ms));
         ks.release();
     }
 
-    /// One round over all shards.
-    fn round(sweeper: &mut Sweeper, ks: &mut Keyspace<'_>) -> (usize, usize) {
+    /// Returns the numbers of visited keys, and of removed keys and fields.
+    fn sweep_all_shards(sweeper: &mut Sweeper, ks: &mut Keyspace<'_>) -> (usize, usize) {
         let mut sum = (0, 0);
         loop {
             let swept = sweeper.step(ks);
@@ -282,12 +281,12 @@ mod tests {
             put(&mut ks, &format!("key{index}"), 2000 + index % 2);
         }
         let mut sweeper = Sweeper::default();
-        assert_eq!(round(&mut sweeper, &mut ks), (0, 0));
+        assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0));
         ks.circumstances.now_ms = 2000;
-        assert_eq!(round(&mut sweeper, &mut ks).1, 5000);
-        assert_eq!(round(&mut sweeper, &mut ks), (0, 0), "the bounds are exact again");
+        assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
+        assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0), "the bounds are exact again");
         ks.circumstances.now_ms = 2001;
-        assert_eq!(round(&mut sweeper, &mut ks).1, 5000);
+        assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert!(ks.is_empty());
         let shard = ks.key(b"{tag}").shard();
         assert_eq!(ks.with_shard(shard, |shard| shard.db(0).unwrap().table.bucket_count()), 1);
@@ -302,10 +301,10 @@ mod tests {
         let mut sweeper = Sweeper { shard: ks.key(b"{tag}").shard(), ..Sweeper::default() };
         assert!(sweeper.step(&mut ks).has_more);
         (0..50).for_each(|index| put(&mut ks, &format!("{{tag}}late{index}"), 2500));
-        round(&mut sweeper, &mut ks);
+        sweep_all_shards(&mut sweeper, &mut ks);
         assert_eq!(ks.len(), 50);
         ks.circumstances.now_ms = 2500;
-        round(&mut sweeper, &mut ks);
+        sweep_all_shards(&mut sweeper, &mut ks);
         assert!(ks.is_empty());
     }
 
@@ -320,15 +319,15 @@ mod tests {
             hash.insert(field, b"v", 1000, &limits);
             hash.set_deadline(field, deadline_ms, 1000);
         }
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         ks.put_object(&key, hash.into_object(), Ttl::Clear);
         ks.release();
         let mut sweeper = Sweeper::default();
         ks.circumstances.now_ms = 1500;
-        assert_eq!(round(&mut sweeper, &mut ks).1, 1);
+        assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert_eq!(ks.len(), 1);
         ks.circumstances.now_ms = 1600;
-        assert_eq!(round(&mut sweeper, &mut ks).1, 1);
+        assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert!(ks.is_empty());
     }
 
@@ -339,7 +338,7 @@ mod tests {
         put(&mut ks, "a", 1001);
         ks.circumstances.now_ms = 2000;
         ks.circumstances.role = ExpiryRole::Replica;
-        round(&mut Sweeper::default(), &mut ks);
+        sweep_all_shards(&mut Sweeper::default(), &mut ks);
         assert_eq!(ks.len(), 1);
     }
 }

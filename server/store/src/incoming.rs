@@ -10,7 +10,7 @@ use super::string::{LongString, next_piece_len};
 
 /// The memory that is allocated before any bytes have arrived. After that, the buffer grows with the received bytes, so
 /// a client that only announces a long string costs little memory.
-const AHEAD_LEN: usize = 128 * 1024;
+const PREALLOCATED_LEN: usize = 128 * 1024;
 
 /// A string that has not been received completely.
 #[derive(Debug)]
@@ -45,12 +45,12 @@ impl IncomingString {
     }
 
     /// The number of bytes that are still missing.
-    pub fn missing(&self) -> usize {
+    pub fn missing_len(&self) -> usize {
         self.missing
     }
 
     /// The number of received bytes.
-    pub fn received(&self) -> usize {
+    pub fn received_len(&self) -> usize {
         self.string.len()
     }
 
@@ -65,10 +65,11 @@ impl IncomingString {
         self.string
     }
 
-    /// Adds pieces, so that there is room for as many bytes as were received.
+    /// Reserves as much free space as has been received so far (128 KiB at first), or enough for the rest of the
+    /// string.
     fn make_room(&mut self) {
         let pieces = &mut self.string.pieces;
-        let ahead = pieces.iter().map(Vec::len).sum::<usize>().max(AHEAD_LEN);
+        let ahead = pieces.iter().map(Vec::len).sum::<usize>().max(PREALLOCATED_LEN);
         let mut room = pieces.iter().map(|piece| piece.capacity() - piece.len()).sum::<usize>();
         while room < ahead && room < self.missing {
             let len = next_piece_len((self.missing - room).min(ahead));
@@ -137,13 +138,13 @@ mod tests {
                 let mut due = end - sent + if end == len { 2 } else { 0 };
                 sent = end;
                 while due > 0 {
-                    let missing = incoming.missing();
+                    let missing = incoming.missing_len();
                     let (received, _) = incoming.receive(&SockRef::from(&server), &mut behind).unwrap();
                     behind_len += received.saturating_sub(missing);
                     due -= received;
                 }
             }
-            assert_eq!((incoming.missing(), behind_len, &behind[..2]), (0, 2, &b"\r\n"[..]));
+            assert_eq!((incoming.missing_len(), behind_len, &behind[..2]), (0, 2, &b"\r\n"[..]));
             let string = incoming.finish();
             assert_eq!(string.pieces().collect::<Vec<_>>().concat(), bytes);
             assert!(string.memory_usage() < len + len / 20, "{} for {len}", string.memory_usage());
@@ -153,6 +154,6 @@ mod tests {
     #[test]
     fn announced_string_allocates_little_memory() {
         let incoming = IncomingString::new(512 << 20, b"x");
-        assert!(incoming.string.memory_usage() <= 2 * AHEAD_LEN);
+        assert!(incoming.string.memory_usage() <= 2 * PREALLOCATED_LEN);
     }
 }

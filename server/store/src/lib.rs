@@ -54,7 +54,7 @@ use self::{
     databases::Flushed,
     key::Key,
     shard::{ShardCell, ShardGuard},
-    table::TableHint,
+    table::TablePrefetchHint,
 };
 
 /// Shards of a store. A power of two that divides the number of slots.
@@ -73,8 +73,9 @@ const BUSY_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_milli
 /// All keys of a node.
 pub struct Store {
     shards: Box<[ShardCell]>,
-    /// One for each shard. Apart from the locks they are rarely written, and stay in the caches of all cores.
-    hints: Box<[TableHint; SHARDS]>,
+    /// One prefetch hint for each shard. The hints are stored separately from the locks and are rarely written, so they
+    /// stay in the caches of all cores.
+    hints: Box<[TablePrefetchHint; SHARDS]>,
     /// Changes only while the store is empty and no command is running: see [`Store::reseed`].
     seed: AtomicU64,
     /// The bits of [`WholeDatabases`]. They change together with the seed.
@@ -93,8 +94,8 @@ pub struct Store {
     pub(crate) evictor: evict::Evictor,
     pub(crate) sampler: sample::Sampler,
     pub(crate) compaction: compact::Shared,
-    pub(crate) snapshot: snapshot::Running,
-    pub(crate) changes: replicate::changes::ChangeLimits,
+    pub(crate) snapshot: snapshot::RunningSnapshot,
+    pub(crate) changes: replicate::changes::SharedChangeListState,
 }
 
 impl Store {
@@ -105,7 +106,7 @@ impl Store {
         let shards = (0..SHARDS as u32).map(|index| ShardCell::new(seed, index)).collect();
         Self {
             shards,
-            hints: Box::new(std::array::from_fn(|_| TableHint::default())),
+            hints: Box::new(std::array::from_fn(|_| TablePrefetchHint::default())),
             seed: AtomicU64::new(seed),
             whole: AtomicU16::new(WholeDatabases::default().bits()),
             disposer: OnceLock::new(),
@@ -194,7 +195,7 @@ impl Store {
     }
 
     /// Turns the recording of effects on or off.
-    pub fn record_effects(&self, on: bool) {
+    pub fn set_records_effects(&self, on: bool) {
         self.records_effects.store(on, Ordering::Release);
     }
 
@@ -205,41 +206,41 @@ impl Store {
 
     /// Sets whether a script has held its shards for too long. While it has, commands that wait for a shard may fail
     /// with `BUSY`.
-    pub fn set_overdue(&self, is_overdue: bool) {
+    pub fn set_script_overdue(&self, is_overdue: bool) {
         self.is_overdue.store(is_overdue, Ordering::Relaxed);
     }
 
-    /// Sets the function that [`Store::stand_in`] calls. It must not lock a shard.
-    pub fn set_stand_in(&self, stand_in: fn()) {
+    /// Sets the function that [`Store::run_busy_script_hook`] calls. It must not lock a shard.
+    pub fn set_busy_script_hook(&self, stand_in: fn()) {
         self.stand_in.get_or_init(|| stand_in);
     }
 
     /// Lets the calling thread do urgent work, such as replying `BUSY`, while it runs a script that is over its time
     /// limit or waits for that script's shards.
-    pub fn stand_in(&self) {
-        if let Some(stand_in) = self.stand_in.get().filter(|_| self.is_overdue()) {
+    pub fn run_busy_script_hook(&self) {
+        if let Some(stand_in) = self.stand_in.get().filter(|_| self.is_script_overdue()) {
             stand_in();
         }
     }
 
-    pub(crate) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_script_overdue(&self) -> bool {
         self.is_overdue.load(Ordering::Relaxed)
     }
 
     /// Sets the number of nodes that share the slots.
-    pub fn set_owners(&self, owners: u32) {
+    pub fn set_owner_count(&self, owners: u32) {
         self.owners.store(owners.max(1), Ordering::Relaxed);
     }
 
-    /// See [`Store::set_owners`].
+    /// The number of nodes that own slots; at least 1.
     #[must_use]
-    pub fn owners(&self) -> u32 {
+    pub fn owner_count(&self) -> u32 {
         self.owners.load(Ordering::Relaxed)
     }
 
     /// This node's share of a cluster-wide limit. 0 (no limit) stays 0.
-    pub(crate) fn share_of(&self, limit: u32) -> u32 {
-        limit.div_ceil(self.owners())
+    pub(crate) fn local_share_of_limit(&self, limit: u32) -> u32 {
+        limit.div_ceil(self.owner_count())
     }
 
     /// Locks a shard. `None` if it is still locked at `deadline`.
@@ -261,16 +262,16 @@ impl Store {
     /// Locks a shard.
     #[inline]
     pub fn lock(&self, shard: usize) -> ShardGuard<'_> {
-        self.try_lock(shard).unwrap_or_else(|| self.wait_for(shard))
+        self.try_lock(shard).unwrap_or_else(|| self.wait_for_shard(shard))
     }
 
     #[cold]
-    fn wait_for(&self, shard: usize) -> ShardGuard<'_> {
+    fn wait_for_shard(&self, shard: usize) -> ShardGuard<'_> {
         loop {
             if let Some(guard) = self.lock_for(shard, BUSY_CHECK_INTERVAL) {
                 return guard;
             }
-            self.stand_in();
+            self.run_busy_script_hook();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Collections, and the types of values.
 
 use crate::types::{
-    flat::{Flatten, Form},
+    flat::{FlatForm, Flatten},
     hash::Hash,
     list::List,
     set::Set,
@@ -65,8 +65,8 @@ impl Kind {
 pub struct WrongType;
 
 /// A collection type that an entry can hold.
-pub trait Typed: Default {
-    /// The type.
+pub trait CollectionType: Default {
+    /// The value type, as `TYPE` reports it.
     const KIND: Kind;
     /// The value, if `object` has this type.
     fn from_object(object: &Object) -> Option<&Self>;
@@ -80,7 +80,7 @@ pub trait Typed: Default {
 
 macro_rules! typed {
     ($($variant:ident by $len:ident),*) => {$(
-        impl Typed for $variant {
+        impl CollectionType for $variant {
             const KIND: Kind = Kind::$variant;
             fn from_object(object: &Object) -> Option<&Self> {
                 match object { Object::$variant(value) => Some(value), _ => None }
@@ -99,7 +99,7 @@ macro_rules! typed {
 }
 typed!(List by len, Set by len, ZSet by len, Hash by total_len);
 
-impl Typed for Stream {
+impl CollectionType for Stream {
     const KIND: Kind = Kind::Stream;
     fn from_object(object: &Object) -> Option<&Self> {
         match object {
@@ -124,7 +124,7 @@ impl Typed for Stream {
 
 /// Encodes about 32 KiB of a large collection's elements, which keeps the shard's lock short. Returns the number of
 /// encoded elements.
-pub(crate) fn put_piece<T>(
+pub(crate) fn encode_collection_piece<T>(
     out: &mut Vec<u8>,
     mut elements: impl Iterator<Item = T>,
     mut put: impl FnMut(&mut Vec<u8>, T),
@@ -176,8 +176,8 @@ impl Object {
         }
     }
 
-    /// See [`Flatten::flatten`].
-    pub(crate) fn flatten(&mut self) -> Option<Form> {
+    /// Converts a small collection to the flat form that is stored inside an entry. See [`Flatten::flatten`].
+    pub(crate) fn flatten(&mut self) -> Option<FlatForm> {
         match self {
             Object::List(value) => value.flatten(),
             Object::Set(value) => value.flatten(),
@@ -198,9 +198,9 @@ impl Object {
     /// hash's fields.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match self {
-            Object::List(value) => value.only_block(),
-            Object::Set(value) => value.only_block(),
-            Object::ZSet(value) => value.only_block(),
+            Object::List(value) => value.single_heap_block(),
+            Object::Set(value) => value.single_heap_block(),
+            Object::ZSet(value) => value.single_heap_block(),
             Object::Hash(value) => value.typical_block(),
             Object::Stream(_) => None,
         }

@@ -51,7 +51,7 @@ bitflags! {
 pub struct Interest(AtomicU32);
 
 /// The bit for client-side caching. It shares a word with the bits of [`EventClass`].
-const TRACKING: u32 = 1 << 31;
+const TRACKING_BIT: u32 = 1 << 31;
 
 impl Interest {
     /// No notifications.
@@ -60,7 +60,7 @@ impl Interest {
         Self(AtomicU32::new(0))
     }
 
-    /// The event classes to report to [`Observer::event`].
+    /// The event classes to report to [`Observer::on_keyspace_event`].
     #[inline]
     #[must_use]
     pub fn events(&self) -> EventClass {
@@ -70,8 +70,8 @@ impl Interest {
     /// Whether any client uses client-side caching.
     #[inline]
     #[must_use]
-    pub fn tracking(&self) -> bool {
-        self.0.load(Ordering::Relaxed) & TRACKING != 0
+    pub fn is_tracking(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & TRACKING_BIT != 0
     }
 
     /// Sets the classes to report, from `notify-keyspace-events`. None are reported unless the setting also names a
@@ -79,12 +79,12 @@ impl Interest {
     pub fn set_events(&self, events: EventClass) {
         let channels = EventClass::KEYSPACE | EventClass::KEYEVENT;
         let bits = if events.intersects(channels) { events.difference(channels).bits() } else { 0 };
-        self.update(|old| old & TRACKING | bits);
+        self.update(|old| old & TRACKING_BIT | bits);
     }
 
     /// Sets whether any client uses client-side caching.
     pub fn set_tracking(&self, tracking: bool) {
-        self.update(|old| old & !TRACKING | if tracking { TRACKING } else { 0 });
+        self.update(|old| old & !TRACKING_BIT | if tracking { TRACKING_BIT } else { 0 });
     }
 
     fn update(&self, change: impl Fn(u32) -> u32) {
@@ -99,12 +99,12 @@ pub trait Observer: Sync {
     /// The events to report at present. Keyspaces keep the reference.
     fn interest(&self) -> &Interest;
     /// `key` was changed by the client `origin` (0: by no client). Cached values of clients are stale.
-    fn invalidated(&self, origin: u64, db: usize, key: &[u8]);
+    fn on_key_invalidated(&self, origin: u64, db: usize, key: &[u8]);
     /// All keys of a database (`None`: of all databases) were changed or removed. All cached values of clients are
     /// stale.
-    fn invalidated_all(&self, _origin: u64, _db: Option<usize>) {}
+    fn on_all_invalidated(&self, _origin: u64, _db: Option<usize>) {}
     /// A keyspace event of `key`.
-    fn event(&self, class: EventClass, event: &str, db: usize, key: &[u8]);
+    fn on_keyspace_event(&self, class: EventClass, event: &str, db: usize, key: &[u8]);
 }
 
 /// Ignores everything. For stores outside of a node: tests, benches, replicas.
@@ -116,6 +116,6 @@ impl Observer for NoObserver {
         static NONE: Interest = Interest::none();
         &NONE
     }
-    fn invalidated(&self, _origin: u64, _db: usize, _key: &[u8]) {}
-    fn event(&self, _class: EventClass, _event: &str, _db: usize, _key: &[u8]) {}
+    fn on_key_invalidated(&self, _origin: u64, _db: usize, _key: &[u8]) {}
+    fn on_keyspace_event(&self, _class: EventClass, _event: &str, _db: usize, _key: &[u8]) {}
 }

@@ -10,18 +10,18 @@ use super::{
 };
 
 /// The number of buckets that are read before a shard is unlocked. That takes a few µs.
-const CHUNK_BUCKETS: usize = 64;
+const BUCKETS_PER_CHUNK: usize = 64;
 
 /// A position of [`Keyspace::scan`], which visits shard by shard, and within a shard in hash order.
 ///
 /// As a number it is 0 at the start and at the end, and never in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Cursor {
+struct ShardCursor {
     shard: usize,
     position: u32,
 }
 
-impl Cursor {
+impl ShardCursor {
     fn unpack(number: u64) -> Option<Self> {
         let shard = usize::try_from(number >> 32).ok().filter(|&shard| shard < SHARDS)?;
         Some(Self { shard, position: number as u32 })
@@ -35,8 +35,8 @@ impl Cursor {
 /// A position of [`Keyspace::scan_slots`], which visits slot by slot, and within a slot in hash order. That order is
 /// the same on every node.
 ///
-/// As a number it contains `FLAG`, which distinguishes it from a position of a single node. It is below 2⁵³, which
-/// every client can represent.
+/// As a number it has `MARKER_BIT` set, which distinguishes it from the cursor of a standalone node. It is below 2⁵³,
+/// so every client can represent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotCursor {
     /// The slot.
@@ -46,7 +46,7 @@ pub struct SlotCursor {
 }
 
 impl SlotCursor {
-    const FLAG: u64 = 1 << 46;
+    const MARKER_BIT: u64 = 1 << 46;
 
     /// Parses a client's cursor. A cursor from before the node joined a cluster means the start: it is better to return
     /// keys twice than to miss any.
@@ -58,20 +58,20 @@ impl SlotCursor {
     /// Decodes a cursor that [`Keyspace::scan_slots`] returned. Any other number means the start.
     #[must_use]
     pub fn unpack(number: u64) -> Self {
-        if number & Self::FLAG == 0 || number >> 47 != 0 {
+        if number & Self::MARKER_BIT == 0 || number >> 47 != 0 {
             return Self { slot: 0, position: 0 };
         }
         Self { slot: (number >> 32) as u16 & (SLOTS - 1), position: number as u32 }
     }
 
     fn pack(self) -> u64 {
-        if self.slot < SLOTS { Self::FLAG | u64::from(self.slot) << 32 | u64::from(self.position) } else { 0 }
+        if self.slot < SLOTS { Self::MARKER_BIT | u64::from(self.slot) << 32 | u64::from(self.position) } else { 0 }
     }
 }
 
 /// The behaviour of a scan at a slot of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Foreign {
+pub enum OnForeignSlot {
     /// Stop. The slot's owner continues.
     Stop,
     /// Skip the slot.
@@ -79,7 +79,7 @@ pub enum Foreign {
 }
 
 /// How much a scan may still visit.
-struct Budget {
+struct ScanBudget {
     entries: usize,
     buckets: usize,
 }
@@ -93,10 +93,10 @@ impl Keyspace<'_> {
     /// visited. Shards that are not locked yet are locked one at a time, for a few µs.
     pub fn scan(&mut self, cursor: u64, count: usize, mut visit: impl FnMut(EntryRef<'_>)) -> u64 {
         // An invalid cursor counts as the end.
-        let Some(mut at) = Cursor::unpack(cursor) else { return 0 };
+        let Some(mut at) = ShardCursor::unpack(cursor) else { return 0 };
         // Limits the number of buckets, so that one call does not read many sparse tables. With few keys one call
         // visits everything.
-        let mut budget = Budget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
+        let mut budget = ScanBudget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
         let shards = self.shards_of(self.circumstances.db);
         at.shard = at.shard.max(shards.start);
         while at.shard < shards.end && budget.entries > 0 && budget.buckets > 0 {
@@ -110,32 +110,32 @@ impl Keyspace<'_> {
         &mut self,
         from: SlotCursor,
         count: usize,
-        foreign: Foreign,
+        foreign: OnForeignSlot,
         wanted: impl Fn(u16) -> bool,
         mut visit: impl FnMut(EntryRef<'_>),
     ) -> u64 {
         let (db, mut at, mut is_stopped) = (self.circumstances.db, from, false);
-        let mut budget = Budget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
+        let mut budget = ScanBudget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
         while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 && !is_stopped {
             let (slot, shard) = (at.slot, usize::from(at.slot) % SHARDS);
             let (after, is_held) = (SlotCursor { slot: slot + 1, position: 0 }, self.holds(shard));
             // Hold the lock across the ownership check and the scan. A slot that moved away in between would look
             // empty.
             if !is_held {
-                self.hold_one(shard);
+                self.hold_shard(shard);
             }
             let locked = self.shard(shard);
-            let own = if foreign == Foreign::Stop { locked.owned_slots() } else { locked.served_slots() };
+            let own = if foreign == OnForeignSlot::Stop { locked.owned_slots() } else { locked.served_slots() };
             if !own.has(slot) || !wanted(slot) {
                 match foreign {
-                    Foreign::Stop => is_stopped = true,
-                    Foreign::Skip => at = after,
+                    OnForeignSlot::Stop => is_stopped = true,
+                    OnForeignSlot::Skip => at = after,
                 }
-            } else if locked.db(db).is_none_or(|db| db.slot_count(slot) == 0) {
+            } else if locked.db(db).is_none_or(|db| db.slot_key_count(slot) == 0) {
                 (at, budget.buckets) = (after, budget.buckets - 1);
             } else {
-                let from = Cursor { shard, position: at.position };
-                let next = self.scan_chunk(from, ShardSlots::of(slot), &mut budget, &mut visit);
+                let from = ShardCursor { shard, position: at.position };
+                let next = self.scan_chunk(from, ShardSlots::single(slot), &mut budget, &mut visit);
                 at = if next.shard == shard { SlotCursor { slot, position: next.position } } else { after };
             }
             if !is_held {
@@ -159,9 +159,9 @@ impl Keyspace<'_> {
         slots: ShardSlots,
         mut visit: impl FnMut(EntryRef<'_>),
     ) {
-        let mut at = Cursor { shard, position: 0 };
+        let mut at = ShardCursor { shard, position: 0 };
         while at.shard == shard {
-            at = self.scan_chunk(at, slots, &mut Budget { entries: usize::MAX, buckets: usize::MAX }, &mut visit);
+            at = self.scan_chunk(at, slots, &mut ScanBudget { entries: usize::MAX, buckets: usize::MAX }, &mut visit);
         }
     }
 
@@ -169,23 +169,23 @@ impl Keyspace<'_> {
     /// few µs.
     fn scan_chunk(
         &mut self,
-        at: Cursor,
+        at: ShardCursor,
         slots: ShardSlots,
-        budget: &mut Budget,
+        budget: &mut ScanBudget,
         visit: &mut impl FnMut(EntryRef<'_>),
-    ) -> Cursor {
+    ) -> ShardCursor {
         let mut due: Vec<Box<[u8]>> = Vec::new();
         let is_held = self.holds(at.shard);
         if !is_held {
-            self.hold_one(at.shard);
+            self.hold_shard(at.shard);
         }
         let mut next = Some(at.position);
         // An empty shard counts as one bucket.
         budget.buckets = budget.buckets.saturating_sub(1);
-        let served = self.shard(at.shard).served_slots().and(slots);
+        let served = self.shard(at.shard).served_slots().intersection(slots);
         match self.shard(at.shard).db(self.circumstances.db) {
             Some(db) if db.table.len() > 0 && !served.is_empty() => {
-                for _ in 0..CHUNK_BUCKETS {
+                for _ in 0..BUCKETS_PER_CHUNK {
                     let Some(position) = next else { break };
                     next = db.table.scan(position, |entry| {
                         if !served.has_key(db.database, entry.key()) {
@@ -211,8 +211,8 @@ impl Keyspace<'_> {
             self.release();
         }
         match next {
-            Some(position) => Cursor { shard: at.shard, position },
-            None => Cursor { shard: at.shard + 1, position: 0 },
+            Some(position) => ShardCursor { shard: at.shard, position },
+            None => ShardCursor { shard: at.shard + 1, position: 0 },
         }
     }
 
@@ -222,7 +222,7 @@ impl Keyspace<'_> {
             for bytes in due {
                 let key = self.key(bytes);
                 if self.may_expire(&key) {
-                    self.locate(&key);
+                    self.locate_for_write(&key);
                 }
             }
         }
@@ -232,19 +232,19 @@ impl Keyspace<'_> {
     pub fn random_key(&mut self, rng: &mut fastrand::Rng) -> Option<Vec<u8>> {
         /// After this many tries the keyspace is scanned instead, because it is nearly empty, or nearly all keys have
         /// expired.
-        const TRIES: usize = 64;
+        const RANDOM_PICKS_MAX: usize = 64;
         let shards = self.shards_of(self.circumstances.db);
-        for _ in 0..TRIES {
-            if let Some(key) = self.sample(rng.usize(shards.clone()), rng.u64(..)) {
+        for _ in 0..RANDOM_PICKS_MAX {
+            if let Some(key) = self.random_key_in_shard(rng.usize(shards.clone()), rng.u64(..)) {
                 return Some(key);
             }
         }
         let first = rng.usize(shards.clone());
         for shard in (first..shards.end).chain(shards.start..first) {
             let mut found = None;
-            let mut at = Cursor { shard, position: 0 };
+            let mut at = ShardCursor { shard, position: 0 };
             while at.shard == shard && found.is_none() {
-                let mut budget = Budget { entries: 1, buckets: usize::MAX };
+                let mut budget = ScanBudget { entries: 1, buckets: usize::MAX };
                 at = self.scan_chunk(at, ShardSlots::ALL, &mut budget, &mut |entry| found = Some(entry.key().to_vec()));
             }
             if found.is_some() {
@@ -254,15 +254,15 @@ impl Keyspace<'_> {
         None
     }
 
-    /// A random key of one shard. `None` if that key has expired.
-    fn sample(&mut self, shard: usize, random: u64) -> Option<Vec<u8>> {
+    /// `None` if the shard is empty, or the picked key has expired or belongs to another node's slot.
+    fn random_key_in_shard(&mut self, shard: usize, random: u64) -> Option<Vec<u8>> {
         let is_held = self.holds(shard);
         if !is_held {
-            self.hold_one(shard);
+            self.hold_shard(shard);
         }
         let served = self.shard(shard).served_slots();
         let drawn = self.shard(shard).db(self.circumstances.db).and_then(|db| {
-            let entry = db.table.entry(db.table.sample(random)?);
+            let entry = db.table.entry(db.table.random_location(random)?);
             if !served.has_key(db.database, entry.key()) {
                 return None;
             }
@@ -297,25 +297,25 @@ mod tests {
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(1000) })
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(1000) })
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {
         let key = ks.key(name.as_bytes());
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         ks.put_string(&key, b"v", ttl);
         ks.release();
     }
 
     fn delete(ks: &mut Keyspace<'_>, name: &str) {
         let key = ks.key(name.as_bytes());
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         ks.remove(&key);
         ks.release();
     }
 
     /// Keys with the same hash tag share a shard, so that its table grows and shrinks.
-    fn name(index: u16) -> String {
+    fn key_name(index: u16) -> String {
         if index.is_multiple_of(2) { format!("{{tag}}{index}") } else { format!("key{index}") }
     }
 
@@ -329,7 +329,7 @@ mod tests {
         ) {
             let store = Store::new(seed);
             let mut ks = keyspace(&store);
-            stays.iter().for_each(|&index| put(&mut ks, &name(index), Ttl::Clear));
+            stays.iter().for_each(|&index| put(&mut ks, &key_name(index), Ttl::Clear));
             let mut seen = BTreeSet::new();
             let mut cursor = 0;
             let mut steps = steps.iter().cycle();
@@ -342,11 +342,11 @@ mod tests {
                     break;
                 }
                 for &(comes, index) in changes {
-                    if comes { put(&mut ks, &name(index), Ttl::Clear) } else { delete(&mut ks, &name(index)) }
+                    if comes { put(&mut ks, &key_name(index), Ttl::Clear) } else { delete(&mut ks, &key_name(index)) }
                 }
             }
             for index in stays {
-                prop_assert!(seen.contains(name(index).as_bytes()), "{} is missing", name(index));
+                prop_assert!(seen.contains(key_name(index).as_bytes()), "{} is missing", key_name(index));
             }
         }
     }
@@ -355,7 +355,7 @@ mod tests {
     fn without_writes_every_key_is_returned_once() {
         let store = Store::new(7);
         let mut ks = keyspace(&store);
-        (0..2000).for_each(|index| put(&mut ks, &name(index), Ttl::Clear));
+        (0..2000).for_each(|index| put(&mut ks, &key_name(index), Ttl::Clear));
         let mut seen = Vec::new();
         let mut cursor = 0;
         loop {
@@ -372,7 +372,7 @@ mod tests {
     fn scan_of_few_keys_takes_one_call() {
         let store = Store::new(7);
         let mut ks = keyspace(&store);
-        (0..9).for_each(|index| put(&mut ks, &name(index), Ttl::Clear));
+        (0..9).for_each(|index| put(&mut ks, &key_name(index), Ttl::Clear));
         let mut seen = 0;
         assert_eq!(ks.scan(0, 10, |_| seen += 1), 0);
         assert_eq!(seen, 9);
@@ -398,7 +398,7 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         assert_eq!(ks.random_key(&mut rng), None);
         ks.circumstances.now_ms = 10;
-        (0..500).for_each(|index| put(&mut ks, &name(index), Ttl::At(1000)));
+        (0..500).for_each(|index| put(&mut ks, &key_name(index), Ttl::At(1000)));
         put(&mut ks, "one", Ttl::Clear);
         ks.circumstances.now_ms = 1000;
         assert_eq!(ks.random_key(&mut rng), Some(b"one".to_vec()));

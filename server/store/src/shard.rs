@@ -14,11 +14,11 @@ use super::{
     evict::Evictor,
     object::Object,
     prefetch::prefetch_read,
-    replicate::{ShardSlots, Slots, SlotsHint},
-    shield::records::Records,
+    replicate::{ShardSlotStates, ShardSlots, SlotsPrefetchHint},
+    shield::records::LoadRecords,
     snapshot::UnsavedKeys,
     stampedes::LatestMiss,
-    table::{Location, Table, TableHint},
+    table::{Location, Table, TablePrefetchHint},
     waiters::{Waiters, WatchFlag},
 };
 use crate::types::hashing::KeyedMap;
@@ -33,7 +33,7 @@ pub struct Db {
     /// `u64::MAX` if there are none.
     pub(crate) deadline_min_ms: u64,
     /// The progress of the expiry sweep in this table. `None` if no sweep is running.
-    pub(crate) sweep: Option<Sweep>,
+    pub(crate) sweep: Option<ExpirySweepProgress>,
     /// Hashes whose fields have deadlines, if there are any.
     pub(crate) field_deadlines: Option<Box<FieldDeadlines>>,
     /// The number of keys of each of the shard's slots.
@@ -44,7 +44,7 @@ pub struct Db {
 
 /// The state of a sweep between two chunks. It is part of the database, so that SWAPDB moves it, too.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sweep {
+pub(crate) struct ExpirySweepProgress {
     /// The next position to examine.
     pub(crate) position: u32,
     /// The earliest deadline among the remaining keys that were examined.
@@ -60,8 +60,8 @@ pub(crate) struct Sweep {
 pub(crate) struct FieldDeadlines {
     /// For each hash a lower bound of its fields' deadlines (Unix time in ms).
     pub(crate) by_key: BTreeMap<Arc<[u8]>, u64>,
-    /// The entries of `by_key`, ordered by time. A whole database can have too many hashes to search them, or to rehash
-    /// a table.
+    /// The entries of `by_key`, ordered by time. Both are trees, because a whole database can have too many hashes for
+    /// a linear search or a rehash.
     pub(crate) by_time: BTreeSet<(u64, Arc<[u8]>)>,
     /// A lower bound of all values in `by_key`.
     pub(crate) min_ms: u64,
@@ -76,7 +76,7 @@ impl Db {
         if len <= SAMPLES {
             return self.entries().map(|entry| entry.memory_usage()).sum();
         }
-        let sample = (0..SAMPLES).filter_map(|_| self.table.sample(rng.u64(..)));
+        let sample = (0..SAMPLES).filter_map(|_| self.table.random_location(rng.u64(..)));
         let bytes: usize = sample.map(|place| self.table.entry(place).memory_usage()).sum();
         bytes / SAMPLES * len + self.table.memory_usage()
     }
@@ -99,7 +99,7 @@ impl Db {
     }
 
     /// The number of keys in some of the slots.
-    pub fn len_of(&self, slots: ShardSlots) -> usize {
+    pub fn len_in_slots(&self, slots: ShardSlots) -> usize {
         if slots.is_all() {
             return self.table.len();
         }
@@ -107,7 +107,7 @@ impl Db {
     }
 
     /// Adds an entry that was taken out of a table. Its key must belong to this shard, and must not exist.
-    pub(crate) fn adopt(&mut self, entry: EntryBox, evictor: &Evictor) {
+    pub(crate) fn insert_moved_entry(&mut self, entry: EntryBox, evictor: &Evictor) {
         let (key, deadline_ms) = (entry.as_ref().key(), entry.as_ref().deadline_ms());
         if let Value::Object(Object::Hash(fields)) = entry.as_ref().value()
             && let Some(field_deadline_ms) = fields.earliest_deadline()
@@ -115,14 +115,14 @@ impl Db {
             self.note_field_deadline(key, field_deadline_ms);
         }
         let (hash, slot) = (self.table.hash(key), self.database.slot_of(key));
-        self.count_deadline(None, deadline_ms);
-        *self.slot_count_mut(slot) += 1;
+        self.track_deadline_change(None, deadline_ms);
+        *self.slot_key_count_mut(slot) += 1;
         let shard = usize::from(slot) % super::SHARDS;
         let meta = if evictor.is_on() { evictor.admit(shard, hash, deadline_ms.is_some()) } else { 0 };
         self.table.insert(hash, entry, meta);
     }
 
-    pub(crate) fn count_deadline(&mut self, old: Option<u64>, new: Option<u64>) {
+    pub(crate) fn track_deadline_change(&mut self, old: Option<u64>, new: Option<u64>) {
         if old.is_some() {
             self.volatile -= 1;
         }
@@ -163,26 +163,26 @@ impl Db {
         }
     }
 
-    /// Whether something here may have expired by `now_ms`.
-    pub(crate) fn has_due(&self, now_ms: u64) -> bool {
+    /// Whether a key or a hash field of this table may have expired by `now_ms`. Also true while a sweep is unfinished.
+    pub(crate) fn may_have_expired(&self, now_ms: u64) -> bool {
         self.sweep.is_some()
             || (self.volatile > 0 && self.deadline_min_ms <= now_ms)
             || self.field_deadlines.as_ref().is_some_and(|noted| noted.min_ms <= now_ms)
     }
 
     /// The number of keys in a slot of this shard.
-    pub(crate) fn slot_count(&self, slot: u16) -> u32 {
+    pub(crate) fn slot_key_count(&self, slot: u16) -> u32 {
         self.slot_keys[slot as usize / super::SHARDS]
     }
 
-    pub(crate) fn slot_count_mut(&mut self, slot: u16) -> &mut u32 {
+    pub(crate) fn slot_key_count_mut(&mut self, slot: u16) -> &mut u32 {
         &mut self.slot_keys[slot as usize / super::SHARDS]
     }
 }
 
 /// The position of eviction's clock hand within a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Hand {
+pub(crate) struct ClockHand {
     pub(crate) db: usize,
     pub(crate) bucket: usize,
     /// The position within the bucket. Without it, each eviction would age the bucket's earlier keys again.
@@ -201,16 +201,16 @@ pub struct Shard {
     /// Clients blocked on a key.
     pub waiters: Option<Box<Waiters>>,
     /// The replication state of the slots, if the node was ever in a cluster.
-    pub(crate) slots: Option<Box<Slots>>,
+    pub(crate) slots: Option<Box<ShardSlotStates>>,
     main: Db,
     /// Databases from 1 on. Each is created at its first write.
     others: Vec<Option<Box<Db>>>,
     seed: u64,
     stagger: u32,
     /// The position of eviction's clock hand.
-    pub(crate) hand: Hand,
+    pub(crate) hand: ClockHand,
     /// Keys that are being loaded, or were changed a moment ago, if their prefix has a rule.
-    pub(crate) loads: Option<Box<Records>>,
+    pub(crate) loads: Option<Box<LoadRecords>>,
     /// The keys that a running snapshot still needs.
     pub(crate) unsaved: Option<Box<UnsavedKeys>>,
 }
@@ -223,7 +223,7 @@ impl Shard {
 
     /// The database with this number.
     pub(crate) fn database(&self, db: usize) -> Database {
-        self.main.database.other(db)
+        self.main.database.sibling_database(db)
     }
 
     /// The key of the tables' hash function.
@@ -251,7 +251,7 @@ impl Shard {
         replaced.extend(self.others.drain(..).flatten().map(|db| *db));
     }
 
-    /// The database, for changes. Creates it if it does not exist.
+    /// Borrows a database mutably, and creates it if it does not exist.
     #[inline]
     pub(crate) fn db_mut(&mut self, db: usize) -> &mut Db {
         if db == 0 { &mut self.main } else { self.other_db_mut(db) }
@@ -262,10 +262,10 @@ impl Shard {
             self.others.resize_with(db, || None);
         }
         self.others[db - 1]
-            .get_or_insert_with(|| Box::new(Db::new(self.main.database.other(db), self.seed, self.stagger)))
+            .get_or_insert_with(|| Box::new(Db::new(self.main.database.sibling_database(db), self.seed, self.stagger)))
     }
 
-    /// The number of databases that exist. All lower indexes may hold keys.
+    /// One more than the highest index of a database that was created in this shard.
     pub fn db_count(&self) -> usize {
         1 + self.others.len()
     }
@@ -276,13 +276,14 @@ impl Shard {
     }
 
     /// Finds a key of the small queue by the part of its hash that the queue's records contain.
-    pub(crate) fn find_small(&self, partial_hash: u64) -> Option<(usize, Location)> {
-        (0..self.db_count())
-            .find_map(|db| Some((db, self.db(db)?.table.find_marked(partial_hash, super::bucket::META_SMALL)?)))
+    pub(crate) fn find_in_small_queue(&self, partial_hash: u64) -> Option<(usize, Location)> {
+        (0..self.db_count()).find_map(|db| {
+            Some((db, self.db(db)?.table.find_by_tag_and_meta(partial_hash, super::bucket::META_IN_SMALL_QUEUE)?))
+        })
     }
 
     /// Swaps two databases that are not whole.
-    pub(crate) fn swap(&mut self, a: usize, b: usize) {
+    pub(crate) fn swap_dbs(&mut self, a: usize, b: usize) {
         let fresh = Db::new(self.database(a), self.seed, self.stagger);
         let of_a = std::mem::replace(self.db_mut(a), fresh);
         let of_b = std::mem::replace(self.db_mut(b), of_a);
@@ -290,7 +291,7 @@ impl Shard {
     }
 
     /// Empties a database, and returns its content. The caller frees it after releasing the lock.
-    pub(crate) fn take(&mut self, db: usize) -> Option<Db> {
+    pub(crate) fn take_db(&mut self, db: usize) -> Option<Db> {
         self.db(db)?;
         let fresh = Db::new(self.database(db), self.seed, self.stagger);
         Some(std::mem::replace(self.db_mut(db), fresh))
@@ -300,7 +301,7 @@ impl Shard {
 /// A shard with its lock, on cache lines of its own.
 #[repr(C, align(128))]
 pub(crate) struct ShardCell {
-    pub(crate) slots_hint: SlotsHint,
+    pub(crate) slots_hint: SlotsPrefetchHint,
     /// The stampede detector. It is stored next to the lock, because each command loads that cache line anyway.
     pub(crate) latest_miss: LatestMiss,
     /// Guards everything in the shard. Lock order: shards by ascending index, then the observer's own locks.
@@ -310,14 +311,14 @@ pub(crate) struct ShardCell {
 impl ShardCell {
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
         Self {
-            slots_hint: SlotsHint::default(),
+            slots_hint: SlotsPrefetchHint::default(),
             latest_miss: LatestMiss::default(),
             shard: Mutex::new(Shard {
                 main: Db::new(Database::default(), seed, stagger),
                 others: Vec::new(),
                 seed,
                 stagger,
-                hand: Hand::default(),
+                hand: ClockHand::default(),
                 watchers: None,
                 waiters: None,
                 slots: None,
@@ -331,7 +332,7 @@ impl ShardCell {
     #[inline]
     pub(crate) fn lock<'s>(
         &'s self,
-        hint: &'s TableHint,
+        hint: &'s TablePrefetchHint,
         lock: impl FnOnce(&'s Mutex<Shard>) -> Option<MutexGuard<'s, Shard>>,
     ) -> Option<ShardGuard<'s>> {
         lock(&self.shard).map(|shard| ShardGuard { hint, slots_hint: &self.slots_hint, shard })
@@ -348,8 +349,8 @@ impl ShardCell {
 
 /// A locked shard. When it is released, it publishes the present addresses of the main table and of the slots' state.
 pub struct ShardGuard<'s> {
-    hint: &'s TableHint,
-    slots_hint: &'s SlotsHint,
+    hint: &'s TablePrefetchHint,
+    slots_hint: &'s SlotsPrefetchHint,
     shard: MutexGuard<'s, Shard>,
 }
 
@@ -357,8 +358,8 @@ impl ShardGuard<'_> {
     /// Publishes the present address of the main table. Must be called before a former main table is changed or freed
     /// while the shard stays locked.
     #[inline]
-    pub(crate) fn publish(&mut self) {
-        self.shard.main.table.publish(self.hint);
+    pub(crate) fn publish_table_hint(&mut self) {
+        self.shard.main.table.publish_for_prefetch(self.hint);
     }
 }
 
@@ -380,7 +381,7 @@ impl std::ops::DerefMut for ShardGuard<'_> {
 impl Drop for ShardGuard<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.publish();
+        self.publish_table_hint();
         self.slots_hint.publish(self.shard.slots.as_deref());
     }
 }

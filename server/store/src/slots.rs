@@ -46,7 +46,7 @@ impl SlotMask {
     /// Adds a slot.
     pub fn insert(&mut self, slot: u16) {
         let shard = usize::from(slot) % SHARDS;
-        self.0[shard] = (self.of_shard(shard).0 | ShardSlots::of(slot).0).to_le_bytes();
+        self.0[shard] = (self.of_shard(shard).0 | ShardSlots::single(slot).0).to_le_bytes();
     }
 
     /// Removes the slots of another mask.
@@ -65,18 +65,18 @@ impl SlotMask {
 
     /// Removes the shard's slots that this node does not own, or has parked. Returns the shard's remaining slots.
     pub(crate) fn keep_owned(&mut self, index: usize, shard: &Shard) -> ShardSlots {
-        self.0[index] = self.of_shard(index).and(shard.owned_slots()).0.to_le_bytes();
+        self.0[index] = self.of_shard(index).intersection(shard.owned_slots()).0.to_le_bytes();
         self.of_shard(index)
     }
 }
 
 impl Keyspace<'_> {
     /// The number of keys of the selected database in these slots, including expired ones that are still in memory.
-    pub fn len_in(&mut self, slots: &mut SlotMask) -> usize {
+    pub fn len_in_slots(&mut self, slots: &mut SlotMask) -> usize {
         let (db, mut len) = (self.circumstances.db, 0);
         self.for_each_shard(|index, shard| {
             let slots = slots.keep_owned(index, shard);
-            len += shard.db(db).map_or(0, |db| db.len_of(slots));
+            len += shard.db(db).map_or(0, |db| db.len_in_slots(slots));
         });
         len
     }
@@ -85,7 +85,7 @@ impl Keyspace<'_> {
     /// stays locked for its whole visit, so that no slot leaves halfway.
     pub fn for_each_entry_in(&mut self, slots: &mut SlotMask, mut visit: impl FnMut(EntryRef<'_>)) {
         for index in 0..SHARDS {
-            self.hold_one(index);
+            self.hold_shard(index);
             self.for_each_entry_of_shard(index, slots.keep_owned(index, self.shard(index)), &mut visit);
             self.release();
         }
@@ -141,11 +141,12 @@ mod tests {
     #[test]
     fn keys_are_found_by_their_slot() {
         let store = Store::new(1);
-        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(1000) });
+        let mut ks =
+            Keyspace::new(&store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(1000) });
         let deadlines = [Ttl::Clear, Ttl::Clear, Ttl::At(999)];
         for (name, ttl) in ["{a}1", "{a}2", "{a}3"].iter().zip(deadlines) {
             let key = ks.key(name.as_bytes());
-            ks.hold_one(key.shard());
+            ks.hold_shard(key.shard());
             ks.put_string(&key, b"v", ttl);
             ks.release();
         }

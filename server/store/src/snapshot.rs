@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::{
     entry::{EntryBox, EntryRef, Marks},
-    rdb::{Format, file::Records},
+    rdb::{Format, file::RecordBuffer},
     replicate::ShardSlots,
     shard::Db,
 };
@@ -17,7 +17,7 @@ pub const MARKS_FIELD: &str = "rondache-marks";
 
 /// The store's part of the running snapshot.
 #[derive(Default)]
-pub(crate) struct Running {
+pub(crate) struct RunningSnapshot {
     /// Whether a snapshot is running. It is set while all shards are locked, so no write can miss it.
     pub(crate) is_on: AtomicBool,
     pub(crate) is_aborted: AtomicBool,
@@ -25,20 +25,20 @@ pub(crate) struct Running {
     pub(crate) holds_flushed: AtomicBool,
     /// The old values that writes have saved ahead of the walk. A leaf lock. Bound: each key once; the walk takes them
     /// at every step.
-    pub(crate) ahead: Mutex<Records>,
+    pub(crate) ahead: Mutex<RecordBuffer>,
     /// As `ahead`, for compressed strings, with their databases. They stay compressed, or they could need many times
     /// the node's memory.
     pub(crate) compressed_ahead: Mutex<Vec<(usize, EntryBox)>>,
 }
 
-impl Running {
+impl RunningSnapshot {
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
     }
 
     /// Makes the snapshot fail.
-    pub(crate) fn disturb(&self) {
+    pub(crate) fn abort(&self) {
         self.is_aborted.store(true, Relaxed);
     }
 }
@@ -48,7 +48,7 @@ pub(crate) struct UnsavedKeys {
     pub(crate) slots: ShardSlots,
     /// The first database and position that the walk has not passed.
     pub(crate) cursor: (usize, u32),
-    /// The keys beyond the cursor that were written since the snapshot began, by [`name_of`].
+    /// The keys beyond the cursor that were written since the snapshot began, by [`key_fingerprint`].
     pub(crate) written: HashSet<u64>,
     /// The format, and when the snapshot began (Unix time in ms).
     pub(crate) format_and_time: (Format, u64),
@@ -62,8 +62,8 @@ pub(crate) struct UnsavedKeys {
     /// Where the next piece of the last collection in `large` begins.
     pub(crate) next_piece: usize,
     /// The remaining pieces of the collections in `large`, saved early because a write was about to change one.
-    pub(crate) pieces_ahead: Records,
-    /// A change of a larger value makes the snapshot fail, because there is no memory for a copy.
+    pub(crate) pieces_ahead: RecordBuffer,
+    /// If a write changes a value of more bytes than this, the snapshot fails, because there is no memory for a copy.
     pub(crate) copied_bytes_max: usize,
     pub(crate) has_failed: bool,
 }
@@ -86,36 +86,41 @@ impl UnsavedKeys {
         }
     }
 
-    pub(crate) fn flushed(&self, db: usize) -> Option<&Db> {
+    pub(crate) fn flushed_table(&self, db: usize) -> Option<&Db> {
         self.flushed.iter().find(|(of, _)| *of == db).map(|(_, content)| content)
     }
 
     /// Whether the snapshot still needs a key. If so, the walk will skip it, and the caller must save it.
-    pub(crate) fn claim(&mut self, db: usize, slot: u16, hash: u64) -> bool {
+    pub(crate) fn claim_for_saving(&mut self, db: usize, slot: u16, hash: u64) -> bool {
         self.slots.has(slot)
             && (db, (hash >> 32) as u32) >= self.cursor
-            && self.flushed(db).is_none()
-            && self.written.insert(name_of(db, hash))
+            && self.flushed_table(db).is_none()
+            && self.written.insert(key_fingerprint(db, hash))
     }
 }
 
-pub(crate) fn name_of(db: usize, hash: u64) -> u64 {
+pub(crate) fn key_fingerprint(db: usize, hash: u64) -> u64 {
     hash ^ db as u64
 }
 
-/// Appends an entry, as it was when a snapshot in this format began.
-pub(crate) fn put(records: &mut Records, db: usize, entry: EntryRef<'_>, (format, began_ms): (Format, u64)) {
+/// Appends an entry in `format`, unless it had already expired when the snapshot began (`began_ms`).
+pub(crate) fn put_entry_unless_expired(
+    records: &mut RecordBuffer,
+    db: usize,
+    entry: EntryRef<'_>,
+    (format, began_ms): (Format, u64),
+) {
     if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= began_ms) {
         return;
     }
     if !entry.marks().is_empty() && entry.value().as_string().is_some() {
-        records.aux(MARKS_FIELD, &[entry.marks().bits()]);
+        records.push_aux(MARKS_FIELD, &[entry.marks().bits()]);
     }
-    records.key(db, entry.key(), entry.deadline_ms(), entry.value(), (format, began_ms));
+    records.push_key(db, entry.key(), entry.deadline_ms(), entry.value(), (format, began_ms));
 }
 
 /// The marks in the value of a [`MARKS_FIELD`].
 #[must_use]
-pub fn marks_of(value: &[u8]) -> Marks {
+pub fn decode_marks(value: &[u8]) -> Marks {
     Marks::from_bits_truncate(value.first().copied().unwrap_or(0))
 }

@@ -1,24 +1,24 @@
 //! Finds stampedes: several clients miss a key at once, and each of them loads and stores it.
 //!
-//! Stampedes hit few keys, so a sample would miss them. Instead each shard follows one missing key. Of two stampedes at
-//! once in one of the 1,024 shards, one goes uncounted.
+//! Stampedes hit few keys, so a sample would miss them. Instead each of the 1,024 shards tracks one missing key. If two
+//! stampedes hit the same shard at once, only one is counted.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A stampede has at least this many loads.
-const LOADS_MIN: u8 = 4;
+const STAMPEDE_LOADS_MIN: u8 = 4;
 /// Misses of a key at most this many seconds apart belong to one stampede. For this long, no other key displaces a
 /// repeatedly missed one.
-const MISSES_APART_S: u16 = 1;
+const MISS_GAP_S_MAX: u16 = 1;
 /// A SET counts as a load for this many seconds after the last miss.
-const LOAD_S_MAX: u16 = 10;
+const LOAD_DURATION_S_MAX: u16 = 10;
 
 /// A shard's latest missing key. It is only used under the shard's lock.
 #[derive(Debug, Default)]
 pub(crate) struct LatestMiss(AtomicU64);
 
 #[derive(Clone, Copy)]
-struct Missing {
+struct MissedKeyStats {
     /// The low half of the key's hash.
     tag: u32,
     /// The time of the last miss. It wraps.
@@ -27,37 +27,42 @@ struct Missing {
     loads: u8,
 }
 
-impl Missing {
+impl MissedKeyStats {
     fn age_s(self, now_ms: u64) -> u16 {
         ((now_ms / 1000) as u16).wrapping_sub(self.at_s)
     }
 }
 
 impl LatestMiss {
-    fn get(&self) -> Missing {
+    fn get(&self) -> MissedKeyStats {
         let word = self.0.load(Relaxed);
-        Missing { tag: word as u32, at_s: (word >> 32) as u16, misses: (word >> 48) as u8, loads: (word >> 56) as u8 }
+        MissedKeyStats {
+            tag: word as u32,
+            at_s: (word >> 32) as u16,
+            misses: (word >> 48) as u8,
+            loads: (word >> 56) as u8,
+        }
     }
 
-    fn set(&self, Missing { tag, at_s, misses, loads }: Missing) {
+    fn set(&self, MissedKeyStats { tag, at_s, misses, loads }: MissedKeyStats) {
         self.0
             .store(u64::from(tag) | u64::from(at_s) << 32 | u64::from(misses) << 48 | u64::from(loads) << 56, Relaxed);
     }
 
     #[inline]
-    pub(crate) fn is_of(&self, hash: u64) -> bool {
+    pub(crate) fn matches_hash(&self, hash: u64) -> bool {
         self.0.load(Relaxed) as u32 == hash as u32
     }
 
     /// Records a miss. Returns whether the same key missed a moment ago, and was not stored since.
     #[inline]
     pub(crate) fn note_miss(&self, hash: u64, now_ms: u64) -> bool {
-        let (known, is_same) = (self.get(), self.is_of(hash));
-        let is_recent = known.age_s(now_ms) <= MISSES_APART_S;
+        let (known, is_same) = (self.get(), self.matches_hash(hash));
+        let is_recent = known.age_s(now_ms) <= MISS_GAP_S_MAX;
         let is_repeated = is_same && is_recent && known.loads == 0;
         if is_same || !is_recent || known.misses <= known.loads.max(1) {
             let misses = if is_repeated { known.misses.saturating_add(1) } else { 1 };
-            self.set(Missing { tag: hash as u32, at_s: (now_ms / 1000) as u16, misses, loads: 0 });
+            self.set(MissedKeyStats { tag: hash as u32, at_s: (now_ms / 1000) as u16, misses, loads: 0 });
         }
         is_repeated
     }
@@ -65,8 +70,8 @@ impl LatestMiss {
     /// Records a SET of the key. Returns whether that makes its misses a stampede.
     pub(crate) fn note_load(&self, now_ms: u64) -> bool {
         let known = self.get();
-        let is_load = known.loads < known.misses && known.age_s(now_ms) <= LOAD_S_MAX;
-        self.set(Missing { loads: known.loads + u8::from(is_load), ..known });
-        is_load && known.loads + 1 == LOADS_MIN
+        let is_load = known.loads < known.misses && known.age_s(now_ms) <= LOAD_DURATION_S_MAX;
+        self.set(MissedKeyStats { loads: known.loads + u8::from(is_load), ..known });
+        is_load && known.loads + 1 == STAMPEDE_LOADS_MIN
     }
 }

@@ -16,7 +16,7 @@ use super::{
 pub type SharedString = Arc<LongString>;
 
 /// A string is divided if its block would have more unused bytes than 1/32 of its length.
-const UNUSED_SHARE: usize = 32;
+const TOLERATED_WASTE_DIVISOR: usize = 32;
 
 /// A remainder shorter than this stays one piece.
 const DIVIDED_LEN_MIN: usize = 4096;
@@ -30,7 +30,7 @@ pub struct LongString {
 impl LongString {
     /// Creates a string from a copy of `bytes`.
     #[must_use]
-    pub fn copied(bytes: &[u8]) -> Self {
+    pub fn copy_from_slice(bytes: &[u8]) -> Self {
         let (mut pieces, mut rest) = (SmallVec::new(), bytes);
         while !rest.is_empty() {
             let (piece, behind) = rest.split_at(next_piece_len(rest.len()));
@@ -43,15 +43,15 @@ impl LongString {
     /// Uses the given buffer if it fills its block well, and copies the bytes otherwise.
     #[must_use]
     pub fn from_vec(bytes: Vec<u8>) -> Self {
-        if round_up(bytes.capacity()) - bytes.len() > bytes.len() / UNUSED_SHARE {
-            return Self::copied(&bytes);
+        if round_up(bytes.capacity()) - bytes.len() > bytes.len() / TOLERATED_WASTE_DIVISOR {
+            return Self::copy_from_slice(&bytes);
         }
-        Self::undivided(bytes)
+        Self::from_single_piece(bytes)
     }
 
     /// Uses the given buffer as a single piece, for changes in place.
     #[must_use]
-    pub fn undivided(bytes: Vec<u8>) -> Self {
+    pub fn from_single_piece(bytes: Vec<u8>) -> Self {
         Self { pieces: SmallVec::from_iter([bytes]) }
     }
 
@@ -73,9 +73,9 @@ impl LongString {
     }
 
     /// Joins the pieces into one, and returns it for mutation.
-    pub fn whole_mut(&mut self) -> &mut Vec<u8> {
+    pub fn make_contiguous(&mut self) -> &mut Vec<u8> {
         if self.pieces.len() != 1 {
-            *self = Self::undivided(self.pieces.concat());
+            *self = Self::from_single_piece(self.pieces.concat());
         }
         &mut self.pieces[0]
     }
@@ -92,7 +92,7 @@ impl LongString {
 
     /// Reallocates the last piece if `must_move` returns true for it. The other pieces fill whole pages, so they do not
     /// fragment memory.
-    pub(super) fn relocate(&mut self, must_move: impl FnOnce(*const u8, usize) -> bool) {
+    pub(super) fn relocate_last_piece_if(&mut self, must_move: impl FnOnce(*const u8, usize) -> bool) {
         if let Some(piece) =
             self.pieces.last_mut().filter(|piece| !piece.is_empty() && must_move(piece.as_ptr(), piece.len()))
         {
@@ -110,7 +110,7 @@ impl LongString {
 
 /// The length of the next piece, if `len` bytes of a string remain: all of them if they fill their block well.
 pub(super) fn next_piece_len(len: usize) -> usize {
-    if len < DIVIDED_LEN_MIN || round_up(len) - len <= len / UNUSED_SHARE { len } else { round_down(len) }
+    if len < DIVIDED_LEN_MIN || round_up(len) - len <= len / TOLERATED_WASTE_DIVISOR { len } else { round_down(len) }
 }
 
 /// A borrowed string.
@@ -157,7 +157,7 @@ impl<'a> StringRef<'a> {
     pub fn joined(self) -> Cow<'a, [u8]> {
         match self {
             Self::Whole(bytes) => Cow::Borrowed(bytes),
-            Self::Long(string) => self.part(0..string.len()),
+            Self::Long(string) => self.substring(0..string.len()),
             Self::Split(..) | Self::Compressed(_) => {
                 let mut bytes = Vec::with_capacity(self.len());
                 self.append_to(&mut bytes);
@@ -187,7 +187,7 @@ impl<'a> StringRef<'a> {
     /// A part of the bytes in one contiguous slice. It is copied if it spans several pieces. `range` must be within the
     /// string.
     #[must_use]
-    pub fn part(self, range: Range<usize>) -> Cow<'a, [u8]> {
+    pub fn substring(self, range: Range<usize>) -> Cow<'a, [u8]> {
         if let Self::Compressed(_) = self {
             return Cow::Owned(self.joined()[range].to_vec());
         }
@@ -209,8 +209,8 @@ impl<'a> StringRef<'a> {
 
     /// The byte at an offset. `None` beyond the end.
     #[must_use]
-    pub fn byte(self, offset: usize) -> Option<u8> {
-        (offset < self.len()).then(|| self.part(offset..offset + 1)[0])
+    pub fn byte_at(self, offset: usize) -> Option<u8> {
+        (offset < self.len()).then(|| self.substring(offset..offset + 1)[0])
     }
 
     /// The pieces in order. A compressed string has none.
@@ -229,7 +229,7 @@ impl<'a> StringRef<'a> {
 mod tests {
     use super::*;
 
-    fn bytes(len: usize) -> Vec<u8> {
+    fn patterned_bytes(len: usize) -> Vec<u8> {
         (0..=255).cycle().take(len).collect()
     }
 
@@ -237,7 +237,7 @@ mod tests {
     fn long_strings_waste_little_of_their_blocks() {
         for len in (16_385..3_000_000).step_by(40_001).chain(16_385..16_500).chain([50_000, 102_400, 1 << 20, 10 << 20])
         {
-            let string = LongString::copied(&bytes(len));
+            let string = LongString::copy_from_slice(&patterned_bytes(len));
             assert_eq!(string.len(), len);
             let share = string.memory_usage() as f64 / len as f64;
             assert!(share < 1.045, "{len} bytes take {share:.3} times as many");
@@ -246,21 +246,21 @@ mod tests {
 
     #[test]
     fn parts_of_a_divided_string_equal_those_of_the_whole() {
-        let whole = bytes(50_000);
-        let long = Arc::new(LongString::copied(&whole));
+        let whole = patterned_bytes(50_000);
+        let long = Arc::new(LongString::copy_from_slice(&whole));
         assert_eq!(long.pieces().count(), 2);
         let string = StringRef::Long(&long);
         assert_eq!(string.joined(), whole);
         for range in [0..0, 0..1, 49_151..49_153, 100..49_152, 49_152..50_000, 49_999..50_000, 0..50_000] {
-            assert_eq!(*string.part(range.clone()), whole[range]);
+            assert_eq!(*string.substring(range.clone()), whole[range]);
         }
     }
 
     #[test]
     fn divided_string_is_joined_before_a_change() {
-        let whole = bytes(50_000);
-        let mut string = LongString::copied(&whole);
-        string.whole_mut().push(1);
+        let whole = patterned_bytes(50_000);
+        let mut string = LongString::copy_from_slice(&whole);
+        string.make_contiguous().push(1);
         assert_eq!((string.len(), string.pieces().count()), (50_001, 1));
         assert_eq!(string.pieces().next().map(|piece| &piece[..50_000]), Some(&whole[..]));
     }

@@ -36,9 +36,9 @@ impl WatchFlag {
 
 /// A key with its database, for map lookups without a copy.
 #[derive(Clone, Copy, Hash)]
-pub struct KeyOf<'k>(pub usize, pub &'k [u8]);
+pub struct DbKeyRef<'k>(pub usize, pub &'k [u8]);
 
-impl Equivalent<(usize, Box<[u8]>)> for KeyOf<'_> {
+impl Equivalent<(usize, Box<[u8]>)> for DbKeyRef<'_> {
     fn equivalent(&self, (db, key): &(usize, Box<[u8]>)) -> bool {
         self.0 == *db && *self.1 == **key
     }
@@ -69,7 +69,7 @@ pub struct Waiters {
 
 impl Waiters {
     /// Adds a client to the queue of a key.
-    pub fn join(&mut self, db: usize, key: &[u8], waiter: Waiter) {
+    pub fn enqueue(&mut self, db: usize, key: &[u8], waiter: Waiter) {
         let line = self.lines.entry((db, key.into())).or_default();
         if !line.contains(&waiter) {
             line.insert(line.partition_point(|other| other.turn <= waiter.turn), waiter);
@@ -77,45 +77,45 @@ impl Waiters {
     }
 
     /// Removes a client from the queue of a key.
-    pub fn leave(&mut self, db: usize, key: &[u8], ticket: Ticket) {
-        if let Some(line) = self.lines.get_mut(&KeyOf(db, key)) {
+    pub fn remove_waiter(&mut self, db: usize, key: &[u8], ticket: Ticket) {
+        if let Some(line) = self.lines.get_mut(&DbKeyRef(db, key)) {
             line.retain(|other| other.ticket != ticket);
             if line.is_empty() {
-                self.lines.remove(&KeyOf(db, key));
+                self.lines.remove(&DbKeyRef(db, key));
             }
         }
     }
 
     /// The clients in the queue of a key, in order.
     #[must_use]
-    pub fn line(&self, db: usize, key: &[u8]) -> Vec<Ticket> {
+    pub fn queued_tickets(&self, db: usize, key: &[u8]) -> Vec<Ticket> {
         self.lines
-            .get(&KeyOf(db, key))
+            .get(&DbKeyRef(db, key))
             .map(|line| line.iter().map(|waiter| waiter.ticket).collect())
             .unwrap_or_default()
     }
 
     /// The number of clients that wait for the key.
     #[must_use]
-    pub fn line_len(&self, db: usize, key: &[u8]) -> usize {
-        self.lines.get(&KeyOf(db, key)).map_or(0, |line| line.len())
+    pub fn queue_len(&self, db: usize, key: &[u8]) -> usize {
+        self.lines.get(&DbKeyRef(db, key)).map_or(0, |line| line.len())
     }
 
     /// Whether any client waits for the key.
     #[must_use]
-    pub fn has_line(&self, db: usize, key: &[u8]) -> bool {
-        self.lines.contains_key(&KeyOf(db, key))
+    pub fn has_waiters(&self, db: usize, key: &[u8]) -> bool {
+        self.lines.contains_key(&DbKeyRef(db, key))
     }
 
     /// Whether any client waits for the key to take something from it.
     #[must_use]
-    pub fn has_takers(&self, db: usize, key: &[u8]) -> bool {
-        self.lines.get(&KeyOf(db, key)).is_some_and(|line| line.iter().any(|waiter| waiter.takes))
+    pub fn has_consuming_waiters(&self, db: usize, key: &[u8]) -> bool {
+        self.lines.get(&DbKeyRef(db, key)).is_some_and(|line| line.iter().any(|waiter| waiter.takes))
     }
 
     /// The keys of a database that clients wait for.
     #[must_use]
-    pub fn keys(&self, db: usize) -> Vec<Box<[u8]>> {
+    pub fn awaited_keys(&self, db: usize) -> Vec<Box<[u8]>> {
         self.lines.keys().filter(|(of, _)| *of == db).map(|(_, key)| key.clone()).collect()
     }
 
@@ -140,17 +140,17 @@ mod tests {
     fn queue_keeps_its_order_when_clients_leave() {
         let mut waiters = Waiters::default();
         for (ticket, turn) in [(9, 30), (5, 10), (3, 20), (3, 20)] {
-            waiters.join(0, b"k", Waiter { ticket, turn, takes: ticket == 9 });
+            waiters.enqueue(0, b"k", Waiter { ticket, turn, takes: ticket == 9 });
         }
-        waiters.join(1, b"k", Waiter { ticket: 7, turn: 1, takes: false });
-        assert!(waiters.has_takers(0, b"k") && !waiters.has_takers(1, b"k"));
-        assert_eq!(waiters.line(0, b"k"), [5, 3, 9]);
-        waiters.leave(0, b"k", 3);
-        waiters.leave(0, b"k", 4);
-        assert_eq!(waiters.line(0, b"k"), [5, 9]);
-        assert!(waiters.has_line(1, b"k") && !waiters.has_line(2, b"k"));
-        [5, 9].into_iter().for_each(|ticket| waiters.leave(0, b"k", ticket));
-        waiters.leave(1, b"k", 7);
+        waiters.enqueue(1, b"k", Waiter { ticket: 7, turn: 1, takes: false });
+        assert!(waiters.has_consuming_waiters(0, b"k") && !waiters.has_consuming_waiters(1, b"k"));
+        assert_eq!(waiters.queued_tickets(0, b"k"), [5, 3, 9]);
+        waiters.remove_waiter(0, b"k", 3);
+        waiters.remove_waiter(0, b"k", 4);
+        assert_eq!(waiters.queued_tickets(0, b"k"), [5, 9]);
+        assert!(waiters.has_waiters(1, b"k") && !waiters.has_waiters(2, b"k"));
+        [5, 9].into_iter().for_each(|ticket| waiters.remove_waiter(0, b"k", ticket));
+        waiters.remove_waiter(1, b"k", 7);
         assert!(waiters.is_empty());
     }
 }

@@ -41,7 +41,7 @@ pub fn monotonic_ns() -> u64 {
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
-/// [`Instant::now`] for code that the simulation runs.
+/// As [`Instant::now`], but returns the virtual time inside a simulation.
 #[must_use]
 pub fn instant() -> Instant {
     #[cfg(feature = "testing")]
@@ -51,7 +51,7 @@ pub fn instant() -> Instant {
     Instant::now()
 }
 
-/// [`Instant::elapsed`] for code that the simulation runs.
+/// As [`Instant::elapsed`], but uses the virtual time inside a simulation.
 #[must_use]
 pub fn since(earlier: Instant) -> Duration {
     instant() - earlier

@@ -8,16 +8,16 @@ use std::{
 
 use redis::{Connection, Value};
 use rondache_test_kit::{
-    lines::{call, receive, refusal, send_waiting},
+    lines::{call, expect_error, receive, send_and_wait_until_blocked},
     process::NodeProcess,
 };
 
-const NO_KEY: &str = "-NOPERM No permissions to access a key|";
-const NO_CHANNEL: &str = "-NOPERM No permissions to access a channel|";
-const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.|";
+const KEY_DENIED_REPLY: &str = "-NOPERM No permissions to access a key|";
+const CHANNEL_DENIED_REPLY: &str = "-NOPERM No permissions to access a channel|";
+const WRONG_PASSWORD_REPLY: &str = "-WRONGPASS invalid username-password pair or user is disabled.|";
 
 /// A connection that is logged in as a new user with these ACL rules.
-fn connect_as(node: &NodeProcess, rules: &str) -> Connection {
+fn connect_with_acl_rules(node: &NodeProcess, rules: &str) -> Connection {
     let mut connection = node.connect();
     call::<()>(&mut connection, &format!("ACL SETUSER app on >secret {rules}"));
     call::<()>(&mut connection, "AUTH app secret");
@@ -26,69 +26,69 @@ fn connect_as(node: &NodeProcess, rules: &str) -> Connection {
 
 #[test]
 fn users_may_do_what_their_rules_say() {
-    let node = NodeProcess::alone(&[]);
-    let (mut admin, mut app) = (node.wire(), node.wire());
-    admin.call("ACL SETUSER app on >secret ~cache:* %R~user:* &news db=0 +@read +set +select +publish", "+OK|");
-    app.call("AUTH app secret|SET cache:1 v|GET cache:1|GET user:1", "+OK|+OK|$1|v|$-1|");
-    app.call("SET user:1 v|GET other", &NO_KEY.repeat(2));
-    app.call("DEL cache:1", "-NOPERM User app has no permissions to run the 'del' command|");
-    app.call("PUBLISH news m|PUBLISH other m", &format!(":0|{NO_CHANNEL}"));
-    app.call("SELECT 1|SELECT 0", "-NOPERM No permissions to access database|+OK|");
-    app.call("RESET|DEL cache:1", "+RESET|:1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    admin.assert_reply("ACL SETUSER app on >secret ~cache:* %R~user:* &news db=0 +@read +set +select +publish", "+OK|");
+    app.assert_reply("AUTH app secret|SET cache:1 v|GET cache:1|GET user:1", "+OK|+OK|$1|v|$-1|");
+    app.assert_reply("SET user:1 v|GET other", &KEY_DENIED_REPLY.repeat(2));
+    app.assert_reply("DEL cache:1", "-NOPERM User app has no permissions to run the 'del' command|");
+    app.assert_reply("PUBLISH news m|PUBLISH other m", &format!(":0|{CHANNEL_DENIED_REPLY}"));
+    app.assert_reply("SELECT 1|SELECT 0", "-NOPERM No permissions to access database|+OK|");
+    app.assert_reply("RESET|DEL cache:1", "+RESET|:1|");
 }
 
 #[test]
 fn changes_apply_to_open_connections_at_once() {
-    let node = NodeProcess::alone(&[]);
-    let (mut admin, mut app) = (node.wire(), node.wire());
-    admin.call("ACL SETUSER app on nopass ~* +@all", "+OK|");
-    app.call("AUTH app x|SET k v", "+OK|+OK|");
-    admin.call("ACL SETUSER app -set", "+OK|");
-    app.call("SET k v|GET k", "-NOPERM User app has no permissions to run the 'set' command|$1|v|");
-    app.call("ACL SETUSER app -get|GET k", "+OK|-NOPERM User app has no permissions to run the 'get' command|");
-    admin.call("ACL DELUSER app nobody", ":1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    admin.assert_reply("ACL SETUSER app on nopass ~* +@all", "+OK|");
+    app.assert_reply("AUTH app x|SET k v", "+OK|+OK|");
+    admin.assert_reply("ACL SETUSER app -set", "+OK|");
+    app.assert_reply("SET k v|GET k", "-NOPERM User app has no permissions to run the 'set' command|$1|v|");
+    app.assert_reply("ACL SETUSER app -get|GET k", "+OK|-NOPERM User app has no permissions to run the 'get' command|");
+    admin.assert_reply("ACL DELUSER app nobody", ":1|");
     app.skip_to_end();
     admin.send("CLIENT LIST|PING");
     assert!(!admin.read_until("+PONG|").contains("user=app"));
-    admin.call("ACL DELUSER default", "-ERR The 'default' user cannot be removed|");
+    admin.assert_reply("ACL DELUSER default", "-ERR The 'default' user cannot be removed|");
 }
 
 #[test]
 fn user_that_deletes_itself_gets_the_reply() {
-    let node = NodeProcess::alone(&[]);
-    let (mut admin, mut app) = (node.wire(), node.wire());
-    admin.call("ACL SETUSER app on nopass +acl", "+OK|");
-    app.call("AUTH app x|ACL WHOAMI", "+OK|$3|app|");
-    app.call("ACL DELUSER app", ":1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    admin.assert_reply("ACL SETUSER app on nopass +acl", "+OK|");
+    app.assert_reply("AUTH app x|ACL WHOAMI", "+OK|$3|app|");
+    app.assert_reply("ACL DELUSER app", ":1|");
     app.skip_to_end();
 }
 
 #[test]
 fn subscribers_without_permission_are_closed() {
-    let node = NodeProcess::alone(&[]);
-    let mut admin = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut admin = node.connect_raw();
     for subscribe in ["SUBSCRIBE news", "SSUBSCRIBE news", "PSUBSCRIBE news"] {
-        admin.call("ACL SETUSER app on nopass +@all &news", "+OK|");
-        let (mut app, mut other) = (node.wire(), node.wire());
+        admin.assert_reply("ACL SETUSER app on nopass +@all &news", "+OK|");
+        let (mut app, mut other) = (node.connect_raw(), node.connect_raw());
         for wire in [&mut app, &mut other] {
-            wire.call("AUTH app x", "+OK|");
+            wire.assert_reply("AUTH app x", "+OK|");
         }
         app.send(subscribe);
         app.read_until(":1|");
-        admin.call("ACL SETUSER app &more", "+OK|");
-        app.call("PING", "*2|$4|pong|$0||");
-        admin.call("ACL SETUSER app resetchannels", "+OK|");
+        admin.assert_reply("ACL SETUSER app &more", "+OK|");
+        app.assert_reply("PING", "*2|$4|pong|$0||");
+        admin.assert_reply("ACL SETUSER app resetchannels", "+OK|");
         app.skip_to_end();
-        other.call("PING", "+PONG|");
-        other.call(subscribe, NO_CHANNEL);
+        other.assert_reply("PING", "+PONG|");
+        other.assert_reply(subscribe, CHANNEL_DENIED_REPLY);
     }
 }
 
 #[test]
 fn blocked_command_ends_when_it_is_denied() {
-    let node = NodeProcess::alone(&[]);
-    let mut app = connect_as(&node, "~l +@all");
-    send_waiting(&node, &mut app, "BLPOP l 0", 0);
+    let node = NodeProcess::start_standalone(&[]);
+    let mut app = connect_with_acl_rules(&node, "~l +@all");
+    send_and_wait_until_blocked(&node, &mut app, "BLPOP l 0", 0);
     let mut admin = node.connect();
     call::<()>(&mut admin, "ACL SETUSER app +get");
     call::<()>(&mut admin, "ACL SETUSER app resetkeys");
@@ -99,16 +99,16 @@ fn blocked_command_ends_when_it_is_denied() {
 
 #[test]
 fn transaction_is_checked_again_if_users_have_changed() {
-    let node = NodeProcess::alone(&[]);
-    let (mut admin, mut app) = (node.wire(), node.wire());
-    admin.call("ACL SETUSER app on nopass +@all ~a db=0,1", "+OK|");
-    app.call(
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    admin.assert_reply("ACL SETUSER app on nopass +@all ~a db=0,1", "+OK|");
+    app.assert_reply(
         "AUTH app x|MULTI|SET a 1|SET b 1|EXEC",
-        &format!("+OK|+OK|+QUEUED|{NO_KEY}-EXECABORT Transaction discarded because of previous errors.|"),
+        &format!("+OK|+OK|+QUEUED|{KEY_DENIED_REPLY}-EXECABORT Transaction discarded because of previous errors.|"),
     );
-    app.call("MULTI|SELECT 1|SET a 1", "+OK|+QUEUED|+QUEUED|");
-    admin.call("ACL SETUSER app db=0", "+OK|");
-    app.call(
+    app.assert_reply("MULTI|SELECT 1|SET a 1", "+OK|+QUEUED|+QUEUED|");
+    admin.assert_reply("ACL SETUSER app db=0", "+OK|");
+    app.assert_reply(
         "EXEC|GET a",
         "-NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \
          no longer allowed for the following reason: no permission to access the database|$-1|",
@@ -117,10 +117,10 @@ fn transaction_is_checked_again_if_users_have_changed() {
 
 #[test]
 fn scripts_have_the_permissions_of_their_caller() {
-    let node = NodeProcess::alone(&[]);
-    let mut app = connect_as(&node, "~a +eval +set +acl");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut app = connect_with_acl_rules(&node, "~a +eval +set +acl");
     call::<()>(&mut app, "EVAL return(redis.call('set',KEYS[1],1)) 1 a");
-    let error = refusal(&mut app, "EVAL return(redis.call('set','b',1)) 0");
+    let error = expect_error(&mut app, "EVAL return(redis.call('set','b',1)) 0");
     assert!(error.contains("ACL failure in script: No permissions to access a key"), "{error}");
     for (check, expected) in [("'set','a','1'", Some(1)), ("'set','b','1'", None), ("'get','a'", None)] {
         let may: Option<i64> = call(&mut app, &format!("EVAL return(redis.acl_check_cmd({check})) 0"));
@@ -132,19 +132,19 @@ fn scripts_have_the_permissions_of_their_caller() {
 
 #[test]
 fn sort_with_patterns_needs_all_keys() {
-    let node = NodeProcess::alone(&[]);
-    let mut app = connect_as(&node, "~l ~w* +sort +sort_ro +rpush");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut app = connect_with_acl_rules(&node, "~l ~w* +sort +sort_ro +rpush");
     call::<()>(&mut app, "RPUSH l 2 1");
     assert_eq!(call::<Vec<String>>(&mut app, "SORT l BY nosort GET #"), ["2", "1"]);
     for (line, option) in [("SORT l BY w*", "BY"), ("SORT_RO l GET w*", "GET")] {
-        let error = refusal(&mut app, line);
+        let error = expect_error(&mut app, line);
         assert!(error.contains(&format!("{option} option of SORT denied due to insufficient ACL")), "{error}");
     }
 }
 
 #[test]
 fn subcommands_show_users_without_their_passwords() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<()>(&mut connection, "ACL SETUSER app on >secret ~a* resetchannels -@all +config|get (%R~b +get)");
     let hash = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -183,12 +183,12 @@ fn subcommands_show_users_without_their_passwords() {
 
 #[test]
 fn denied_calls_and_failed_logins_are_logged() {
-    let node = NodeProcess::alone(&[]);
-    let mut app = connect_as(&node, "~a +get");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut app = connect_with_acl_rules(&node, "~a +get");
     for _ in 0..3 {
-        refusal(&mut app, "GET b");
+        expect_error(&mut app, "GET b");
     }
-    refusal(&mut app, "AUTH somebody wrong");
+    expect_error(&mut app, "AUTH somebody wrong");
     let mut admin = node.connect();
     let log: Vec<HashMap<String, Value>> = call(&mut admin, "ACL LOG");
     let text = |at: usize, field: &str| match &log[at][field] {
@@ -207,18 +207,18 @@ fn denied_calls_and_failed_logins_are_logged() {
 
 #[test]
 fn guessing_passwords_becomes_slow() {
-    let node = NodeProcess::alone(&[]);
-    let (mut wire, mut other) = (node.wire(), node.wire());
-    other.call("CONFIG SET requirepass secret", "+OK|");
-    wire.call(&["AUTH wrong"; 10].join("|"), &WRONG_PASSWORD.repeat(10));
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
+    other.assert_reply("CONFIG SET requirepass secret", "+OK|");
+    wire.assert_reply(&["AUTH wrong"; 10].join("|"), &WRONG_PASSWORD_REPLY.repeat(10));
     let began = Instant::now();
     // The delays are 10, 20, 40 and 80 ms.
-    wire.call(&["AUTH wrong"; 4].join("|"), &WRONG_PASSWORD.repeat(4));
+    wire.assert_reply(&["AUTH wrong"; 4].join("|"), &WRONG_PASSWORD_REPLY.repeat(4));
     assert!(began.elapsed() >= Duration::from_millis(150), "{:?}", began.elapsed());
     wire.send("AUTH wrong|AUTH secret|PING");
-    other.call("AUTH secret", "+OK|");
-    wire.expect(&format!("{WRONG_PASSWORD}+OK|+PONG|"));
-    other.call("MULTI|AUTH secret|EXEC", "+OK|+QUEUED|*1|-ERR a transaction cannot log in|");
+    other.assert_reply("AUTH secret", "+OK|");
+    wire.expect(&format!("{WRONG_PASSWORD_REPLY}+OK|+PONG|"));
+    other.assert_reply("MULTI|AUTH secret|EXEC", "+OK|+QUEUED|*1|-ERR a transaction cannot log in|");
 }
 
 #[test]
@@ -227,22 +227,22 @@ fn acl_file_holds_the_users() {
     let path = dir.path().join("users.acl");
     let path = path.to_str().unwrap();
     fs::write(path, "user default on >hush ~* &* +@all\nuser app on nopass +ping\n").unwrap();
-    let node = NodeProcess::alone(&["--aclfile", path]);
-    let (mut admin, mut app) = (node.wire(), node.wire());
-    admin.call(
+    let node = NodeProcess::start_standalone(&["--aclfile", path]);
+    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    admin.assert_reply(
         "PING|AUTH hush|ACL SETUSER new on nopass +echo|ACL SAVE",
         "-NOAUTH Authentication required.|+OK|+OK|+OK|",
     );
-    app.call("AUTH app x|PING", "+OK|+PONG|");
+    app.assert_reply("AUTH app x|PING", "+OK|+PONG|");
     let saved = fs::read_to_string(path).unwrap();
     assert!(saved.contains("user new on nopass resetchannels -@all +echo\n") && !saved.contains("hush"));
     fs::write(path, saved.replace("user app", "user application")).unwrap();
-    admin.call("ACL LOAD|ACL USERS", "+OK|*3|$11|application|$7|default|$3|new|");
+    admin.assert_reply("ACL LOAD|ACL USERS", "+OK|*3|$11|application|$7|default|$3|new|");
     app.skip_to_end();
     fs::write(path, "user a +nonsense").unwrap();
     admin.send("ACL LOAD");
     assert!(admin.read_until("|").contains("no change to the previously active ACL rules"));
-    admin.call("ACL USERS", "*3|$11|application|$7|default|$3|new|");
+    admin.assert_reply("ACL USERS", "*3|$11|application|$7|default|$3|new|");
 }
 
 #[test]
@@ -251,10 +251,13 @@ fn users_of_the_configuration_survive_a_rewrite() {
     let path = dir.path().join("node.toml");
     fs::write(&path, "user = [\"app on >secret +ping\"]\n").unwrap();
     for _ in 0..2 {
-        let node = NodeProcess::alone(&["--config", path.to_str().unwrap()]);
-        let mut wire = node.wire();
-        wire.call("AUTH app secret|PING|RESET|ACL SETUSER app +echo|CONFIG REWRITE", "+OK|+PONG|+RESET|+OK|+OK|");
-        wire.call("ACL LOAD", "-ERR This instance is not configured to use an ACL file. You may want to");
+        let node = NodeProcess::start_standalone(&["--config", path.to_str().unwrap()]);
+        let mut wire = node.connect_raw();
+        wire.assert_reply(
+            "AUTH app secret|PING|RESET|ACL SETUSER app +echo|CONFIG REWRITE",
+            "+OK|+PONG|+RESET|+OK|+OK|",
+        );
+        wire.assert_reply("ACL LOAD", "-ERR This instance is not configured to use an ACL file. You may want to");
     }
     assert!(!fs::read_to_string(&path).unwrap().contains("secret"));
 }
@@ -263,11 +266,14 @@ fn users_of_the_configuration_survive_a_rewrite() {
 fn audit_log_lists_what_concerns_security() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let node = NodeProcess::alone(&["--audit-log", path.to_str().unwrap()]);
-    let (mut admin, mut app) = (node.wire(), node.wire());
-    admin.call("ACL SETUSER app on >secret ~a +get|CONFIG SET requirepass hush|FLUSHALL|PING", "+OK|+OK|+OK|+PONG|");
-    app.call("AUTH app wrong|AUTH app secret|GET b", &format!("{WRONG_PASSWORD}+OK|{NO_KEY}"));
-    admin.call("ACL DELUSER app", ":1|");
+    let node = NodeProcess::start_standalone(&["--audit-log", path.to_str().unwrap()]);
+    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    admin.assert_reply(
+        "ACL SETUSER app on >secret ~a +get|CONFIG SET requirepass hush|FLUSHALL|PING",
+        "+OK|+OK|+OK|+PONG|",
+    );
+    app.assert_reply("AUTH app wrong|AUTH app secret|GET b", &format!("{WRONG_PASSWORD_REPLY}+OK|{KEY_DENIED_REPLY}"));
+    admin.assert_reply("ACL DELUSER app", ":1|");
     let expected = [
         "user-changed app",
         "command acl|setuser",
@@ -302,26 +308,26 @@ fn audit_log_lists_what_concerns_security() {
 #[test]
 fn config_set_changes_neither_the_audit_log_nor_the_list_of_users() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let node = NodeProcess::alone(&["--aclfile", file.path().to_str().unwrap()]);
+    let node = NodeProcess::start_standalone(&["--aclfile", file.path().to_str().unwrap()]);
     let mut admin = node.connect();
     for setting in ["audit-log stdout", "user intruder"] {
-        assert!(refusal(&mut admin, &format!("CONFIG SET {setting}")).contains("immutable"), "{setting}");
+        assert!(expect_error(&mut admin, &format!("CONFIG SET {setting}")).contains("immutable"), "{setting}");
     }
 }
 
 #[test]
 fn unknown_subcommand_is_no_denial() {
-    let node = NodeProcess::alone(&[]);
-    assert!(refusal(&mut connect_as(&node, "+get"), "CLIENT NEWER ON").contains("unknown subcommand"));
-    assert!(!node.wire().text("ACL LOG").contains("\"client\""));
+    let node = NodeProcess::start_standalone(&[]);
+    assert!(expect_error(&mut connect_with_acl_rules(&node, "+get"), "CLIENT NEWER ON").contains("unknown subcommand"));
+    assert!(!node.connect_raw().query_text("ACL LOG").contains("\"client\""));
 }
 
 #[test]
 fn rules_may_name_commands_that_only_other_servers_have() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     let rules = "+@all -migrate +psync -replconf|ack -cluster|syncslots -JSON.SET -@search";
-    assert_eq!(wire.text(&format!("ACL SETUSER u {rules}")), "OK");
-    assert!(wire.text("ACL GETUSER u").contains(&rules.to_ascii_lowercase()));
-    assert!(wire.ask("ACL SETUSER u -migrade").contains("Unknown command"));
+    assert_eq!(wire.query_text(&format!("ACL SETUSER u {rules}")), "OK");
+    assert!(wire.query_text("ACL GETUSER u").contains(&rules.to_ascii_lowercase()));
+    assert!(wire.query_line("ACL SETUSER u -migrade").contains("Unknown command"));
 }

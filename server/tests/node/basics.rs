@@ -4,7 +4,7 @@ use rondache_test_kit::process::NodeProcess;
 
 #[test]
 fn a_value_that_was_set_is_read_back() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     let _: () = redis::cmd("SET").arg("k").arg("v").query(&mut connection).unwrap();
     let value: String = redis::cmd("GET").arg("k").query(&mut connection).unwrap();

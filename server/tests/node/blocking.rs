@@ -2,7 +2,7 @@
 
 use redis::Value;
 use rondache_test_kit::{
-    lines::{call, receive, receive_as, refusal, send, send_waiting, wait_until_blocked},
+    lines::{call, expect_error, receive, receive_as, send, send_and_wait_until_blocked, wait_until_blocked},
     process::NodeProcess,
 };
 
@@ -12,7 +12,7 @@ fn strings(words: &[&str]) -> Vec<String> {
 
 #[test]
 fn an_element_that_is_there_is_popped_at_once() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<i64>(&mut client, "RPUSH b 1 2 3");
     assert_eq!(call::<Vec<String>>(&mut client, "BLPOP a b 0"), strings(&["b", "1"]));
@@ -23,10 +23,10 @@ fn an_element_that_is_there_is_popped_at_once() {
 
 #[test]
 fn clients_are_served_in_order_of_arrival() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut waiting: Vec<_> = (0..3).map(|_| node.connect()).collect();
     for (already, client) in waiting.iter_mut().enumerate() {
-        send_waiting(&node, client, "BLPOP l 0", already);
+        send_and_wait_until_blocked(&node, client, "BLPOP l 0", already);
     }
     let mut pusher = node.connect();
     assert_eq!(call::<i64>(&mut pusher, "RPUSH l 1 2"), 2);
@@ -39,7 +39,7 @@ fn clients_are_served_in_order_of_arrival() {
 
 #[test]
 fn timeout_returns_null() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     assert_eq!(call::<Value>(&mut client, "BLPOP l 0.01"), Value::Nil);
     assert_eq!(call::<Value>(&mut client, "BLMOVE l m LEFT LEFT 0.01"), Value::Nil);
@@ -50,11 +50,11 @@ fn timeout_returns_null() {
 
 #[test]
 fn requests_after_a_blocked_one_run_after_it() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     send(&mut client, "BLPOP l 0");
     send(&mut client, "RPUSH l mine");
-    send_waiting(&node, &mut client, "LLEN l", 0);
+    send_and_wait_until_blocked(&node, &mut client, "LLEN l", 0);
     call::<i64>(&mut node.connect(), "RPUSH l theirs");
     assert_eq!(receive_as::<Vec<String>>(&mut client), strings(&["l", "theirs"]));
     assert_eq!(receive_as::<i64>(&mut client), 1);
@@ -63,9 +63,9 @@ fn requests_after_a_blocked_one_run_after_it() {
 
 #[test]
 fn transaction_never_blocks_and_serves_waiting_clients_at_its_end() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut waiting) = (node.connect(), node.connect());
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["MULTI", "RPUSH l a", "DEL l", "BLPOP l 0", "RPUSH l b"] {
         call::<Value>(&mut client, line);
     }
@@ -76,9 +76,9 @@ fn transaction_never_blocks_and_serves_waiting_clients_at_its_end() {
 
 #[test]
 fn value_of_another_type_does_not_end_the_wait() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut waiting) = (node.connect(), node.connect());
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["SET l text", "DEL l", "ZADD l 1 m", "DEL l", "SADD l m", "DEL l"] {
         call::<Value>(&mut client, line);
     }
@@ -89,10 +89,10 @@ fn value_of_another_type_does_not_end_the_wait() {
 
 #[test]
 fn a_destination_of_another_type_is_an_error_that_keeps_the_element() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut waiting) = (node.connect(), node.connect());
     call::<()>(&mut client, "SET s text");
-    send_waiting(&node, &mut waiting, "BRPOPLPUSH l s 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BRPOPLPUSH l s 0", 0);
     call::<i64>(&mut client, "RPUSH l x");
     assert!(receive(&mut waiting).expect_err("a wrong type").to_string().contains("WRONGTYPE"));
     assert_eq!(call::<Vec<String>>(&mut client, "LRANGE l 0 -1"), strings(&["x"]));
@@ -100,11 +100,11 @@ fn a_destination_of_another_type_is_an_error_that_keeps_the_element() {
 
 #[test]
 fn element_passes_through_a_chain_of_blocked_moves() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut first, mut second, mut last) = (node.connect(), node.connect(), node.connect());
-    send_waiting(&node, &mut last, "BLPOP c 0", 0);
-    send_waiting(&node, &mut second, "BLMOVE b c LEFT LEFT 0", 1);
-    send_waiting(&node, &mut first, "BRPOPLPUSH a b 0", 2);
+    send_and_wait_until_blocked(&node, &mut last, "BLPOP c 0", 0);
+    send_and_wait_until_blocked(&node, &mut second, "BLMOVE b c LEFT LEFT 0", 1);
+    send_and_wait_until_blocked(&node, &mut first, "BRPOPLPUSH a b 0", 2);
     call::<i64>(&mut node.connect(), "RPUSH a x");
     assert_eq!(receive_as::<String>(&mut first), "x");
     assert_eq!(receive_as::<String>(&mut second), "x");
@@ -113,13 +113,13 @@ fn element_passes_through_a_chain_of_blocked_moves() {
 
 #[test]
 fn rename_and_swapdb_serve_waiting_clients() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut waiting) = (node.connect(), node.connect());
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     call::<i64>(&mut client, "RPUSH other x");
     call::<()>(&mut client, "RENAME other l");
     assert_eq!(receive_as::<Vec<String>>(&mut waiting), strings(&["l", "x"]));
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     call::<()>(&mut client, "SELECT 1");
     call::<i64>(&mut client, "RPUSH l y");
     wait_until_blocked(&mut client, 1);
@@ -129,10 +129,10 @@ fn rename_and_swapdb_serve_waiting_clients() {
 
 #[test]
 fn disconnected_client_gets_no_element() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let mut leaving = node.connect();
-    send_waiting(&node, &mut leaving, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut leaving, "BLPOP l 0", 0);
     drop(leaving);
     wait_until_blocked(&mut client, 0);
     call::<i64>(&mut client, "RPUSH l x");
@@ -141,13 +141,13 @@ fn disconnected_client_gets_no_element() {
 
 #[test]
 fn client_unblock_ends_a_wait_as_a_timeout_or_an_error() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut waiting) = (node.connect(), node.connect());
     let id: i64 = call(&mut waiting, "CLIENT ID");
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     assert_eq!(call::<i64>(&mut client, &format!("CLIENT UNBLOCK {id}")), 1);
     assert_eq!(receive(&mut waiting), Ok(Value::Nil));
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     assert_eq!(call::<i64>(&mut client, &format!("CLIENT UNBLOCK {id} ERROR")), 1);
     assert!(receive(&mut waiting).expect_err("an error").to_string().contains("UNBLOCKED"));
     assert_eq!(call::<i64>(&mut client, &format!("CLIENT UNBLOCK {id}")), 0);
@@ -155,10 +155,10 @@ fn client_unblock_ends_a_wait_as_a_timeout_or_an_error() {
 
 #[test]
 fn client_unblock_works_inside_a_transaction_on_the_same_key() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut waiting) = (node.connect(), node.connect());
     let id: i64 = call(&mut waiting, "CLIENT ID");
-    send_waiting(&node, &mut waiting, "BLPOP l 0", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["MULTI", "LLEN l", &format!("CLIENT UNBLOCK {id}")] {
         call::<Value>(&mut client, line);
     }
@@ -168,23 +168,23 @@ fn client_unblock_works_inside_a_transaction_on_the_same_key() {
 
 #[test]
 fn every_element_is_served_once_with_many_threads() {
-    const PAIRS: usize = 4;
-    const ELEMENTS: usize = 200;
-    let node = NodeProcess::alone(&[]);
+    const PUSHER_POPPER_PAIRS: usize = 4;
+    const ELEMENTS_PER_PUSHER: usize = 200;
+    let node = NodeProcess::start_standalone(&[]);
     let popped: Vec<String> = std::thread::scope(|scope| {
-        let poppers: Vec<_> = (0..PAIRS)
+        let poppers: Vec<_> = (0..PUSHER_POPPER_PAIRS)
             .map(|_| {
                 let mut client = node.connect();
                 scope.spawn(move || {
                     let pop = |_| call::<(String, String)>(&mut client, "BLPOP a b 0").1;
-                    (0..ELEMENTS).map(pop).collect::<Vec<_>>()
+                    (0..ELEMENTS_PER_PUSHER).map(pop).collect::<Vec<_>>()
                 })
             })
             .collect();
-        for pusher in 0..PAIRS {
+        for pusher in 0..PUSHER_POPPER_PAIRS {
             let mut client = node.connect();
             scope.spawn(move || {
-                for element in 0..ELEMENTS {
+                for element in 0..ELEMENTS_PER_PUSHER {
                     let key = if element % 2 == 0 { "a" } else { "b" };
                     call::<i64>(&mut client, &format!("RPUSH {key} {pusher}-{element}"));
                 }
@@ -193,14 +193,17 @@ fn every_element_is_served_once_with_many_threads() {
         poppers.into_iter().flat_map(|popper| popper.join().expect("a thread that ends")).collect()
     });
     let distinct: std::collections::HashSet<&String> = popped.iter().collect();
-    assert_eq!((popped.len(), distinct.len()), (PAIRS * ELEMENTS, PAIRS * ELEMENTS));
+    assert_eq!(
+        (popped.len(), distinct.len()),
+        (PUSHER_POPPER_PAIRS * ELEMENTS_PER_PUSHER, PUSHER_POPPER_PAIRS * ELEMENTS_PER_PUSHER)
+    );
 }
 
 #[test]
 fn invalid_timeouts_are_refused() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
-    assert!(refusal(&mut client, "BLPOP l -1").contains("timeout is negative"));
-    assert!(refusal(&mut client, "BLMPOP x 1 l LEFT").contains("timeout is not a float or out of range"));
-    assert!(refusal(&mut client, "BLMOVE a b LEFT LEFT 9223372036854775808").contains("timeout is out of range"));
+    assert!(expect_error(&mut client, "BLPOP l -1").contains("timeout is negative"));
+    assert!(expect_error(&mut client, "BLMPOP x 1 l LEFT").contains("timeout is not a float or out of range"));
+    assert!(expect_error(&mut client, "BLMOVE a b LEFT LEFT 9223372036854775808").contains("timeout is out of range"));
 }

@@ -3,7 +3,7 @@
 use std::{fs, net::TcpStream, sync::Arc};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
-use rondache_test_kit::wire::{Wire, socket};
+use rondache_test_kit::wire::{Wire, connect_with_timeouts};
 use tempfile::TempDir;
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion,
@@ -27,12 +27,12 @@ impl Certificates {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
         let certificates = Self { dir, issuer: Issuer::new(params, key) };
-        certificates.certify("node");
+        certificates.issue_certificate("node");
         certificates
     }
 
     /// Signs a certificate for `localhost`, and writes it with its key to `NAME.crt` and `NAME.key`.
-    pub(crate) fn certify(&self, name: &str) {
+    pub(crate) fn issue_certificate(&self, name: &str) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.distinguished_name.remove(DnType::CommonName);
@@ -49,7 +49,11 @@ impl Certificates {
     }
 
     /// The settings of a client that trusts the authority. It uses the certificate `name`, if there is one.
-    pub(crate) fn client(&self, versions: &[&'static SupportedProtocolVersion], name: Option<&str>) -> ClientConfig {
+    pub(crate) fn client_config(
+        &self,
+        versions: &[&'static SupportedProtocolVersion],
+        name: Option<&str>,
+    ) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(self.path("ca.crt")).unwrap()).unwrap();
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
@@ -62,7 +66,7 @@ impl Certificates {
 
     /// Connects without a certificate.
     pub(crate) fn connect(&self, port: u16) -> TlsWire {
-        connect_with(port, self.client(&[&TLS12, &TLS13], None))
+        connect_with(port, self.client_config(&[&TLS12, &TLS13], None))
     }
 }
 
@@ -72,5 +76,5 @@ pub(crate) type TlsWire = Wire<StreamOwned<ClientConnection, TcpStream>>;
 /// Connects. The first read or write makes the handshake.
 pub(crate) fn connect_with(port: u16, config: ClientConfig) -> TlsWire {
     let connection = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-    Wire::new(StreamOwned::new(connection, socket(([127, 0, 0, 1], port).into())))
+    Wire::new(StreamOwned::new(connection, connect_with_timeouts(([127, 0, 0, 1], port).into())))
 }

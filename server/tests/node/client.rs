@@ -4,69 +4,69 @@ use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 #[test]
 fn hello_changes_the_protocol_before_its_reply() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
-    wire.call("GET k", "$-1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("GET k", "$-1|");
     wire.send("HELLO 3 SETNAME me");
     assert!(wire.read_until("modules|*0|").starts_with("%7|$6|server|$5|redis|"));
-    wire.call("GET k|CLIENT GETNAME", "_|$2|me|");
-    wire.call("HELLO 4", "-NOPROTO unsupported protocol version|");
+    wire.assert_reply("GET k|CLIENT GETNAME", "_|$2|me|");
+    wire.assert_reply("HELLO 4", "-NOPROTO unsupported protocol version|");
     wire.send("HELLO 2");
     assert!(wire.read_until("modules|*0|").starts_with("*14|"));
 }
 
 #[test]
 fn clients_must_give_the_password() {
-    let node = NodeProcess::alone(&[]);
-    let mut admin = node.wire();
-    admin.call("CONFIG SET requirepass secret", "+OK|");
-    admin.call("PING", "+PONG|");
-    let mut wire = node.wire();
-    wire.call("GET k", "-NOAUTH Authentication required.|");
-    wire.call("AUTH wrong", "-WRONGPASS invalid username-password pair or user is disabled.|");
-    wire.call("AUTH default secret|GET k", "+OK|$-1|");
-    wire.call("RESET|GET k", "+RESET|-NOAUTH Authentication required.|");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut admin = node.connect_raw();
+    admin.assert_reply("CONFIG SET requirepass secret", "+OK|");
+    admin.assert_reply("PING", "+PONG|");
+    let mut wire = node.connect_raw();
+    wire.assert_reply("GET k", "-NOAUTH Authentication required.|");
+    wire.assert_reply("AUTH wrong", "-WRONGPASS invalid username-password pair or user is disabled.|");
+    wire.assert_reply("AUTH default secret|GET k", "+OK|$-1|");
+    wire.assert_reply("RESET|GET k", "+RESET|-NOAUTH Authentication required.|");
 }
 
 #[test]
 fn killed_client_is_unregistered() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut victim, id) = Wire::connect_resp3(node.addr());
-    let mut other = node.wire();
-    victim.call("SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
-    other.call(&format!("CLIENT KILL ID {id}"), ":1|");
+    let mut other = node.connect_raw();
+    victim.assert_reply("SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
+    other.assert_reply(&format!("CLIENT KILL ID {id}"), ":1|");
     victim.skip_to_end();
-    other.call("PUBLISH a x", ":0|");
-    other.call("CLIENT KILL 127.0.0.1:1", "-ERR No such client|");
-    other.call("CLIENT KILL TYPE normal SKIPME no", ":1|");
+    other.assert_reply("PUBLISH a x", ":0|");
+    other.assert_reply("CLIENT KILL 127.0.0.1:1", "-ERR No such client|");
+    other.assert_reply("CLIENT KILL TYPE normal SKIPME no", ":1|");
     other.skip_to_end();
 }
 
 #[test]
 fn client_pause_delays_writes_only() {
-    let node = NodeProcess::alone(&[]);
-    let (mut writer, mut other) = (node.wire(), node.wire());
-    other.call("CLIENT PAUSE 100000 WRITE", "+OK|");
-    writer.call("GET k", "$-1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut writer, mut other) = (node.connect_raw(), node.connect_raw());
+    other.assert_reply("CLIENT PAUSE 100000 WRITE", "+OK|");
+    writer.assert_reply("GET k", "$-1|");
     writer.send("SET k v|GET k");
-    other.call("GET k", "$-1|");
-    other.call("CLIENT UNPAUSE", "+OK|");
+    other.assert_reply("GET k", "$-1|");
+    other.assert_reply("CLIENT UNPAUSE", "+OK|");
     writer.expect("+OK|$1|v|");
 }
 
 #[test]
 fn a_pause_ends_by_itself() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
-    wire.call("CLIENT PAUSE 50|GET k", "+OK|$-1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("CLIENT PAUSE 50|GET k", "+OK|$-1|");
 }
 
 #[test]
 fn monitor_shows_commands_without_secrets() {
-    let node = NodeProcess::alone(&[]);
-    let (mut monitor, mut other) = (node.wire(), node.wire());
-    monitor.call("MONITOR", "+OK|");
-    other.call("SET k v|CONFIG GET port|MULTI|GET k|EXEC", "+OK|*2|$4|port|$");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut monitor, mut other) = (node.connect_raw(), node.connect_raw());
+    monitor.assert_reply("MONITOR", "+OK|");
+    other.assert_reply("SET k v|CONFIG GET port|MULTI|GET k|EXEC", "+OK|*2|$4|port|$");
     other.read_until("*1|$1|v|");
     other.send("AUTH secret");
     let lines: Vec<_> = (0..5).map(|_| monitor.read_until("|")).collect();
@@ -79,11 +79,11 @@ fn monitor_shows_commands_without_secrets() {
 
 #[test]
 fn reset_ends_monitor() {
-    let node = NodeProcess::alone(&[]);
-    let (mut monitor, mut other) = (node.wire(), node.wire());
-    monitor.call("MONITOR|RESET|PING|GET k", "+OK|+RESET|+PONG|$-1|");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut monitor, mut other) = (node.connect_raw(), node.connect_raw());
+    monitor.assert_reply("MONITOR|RESET|PING|GET k", "+OK|+RESET|+PONG|$-1|");
     for _ in 0..50 {
-        monitor.call("MONITOR", "+OK|");
+        monitor.assert_reply("MONITOR", "+OK|");
         other.send(&vec!["PING"; 100].join("|"));
         monitor.send("RESET|PING");
         monitor.read_until("+RESET|");
@@ -94,20 +94,20 @@ fn reset_ends_monitor() {
 
 #[test]
 fn client_reply_suppresses_replies() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
-    wire.call("CLIENT REPLY SKIP|PING one|PING two", "$3|two|");
-    wire.call("CLIENT REPLY OFF|PING|CLIENT REPLY ON|PING", "+OK|+PONG|");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("CLIENT REPLY SKIP|PING one|PING two", "$3|two|");
+    wire.assert_reply("CLIENT REPLY OFF|PING|CLIENT REPLY ON|PING", "+OK|+PONG|");
 }
 
 #[test]
 fn reset_restores_the_initial_state() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut wire, id) = Wire::connect_resp3(node.addr());
-    let mut other = node.wire();
-    wire.call("CLIENT TRACKING ON|SUBSCRIBE a|SELECT 3|MULTI", "+OK|>3|$9|subscribe|$1|a|:1|+OK|+OK|");
-    wire.call("RESET|GET k|CLIENT GETREDIR", "+RESET|$-1|:-1|");
-    other.call("PUBLISH a x|SET k v", ":0|+OK|");
+    let mut other = node.connect_raw();
+    wire.assert_reply("CLIENT TRACKING ON|SUBSCRIBE a|SELECT 3|MULTI", "+OK|>3|$9|subscribe|$1|a|:1|+OK|+OK|");
+    wire.assert_reply("RESET|GET k|CLIENT GETREDIR", "+RESET|$-1|:-1|");
+    other.assert_reply("PUBLISH a x|SET k v", ":0|+OK|");
     other.send(&format!("CLIENT LIST ID {id}|PING"));
     let line = other.read_until("+PONG|");
     assert!(line.contains(" flags=N ") && line.contains(" db=0 ") && line.contains(" resp=2 "), "{line}");
@@ -115,34 +115,34 @@ fn reset_restores_the_initial_state() {
 
 #[test]
 fn idle_clients_are_closed_except_subscribers() {
-    let node = NodeProcess::alone(&[]);
-    let (mut idle, mut listener) = (node.wire(), node.wire());
-    listener.call("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
-    idle.call("CONFIG SET timeout 1", "+OK|");
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut idle, mut listener) = (node.connect_raw(), node.connect_raw());
+    listener.assert_reply("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
+    idle.assert_reply("CONFIG SET timeout 1", "+OK|");
     idle.skip_to_end();
-    listener.call("PING", "*2|$4|pong|$0||");
+    listener.assert_reply("PING", "*2|$4|pong|$0||");
 }
 
 #[test]
 fn clients_beyond_maxclients_are_refused() {
-    let node = NodeProcess::alone(&[]);
-    let mut first = node.wire();
-    first.call("CONFIG SET maxclients 1", "+OK|");
-    let mut second = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut first = node.connect_raw();
+    first.assert_reply("CONFIG SET maxclients 1", "+OK|");
+    let mut second = node.connect_raw();
     second.expect("-ERR max number of clients reached|");
     second.skip_to_end();
-    first.call("PING", "+PONG|");
+    first.assert_reply("PING", "+PONG|");
 }
 
 #[test]
 fn a_client_that_never_reads_its_replies_stops_being_served() {
-    let node = NodeProcess::alone(&[]);
-    let (mut greedy, mut other) = (node.wire(), node.wire());
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut greedy, mut other) = (node.connect_raw(), node.connect_raw());
     let value = "x".repeat(60 * 1024);
-    other.call(&format!("SET k {value}"), "+OK|");
+    other.assert_reply(&format!("SET k {value}"), "+OK|");
     // A gigabyte of replies to some kilobytes of requests.
     greedy.send(&vec!["GET k"; 16 * 1024].join("|"));
-    other.call("PING", "+PONG|");
+    other.assert_reply("PING", "+PONG|");
     other.send("CLIENT LIST|PING");
     let list = other.read_until("+PONG|");
     let waiting = list.split([' ', '\n']).filter_map(|field| field.strip_prefix("omem=")?.parse::<usize>().ok());
@@ -151,10 +151,12 @@ fn a_client_that_never_reads_its_replies_stops_being_served() {
 
 #[test]
 fn list_and_kill_select_clients_by_the_same_filters() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut other, id) = Wire::connect_resp3(node.addr());
-    other
-        .call("CLIENT SETNAME w|CLIENT SETINFO LIB-NAME l|CLIENT CAPA redirect|SELECT 3|MULTI", "+OK|+OK|+OK|+OK|+OK|");
+    other.assert_reply(
+        "CLIENT SETNAME w|CLIENT SETINFO LIB-NAME l|CLIENT CAPA redirect|SELECT 3|MULTI",
+        "+OK|+OK|+OK|+OK|+OK|",
+    );
     let mut client = node.connect();
     let mut list = |filter: &str| {
         let words: Vec<&str> = filter.split(' ').collect();
@@ -167,18 +169,18 @@ fn list_and_kill_select_clients_by_the_same_filters() {
     }
     assert_eq!(list("IP 127.0.0.1 USER default SKIPME yes"), [true]);
     assert!(list("NAME w IDLE 1000").is_empty());
-    let mut admin = node.wire();
-    admin.call("CLIENT KILL DB 16", "-ERR DB number should be between 0 and 15|");
-    admin.call("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");
+    let mut admin = node.connect_raw();
+    admin.assert_reply("CLIENT KILL DB 16", "-ERR DB number should be between 0 and 15|");
+    admin.assert_reply("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");
     other.skip_to_end();
 }
 
 #[test]
 fn commands_that_cannot_be_queued_abort_the_transaction() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     for line in ["MULTI", "WATCH k", "CLIENT REPLY OFF", "HOTKEYS GET"] {
-        wire.call(&format!("MULTI|{line}|EXEC"), "+OK|-ERR Command '");
+        wire.assert_reply(&format!("MULTI|{line}|EXEC"), "+OK|-ERR Command '");
         wire.read_until("' not allowed inside a transaction|");
         wire.expect("-EXECABORT Transaction discarded because of previous errors.|");
     }
@@ -186,8 +188,8 @@ fn commands_that_cannot_be_queued_abort_the_transaction() {
 
 #[test]
 fn pause_of_writes_lets_scripts_without_writes_run() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     let eval = r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##;
-    wire.call(&format!("CLIENT PAUSE 600000 WRITE|{eval}|MULTI|{eval}|EXEC"), "+OK|:7|+OK|+QUEUED|*1|:7|");
+    wire.assert_reply(&format!("CLIENT PAUSE 600000 WRITE|{eval}|MULTI|{eval}|EXEC"), "+OK|:7|+OK|+QUEUED|*1|:7|");
 }

@@ -5,51 +5,54 @@ use std::process::Command;
 use redis::{Connection, ErrorKind, RedisResult};
 use rondache_test_kit::process::{NodeProcess, binary};
 
-fn get(connection: &mut Connection, pattern: &str) -> Vec<(String, String)> {
+fn config_get(connection: &mut Connection, pattern: &str) -> Vec<(String, String)> {
     redis::cmd("CONFIG").arg("GET").arg(pattern).query(connection).unwrap()
 }
 
-fn set(connection: &mut Connection, args: &[&str]) -> RedisResult<()> {
+fn config_set(connection: &mut Connection, args: &[&str]) -> RedisResult<()> {
     redis::cmd("CONFIG").arg("SET").arg(args).query(connection)
 }
 
-fn refusal(connection: &mut Connection, args: &[&str]) -> String {
-    let error = set(connection, args).unwrap_err();
+fn config_set_error(connection: &mut Connection, args: &[&str]) -> String {
+    let error = config_set(connection, args).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Server(redis::ServerErrorKind::ResponseError));
     error.detail().unwrap_or_default().to_owned()
 }
 
 #[test]
 fn changed_setting_is_returned() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
-    set(&mut connection, &["maxmemory", "10mb", "maxmemory-policy", "allkeys-lru"]).unwrap();
-    assert_eq!(get(&mut connection, "maxmemory"), [("maxmemory".into(), "10485760".into())]);
-    assert_eq!(get(&mut connection, "*Y-POLICY"), [("maxmemory-policy".into(), "allkeys-lru".into())]);
+    config_set(&mut connection, &["maxmemory", "10mb", "maxmemory-policy", "allkeys-lru"]).unwrap();
+    assert_eq!(config_get(&mut connection, "maxmemory"), [("maxmemory".into(), "10485760".into())]);
+    assert_eq!(config_get(&mut connection, "*Y-POLICY"), [("maxmemory-policy".into(), "allkeys-lru".into())]);
 }
 
 #[test]
 fn alias_returns_the_same_setting() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
-    set(&mut connection, &["hash-max-ziplist-entries", "7"]).unwrap();
-    assert_eq!(get(&mut connection, "hash-max-listpack-entries"), [("hash-max-listpack-entries".into(), "7".into())]);
+    config_set(&mut connection, &["hash-max-ziplist-entries", "7"]).unwrap();
+    assert_eq!(
+        config_get(&mut connection, "hash-max-listpack-entries"),
+        [("hash-max-listpack-entries".into(), "7".into())]
+    );
 }
 
 #[test]
 fn own_durations_need_a_unit_and_those_of_redis_have_none() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     for name in ["restore-max-age", "forget-after", "upgrade-delay"] {
         let checked = Command::new(binary()).args(["check", &format!("--{name}=3600")]).output().unwrap();
         assert_eq!(checked.status.code(), Some(2), "{checked:?}");
-        assert!(refusal(&mut connection, &[name, "3600"]).contains("with a unit"));
-        set(&mut connection, &[name, "7200s"]).unwrap();
-        assert_eq!(get(&mut connection, name)[0].1, "2h");
+        assert!(config_set_error(&mut connection, &[name, "3600"]).contains("with a unit"));
+        config_set(&mut connection, &[name, "7200s"]).unwrap();
+        assert_eq!(config_get(&mut connection, name)[0].1, "2h");
     }
     for name in ["timeout", "busy-reply-threshold"] {
-        set(&mut connection, &[name, "3600"]).unwrap();
-        assert_eq!(get(&mut connection, name)[0].1, "3600");
+        config_set(&mut connection, &[name, "3600"]).unwrap();
+        assert_eq!(config_get(&mut connection, name)[0].1, "3600");
     }
 }
 
@@ -57,7 +60,7 @@ fn own_durations_need_a_unit_and_those_of_redis_have_none() {
 fn duration_without_a_unit_in_a_file_is_in_milliseconds_until_a_rewrite_adds_the_unit() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "restore-max-age = \"7200000\"\n").unwrap();
-    let mut node = NodeProcess::alone(&["--config", file.path().to_str().unwrap()]);
+    let mut node = NodeProcess::start_standalone(&["--config", file.path().to_str().unwrap()]);
     node.wait_until("warns", |node| node.log().contains(":1: restore-max-age: 7200000 has no unit, and is read as 2h"));
     redis::cmd("CONFIG").arg("REWRITE").exec(&mut node.connect()).unwrap();
     assert!(std::fs::read_to_string(file.path()).unwrap().starts_with("restore-max-age = \"2h\"\n"));
@@ -65,20 +68,20 @@ fn duration_without_a_unit_in_a_file_is_in_milliseconds_until_a_rewrite_adds_the
 
 #[test]
 fn invalid_value_changes_no_setting() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
-    let refusal = refusal(&mut connection, &["timeout", "7", "hz", "many"]);
+    let refusal = config_set_error(&mut connection, &["timeout", "7", "hz", "many"]);
     assert_eq!(
         refusal,
         "CONFIG SET failed (possibly related to argument 'hz') - argument couldn't be parsed into an integer"
     );
-    assert_eq!(get(&mut connection, "timeout"), [("timeout".into(), "0".into())]);
+    assert_eq!(config_get(&mut connection, "timeout"), [("timeout".into(), "0".into())]);
 }
 
 #[test]
 fn unknown_name_suggests_a_similar_one() {
-    let node = NodeProcess::alone(&[]);
-    let refusal = refusal(&mut node.connect(), &["ttl-jiter", "5"]);
+    let node = NodeProcess::start_standalone(&[]);
+    let refusal = config_set_error(&mut node.connect(), &["ttl-jiter", "5"]);
     assert_eq!(
         refusal,
         "Unknown option or number of arguments for CONFIG SET - 'ttl-jiter' (did you mean 'ttl-jitter'?)"
@@ -87,8 +90,8 @@ fn unknown_name_suggests_a_similar_one() {
 
 #[test]
 fn fixed_settings_cannot_be_changed() {
-    let node = NodeProcess::alone(&[]);
-    let refusal = refusal(&mut node.connect(), &["port", "1"]);
+    let node = NodeProcess::start_standalone(&[]);
+    let refusal = config_set_error(&mut node.connect(), &["port", "1"]);
     assert_eq!(refusal, "CONFIG SET failed (possibly related to argument 'port') - can't set immutable config");
 }
 
@@ -97,23 +100,23 @@ fn rewritten_file_contains_the_changes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     std::fs::write(&path, "# my node\ntimeout = 5\n").unwrap();
-    let node = NodeProcess::alone(&["--config", path.to_str().unwrap()]);
+    let node = NodeProcess::start_standalone(&["--config", path.to_str().unwrap()]);
     let mut connection = node.connect();
-    set(&mut connection, &["timeout", "9"]).unwrap();
+    config_set(&mut connection, &["timeout", "9"]).unwrap();
     redis::cmd("CONFIG").arg("REWRITE").exec(&mut connection).unwrap();
     assert!(std::fs::read_to_string(&path).unwrap().starts_with("# my node\ntimeout = \"9\"\n"));
 }
 
 #[test]
 fn rewrite_without_a_file_is_an_error() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let error = redis::cmd("CONFIG").arg("REWRITE").exec(&mut node.connect()).unwrap_err();
     assert_eq!(error.detail(), Some("The server is running without a config file"));
 }
 
 #[test]
 fn setting_without_effect_is_logged() {
-    let node = NodeProcess::alone(&["--hz", "20"]);
+    let node = NodeProcess::start_standalone(&["--hz", "20"]);
     let mut connection = node.connect();
     let warnings = || node.log().matches("without effect here").count();
     assert_eq!(warnings(), 1, "{}", node.log());

@@ -20,13 +20,13 @@ fn send_raw(port: u16, bytes: &[u8]) -> Vec<u8> {
     reply
 }
 
-fn count(node: &NodeProcess, text: &str) -> usize {
+fn count_in_log(node: &NodeProcess, text: &str) -> usize {
     node.log().matches(text).count()
 }
 
 #[test]
 fn web_page_cannot_execute_commands() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<()>(&mut connection, "SET k v");
     // The redirect port must behave in the same way.
@@ -57,18 +57,18 @@ fn web_page_cannot_execute_commands() {
             request.escape_ascii()
         );
     }
-    assert_eq!(count(&node, "possible attack"), 1, "one line a minute for one address: {}", node.log());
+    assert_eq!(count_in_log(&node, "possible attack"), 1, "one line a minute for one address: {}", node.log());
 }
 
 #[test]
 fn commands_before_a_foreign_request_get_their_replies() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     assert_eq!(send_raw(node.port(), b"PING\r\nPOST / HTTP/1.1\r\nPING\r\n"), b"+PONG\r\n");
 }
 
 #[test]
 fn foreign_web_pages_get_only_metrics_and_probes() {
-    let mut node = NodeProcess::alone(&[]);
+    let mut node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     let (_, admin): (String, String) = call(&mut connection, "CONFIG GET admin-listen");
     let port = admin.rsplit_once(':').unwrap().1.parse().unwrap();
@@ -93,10 +93,10 @@ fn foreign_web_pages_get_only_metrics_and_probes() {
 
 #[test]
 fn failed_logins_are_logged_once_a_minute_without_the_password() {
-    let node = NodeProcess::alone(&["--requirepass", "right"]);
+    let node = NodeProcess::start_standalone(&["--requirepass", "right"]);
     let guesses = b"AUTH guess1\r\nAUTH admin guess2\r\nHELLO 3 AUTH default guess3\r\nQUIT\r\n";
     let replies = send_raw(node.port(), guesses);
     assert_eq!(String::from_utf8_lossy(&replies).matches("-WRONGPASS").count(), 3);
-    assert_eq!(count(&node, "wrong user name or password"), 1, "{}", node.log());
-    assert_eq!(count(&node, "guess"), 0, "{}", node.log());
+    assert_eq!(count_in_log(&node, "wrong user name or password"), 1, "{}", node.log());
+    assert_eq!(count_in_log(&node, "guess"), 0, "{}", node.log());
 }

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 
 use redis::Value;
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     process::NodeProcess,
 };
 
 #[test]
 fn a_hash_changes_its_encoding_as_it_grows() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     for field in 0..512 {
         call::<i64>(&mut client, &format!("HSET h field-{field} {field}"));
@@ -25,7 +25,7 @@ fn a_hash_changes_its_encoding_as_it_grows() {
 
 #[test]
 fn replies_take_their_resp3_forms() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<Value>(&mut client, "HELLO 3");
     assert!(matches!(call(&mut client, "HGETALL h"), Value::Map(pairs) if pairs.is_empty()));
@@ -38,10 +38,10 @@ fn replies_take_their_resp3_forms() {
 
 #[test]
 fn hset_wants_pairs() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
-    assert!(refusal(&mut client, "HSET h a 1 b").contains("wrong number of arguments for 'hset' command"));
-    assert!(refusal(&mut client, "HMSET h a 1 b").contains("wrong number of arguments for 'hmset' command"));
+    assert!(expect_error(&mut client, "HSET h a 1 b").contains("wrong number of arguments for 'hset' command"));
+    assert!(expect_error(&mut client, "HMSET h a 1 b").contains("wrong number of arguments for 'hmset' command"));
     assert_eq!(call::<i64>(&mut client, "HSET h a 1 a 2 b 3"), 2);
     assert_eq!(call::<i64>(&mut client, "HSETNX h a 9"), 0);
     assert_eq!(call::<Vec<i64>>(&mut client, "HMGET h a b"), [2, 3]);
@@ -49,7 +49,7 @@ fn hset_wants_pairs() {
 
 #[test]
 fn invalid_field_deadlines_are_refused() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<i64>(&mut client, "HSET h a 1");
     for (line, words) in [
@@ -64,14 +64,14 @@ fn invalid_field_deadlines_are_refused() {
         ("HSETEX h FNX FXX FIELDS 1 a 1", "syntax error"),
         ("HSETEX h EX 1 KEEPTTL FIELDS 1 a 1", "syntax error"),
     ] {
-        assert!(refusal(&mut client, line).contains(words), "{line}: {}", refusal(&mut client, line));
+        assert!(expect_error(&mut client, line).contains(words), "{line}: {}", expect_error(&mut client, line));
     }
     assert_eq!(call::<Vec<i64>>(&mut client, "HTTL h FIELDS 1 a"), [-1]);
 }
 
 #[test]
 fn fields_expire_without_an_access_and_publish_an_event() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut client, mut listener) = (node.connect(), node.connect());
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Khg");
     let mut listening = listener.as_pubsub();
@@ -87,7 +87,7 @@ fn fields_expire_without_an_access_and_publish_an_event() {
 
 #[test]
 fn info_counts_hashes_with_deadlines_and_expired_fields() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     for line in ["HPERSIST h FIELDS 1 a", "HSET h a 2", "HDEL h a", "HEXPIRE h 0 FIELDS 1 a"] {
         call::<()>(&mut client, "HSET h b 1");

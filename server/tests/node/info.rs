@@ -14,7 +14,7 @@ fn field(report: &str, name: &str) -> String {
 
 #[test]
 fn default_report_contains_the_fields_of_dashboards() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let report = info(&mut node.connect(), &[]);
     for name in ["redis_version", "connected_clients", "used_memory", "role", "used_cpu_sys", "cluster_enabled"] {
         assert_ne!(field(&report, name), "");
@@ -25,7 +25,7 @@ fn default_report_contains_the_fields_of_dashboards() {
 
 #[test]
 fn hits_and_misses_are_counted() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
     for key in ["k", "k", "nothing"] {
@@ -38,7 +38,7 @@ fn hits_and_misses_are_counted() {
 
 #[test]
 fn used_memory_follows_what_is_stored() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     let used =
         |connection: &mut Connection| field(&info(connection, &["memory"]), "used_memory").parse::<u64>().unwrap();
@@ -49,7 +49,7 @@ fn used_memory_follows_what_is_stored() {
 
 #[test]
 fn commands_and_errors_are_counted_by_name() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("k").arg("v").exec(&mut connection).unwrap();
     let _ = redis::cmd("LPUSH").arg("k").arg("v").exec(&mut connection);
@@ -65,7 +65,7 @@ fn commands_and_errors_are_counted_by_name() {
 
 #[test]
 fn resetstat_resets_the_counters() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     redis::cmd("GET").arg("nothing").exec(&mut connection).unwrap();
     redis::cmd("INCR").arg("unsaved").exec(&mut connection).unwrap();
@@ -76,24 +76,24 @@ fn resetstat_resets_the_counters() {
 
 #[test]
 fn slow_commands_are_logged_without_secrets() {
-    let node = NodeProcess::alone(&["--slowlog-log-slower-than", "0"]);
+    let node = NodeProcess::start_standalone(&["--slowlog-log-slower-than", "0"]);
     let mut connection = node.connect();
     redis::cmd("CONFIG").arg(&["SET", "requirepass", ""]).exec(&mut connection).unwrap();
-    type Entry = (u64, u64, u64, Vec<String>, String, String);
-    let entries: Vec<Entry> = redis::cmd("SLOWLOG").arg("GET").query(&mut connection).unwrap();
+    type SlowlogEntry = (u64, u64, u64, Vec<String>, String, String);
+    let entries: Vec<SlowlogEntry> = redis::cmd("SLOWLOG").arg("GET").query(&mut connection).unwrap();
     assert!(entries.iter().any(|entry| entry.3 == ["CONFIG", "SET", "requirepass", "(redacted)"]), "{entries:?}");
 }
 
 #[test]
 fn unknown_command_suggests_a_similar_one() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let error = redis::cmd("GTE").arg("k").exec(&mut node.connect()).unwrap_err();
     assert_eq!(error.detail(), Some("unknown command 'GTE', with args beginning with: 'k' (did you mean 'get'?)"));
 }
 
 #[test]
 fn the_keys_of_a_call_are_found() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let call = ["GETKEYS", "MSET", "a", "1", "b", "2"];
     let keys: Vec<String> = redis::cmd("COMMAND").arg(&call).query(&mut node.connect()).unwrap();
     assert_eq!(keys, ["a", "b"]);
@@ -101,7 +101,7 @@ fn the_keys_of_a_call_are_found() {
 
 #[test]
 fn memory_usage_returns_the_size_of_a_key() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("k").arg(vec![b'x'; 1000]).exec(&mut connection).unwrap();
     let usage = |connection: &mut Connection, key: &str| -> Option<u64> {
@@ -113,21 +113,21 @@ fn memory_usage_returns_the_size_of_a_key() {
 
 #[test]
 fn probes_of_tools_and_libraries_get_replies() {
-    let node = NodeProcess::alone(&["--availability-zone", "west"]);
-    let mut wire = node.wire();
-    wire.call("MODULE LIST|REPLICAOF NO ONE|CLIENT PAUSE 100000 WRITE", "*0|+OK|+OK|");
+    let node = NodeProcess::start_standalone(&["--availability-zone", "west"]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("MODULE LIST|REPLICAOF NO ONE|CLIENT PAUSE 100000 WRITE", "*0|+OK|+OK|");
     wire.send("SLAVEOF localhost 1|HELLO");
     assert!(wire.read_until("availability_zone|$4|west|").contains("--join"));
     let report: String = redis::cmd("INFO").query(&mut node.connect()).unwrap();
     assert_eq!([field(&report, "availability_zone"), field(&report, "paused_actions")], ["west", "write"]);
     assert_ne!(field(&report, "used_memory_startup"), "0");
-    wire.call("LASTSAVE", &format!(":{}|", field(&report, "rdb_last_save_time")));
+    wire.assert_reply("LASTSAVE", &format!(":{}|", field(&report, "rdb_last_save_time")));
 }
 
 #[test]
 fn commandlog_has_large_requests_and_replies_with_their_sizes() {
-    type Entry = (u64, u64, u64, Vec<String>, String, String);
-    let node = NodeProcess::alone(&["--commandlog-execution-slower-than", "0"]);
+    type SlowlogEntry = (u64, u64, u64, Vec<String>, String, String);
+    let node = NodeProcess::start_standalone(&["--commandlog-execution-slower-than", "0"]);
     let mut client = node.connect();
     for (key, len) in [("small", 1_000_000), ("large", 2_000_000)] {
         redis::cmd("SET").arg(key).arg(vec![b'x'; len]).exec(&mut client).unwrap();
@@ -135,7 +135,7 @@ fn commandlog_has_large_requests_and_replies_with_their_sizes() {
     }
     redis::cmd("EVAL").arg("redis.call('ECHO', 'nested')").arg(0).exec(&mut client).unwrap();
     let mut log = |name: &str| {
-        let entries: Vec<Entry> = redis::cmd("COMMANDLOG").arg(&["GET", "2", name]).query(&mut client).unwrap();
+        let entries: Vec<SlowlogEntry> = redis::cmd("COMMANDLOG").arg(&["GET", "2", name]).query(&mut client).unwrap();
         entries.into_iter().map(|entry| (entry.3[..2].join(" "), entry.2)).collect::<Vec<_>>()
     };
     assert_eq!(log("slow")[1].0, "ECHO nested");
@@ -145,8 +145,8 @@ fn commandlog_has_large_requests_and_replies_with_their_sizes() {
 
 #[test]
 fn command_docs_describe_the_arguments() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     wire.send("COMMAND DOCS lmpop|PING");
     wire.read_until("arguments|*4|");
     let reply = wire.read_until("+PONG");

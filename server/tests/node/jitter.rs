@@ -11,10 +11,10 @@ fn is_jittered(wire: &mut Wire, prefix: &str, lines: &[&str]) -> bool {
         let key = format!("{prefix}{}", fastrand::u64(..));
         for line in lines {
             let line = line.replace("BIG", &"x".repeat(512)).replace("KEY ", &format!("{key} "));
-            let reply = wire.text(line.trim_end());
+            let reply = wire.query_text(line.trim_end());
             assert!(!reply.starts_with("ERR"), "{line}: {reply}");
         }
-        let ttl_ms: i64 = wire.ask(&format!("PTTL {key}")).trim_start_matches(':').parse().expect("an integer");
+        let ttl_ms: i64 = wire.query_line(&format!("PTTL {key}")).trim_start_matches(':').parse().expect("an integer");
         assert!((TTL_MS * 89 / 100..=TTL_MS).contains(&ttl_ms), "{lines:?}: {ttl_ms}");
         ttl_ms < TTL_MS * 99 / 100
     })
@@ -22,7 +22,7 @@ fn is_jittered(wire: &mut Wire, prefix: &str, lines: &[&str]) -> bool {
 
 #[test]
 fn plain_set_of_a_long_value_gets_jitter() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let cached: [&[&str]; 5] = [
         &["SET KEY BIG EX 1000"],
         &["SETEX KEY 1000 BIG"],
@@ -31,13 +31,13 @@ fn plain_set_of_a_long_value_gets_jitter() {
         &["MULTI", "SET KEY BIG PX 1000000", "EXEC"],
     ];
     for lines in cached {
-        assert!(is_jittered(&mut node.wire(), "k", lines), "{lines:?}");
+        assert!(is_jittered(&mut node.connect_raw(), "k", lines), "{lines:?}");
     }
 }
 
 #[test]
 fn markers_locks_counters_and_renewals_get_their_whole_ttl() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let marker = format!("SET KEY {} EX 1000", "x".repeat(511));
     let exact: [&[&str]; 13] = [
         &[&marker],
@@ -55,28 +55,28 @@ fn markers_locks_counters_and_renewals_get_their_whole_ttl() {
         &["EVAL redis.call('SET',KEYS[1],ARGV[1],'EX',1000) 1 KEY BIG"],
     ];
     for lines in exact {
-        assert!(!is_jittered(&mut node.wire(), "k", lines), "{lines:?}");
+        assert!(!is_jittered(&mut node.connect_raw(), "k", lines), "{lines:?}");
     }
 }
 
 #[test]
 fn short_ttls_points_in_time_and_fields_get_no_jitter() {
-    let node = NodeProcess::alone(&["--ttl-jitter", "100", "--ttl-jitter-min-size", "0"]);
-    let mut wire = node.wire();
+    let node = NodeProcess::start_standalone(&["--ttl-jitter", "100", "--ttl-jitter-min-size", "0"]);
+    let mut wire = node.connect_raw();
     for line in
         ["SET a v PX 9999", "SET b v EXAT 33177117420", "HSETEX h EX 1000 FIELDS 1 f v", "HEXPIRE h 2000 FIELDS 1 f"]
     {
-        wire.text(line);
+        wire.query_text(line);
     }
-    assert!(wire.text("INFO stats").contains("ttls_jittered:0\r"));
+    assert!(wire.query_text("INFO stats").contains("ttls_jittered:0\r"));
 }
 
 #[test]
 fn rule_adds_jitter_for_short_values_and_first_expire_but_not_for_locks() {
     for rule in ["SHIELD SET page:", "SHIELD SET page: LEASE 0"] {
-        let node = NodeProcess::alone(&[]);
-        let mut wire = node.wire();
-        wire.call(rule, "+OK|");
+        let node = NodeProcess::start_standalone(&[]);
+        let mut wire = node.connect_raw();
+        wire.assert_reply(rule, "+OK|");
         let cases: [(&[&str], bool); 9] = [
             (&["SET KEY v EX 1000"], true),
             (&["SET KEY v", "EXPIRE KEY 1000"], true),
@@ -96,7 +96,7 @@ fn rule_adds_jitter_for_short_values_and_first_expire_but_not_for_locks() {
 
 #[test]
 fn longest_matching_rule_decides_on_jitter() {
-    let node = NodeProcess::alone(&["--shield-rules", "session: LEASE 0 JITTER 0 session:guest: LEASE 0"]);
-    assert!(!is_jittered(&mut node.wire(), "session:", &["SETEX KEY 1000 BIG"]));
-    assert!(is_jittered(&mut node.wire(), "session:guest:", &["SETEX KEY 1000 BIG"]));
+    let node = NodeProcess::start_standalone(&["--shield-rules", "session: LEASE 0 JITTER 0 session:guest: LEASE 0"]);
+    assert!(!is_jittered(&mut node.connect_raw(), "session:", &["SETEX KEY 1000 BIG"]));
+    assert!(is_jittered(&mut node.connect_raw(), "session:guest:", &["SETEX KEY 1000 BIG"]));
 }

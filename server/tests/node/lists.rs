@@ -2,13 +2,13 @@
 
 use redis::Value;
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     process::NodeProcess,
 };
 
 #[test]
 fn list_of_any_length_keeps_its_order() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     for element in 0..2000 {
         call::<i64>(&mut client, &format!("RPUSH l element-{element:05}"));
@@ -23,7 +23,7 @@ fn list_of_any_length_keeps_its_order() {
 
 #[test]
 fn elements_of_any_bytes_and_length_are_returned_unchanged() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let large: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
     let elements: [&[u8]; 4] = [b"", b"\r\n\0", &large, b"last"];
@@ -36,7 +36,7 @@ fn elements_of_any_bytes_and_length_are_returned_unchanged() {
 
 #[test]
 fn lpushx_needs_a_list() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     assert_eq!(call::<i64>(&mut client, "LPUSHX l a"), 0);
     assert_eq!(call::<i64>(&mut client, "EXISTS l"), 0);
@@ -46,7 +46,7 @@ fn lpushx_needs_a_list() {
 
 #[test]
 fn missing_elements_are_null_of_the_right_type() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     assert_eq!(call::<Value>(&mut client, "LPOP l"), Value::Nil);
     assert_eq!(call::<Value>(&mut client, "LPOP l 1"), Value::Nil);
@@ -58,7 +58,7 @@ fn missing_elements_are_null_of_the_right_type() {
 
 #[test]
 fn linsert_and_lrem_work_at_the_elements_they_name() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<i64>(&mut client, "RPUSH l a b a b a");
     assert_eq!(call::<i64>(&mut client, "LINSERT l BEFORE b x"), 6);
@@ -69,13 +69,13 @@ fn linsert_and_lrem_work_at_the_elements_they_name() {
 
 #[test]
 fn another_type_is_refused() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<()>(&mut client, "SET s text");
     for line in
         ["LPUSH s a", "LPOP s", "LRANGE s 0 -1", "LLEN s", "LSET s 0 a", "LPOS s a", "LPUSHX s a", "LTRIM s 0 1"]
     {
-        assert!(refusal(&mut client, line).contains("WRONGTYPE"), "{line}");
+        assert!(expect_error(&mut client, line).contains("WRONGTYPE"), "{line}");
     }
     assert_eq!(call::<String>(&mut client, "GET s"), "text");
 }

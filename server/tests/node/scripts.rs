@@ -7,7 +7,7 @@ use rondache_test_kit::process::NodeProcess;
 
 #[test]
 fn scripts_run_by_text_and_by_digest() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let script = Script::new("return redis.call('INCRBY', KEYS[1], ARGV[1])");
     let counts: Vec<i64> = (0..3).map(|_| script.key("n").arg(2).invoke(&mut client).expect("a count")).collect();
@@ -24,7 +24,7 @@ fn scripts_run_by_text_and_by_digest() {
 #[test]
 fn a_script_is_one_step_for_other_clients() {
     const ROUNDS: usize = 200;
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let script = "local a = redis.call('INCR', KEYS[1]) local b = redis.call('INCR', KEYS[2]) return a - b";
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -58,7 +58,7 @@ fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
 fn an_endless_script_can_be_killed_from_any_connection() {
     // With one worker, the connections share the thread that the script keeps busy.
     for threads in ["1", "4"] {
-        let node = NodeProcess::alone(&["--busy-reply-threshold", "50", "--threads", threads]);
+        let node = NodeProcess::start_standalone(&["--busy-reply-threshold", "50", "--threads", threads]);
         let mut others: Vec<_> = (0..4).map(|_| node.connect()).collect();
         let mut victim = node.connect();
         std::thread::scope(|scope| {
@@ -86,7 +86,7 @@ fn an_endless_script_can_be_killed_from_any_connection() {
 
 #[test]
 fn functions_are_called_by_name() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let library = "#!lua name=counters\n\
                    redis.register_function('add', function(keys, args) return redis.call('INCRBY', keys[1], args[1]) end)\n\
@@ -106,7 +106,7 @@ fn functions_are_called_by_name() {
 
 #[test]
 fn unpack_of_a_huge_range_is_an_error() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let mut unpack = |range: &str| -> RedisResult<Vec<i64>> {
         cmd("EVAL").arg(format!("return {{unpack({{1, 2, 3}}, {range})}}")).arg(0).query(&mut client)
@@ -120,28 +120,28 @@ fn unpack_of_a_huge_range_is_an_error() {
 
 #[test]
 fn sort_without_an_order_sorts_a_set_for_scripts() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let script = "redis.call('SADD', KEYS[1], 'c', 'a', 'b') return redis.call('SORT', KEYS[1], 'BY', 'none')";
     assert_eq!(Script::new(script).key("s").invoke::<Vec<String>>(&mut node.connect()).unwrap(), ["a", "b", "c"]);
 }
 
 #[test]
 fn transaction_on_the_thread_of_an_endless_script_runs_whole_or_not_at_all() {
-    let node = NodeProcess::alone(&["--busy-reply-threshold", "10", "--threads", "1"]);
-    let [mut runner, mut killer, mut ended, mut broken, mut opened] = [(); 5].map(|()| node.wire());
-    [&mut runner, &mut killer, &mut opened].into_iter().for_each(|wire| wire.call("PING", "+PONG|"));
+    let node = NodeProcess::start_standalone(&["--busy-reply-threshold", "10", "--threads", "1"]);
+    let [mut runner, mut killer, mut ended, mut broken, mut opened] = [(); 5].map(|()| node.connect_raw());
+    [&mut runner, &mut killer, &mut opened].into_iter().for_each(|wire| wire.assert_reply("PING", "+PONG|"));
     for wire in [&mut ended, &mut broken] {
-        assert_eq!([wire.ask("MULTI"), wire.ask("INCR k")], ["+OK", "+QUEUED"]);
+        assert_eq!([wire.query_line("MULTI"), wire.query_line("INCR k")], ["+OK", "+QUEUED"]);
     }
     runner.send(r#"EVAL "while true do end" 0"#);
-    wait_for("BUSY", || killer.ask("PING").starts_with("-BUSY").then_some(()));
-    assert!(ended.ask("EXEC").starts_with("-EXECABORT Transaction discarded because of: BUSY"));
-    assert!(broken.ask("INCR k").starts_with("-BUSY"));
-    assert_eq!(["MULTI", "DISCARD", "MULTI"].map(|line| opened.ask(line)), ["+OK"; 3]);
-    assert_eq!(killer.ask("SCRIPT KILL"), "+OK");
-    assert!(runner.line().contains("killed"));
-    assert_eq!(ended.ask("GET k"), "$-1");
-    assert!(broken.ask("EXEC").contains("previous errors"));
-    assert_eq!(opened.ask("INCR k"), "+QUEUED");
-    opened.call("EXEC", "*1|:1|");
+    wait_for("BUSY", || killer.query_line("PING").starts_with("-BUSY").then_some(()));
+    assert!(ended.query_line("EXEC").starts_with("-EXECABORT Transaction discarded because of: BUSY"));
+    assert!(broken.query_line("INCR k").starts_with("-BUSY"));
+    assert_eq!(["MULTI", "DISCARD", "MULTI"].map(|line| opened.query_line(line)), ["+OK"; 3]);
+    assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
+    assert!(runner.read_line().contains("killed"));
+    assert_eq!(ended.query_line("GET k"), "$-1");
+    assert!(broken.query_line("EXEC").contains("previous errors"));
+    assert_eq!(opened.query_line("INCR k"), "+QUEUED");
+    opened.assert_reply("EXEC", "*1|:1|");
 }

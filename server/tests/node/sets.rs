@@ -4,13 +4,13 @@ use std::collections::HashSet;
 
 use redis::Value;
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     process::NodeProcess,
 };
 
 #[test]
 fn a_set_changes_its_encoding_as_it_grows() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<i64>(&mut client, "SADD s 1 2 3");
     assert_eq!(call::<String>(&mut client, "OBJECT ENCODING s"), "intset");
@@ -26,7 +26,7 @@ fn a_set_changes_its_encoding_as_it_grows() {
 
 #[test]
 fn members_come_as_a_set_in_resp3() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<Value>(&mut client, "HELLO 3");
     for line in ["SMEMBERS s", "SINTER s", "SUNION s t", "SDIFF s", "SPOP s 2"] {
@@ -40,7 +40,7 @@ fn members_come_as_a_set_in_resp3() {
 
 #[test]
 fn scan_returns_all_members_that_stay() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     for member in 0..1000 {
         call::<i64>(&mut client, &format!("SADD s stays-{member} goes-{member}"));
@@ -61,7 +61,7 @@ fn scan_returns_all_members_that_stay() {
 
 #[test]
 fn spop_takes_distinct_members_and_leaves_the_others() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     for member in 0..500 {
         call::<i64>(&mut client, &format!("SADD s {member} m{member}"));
@@ -74,27 +74,29 @@ fn spop_takes_distinct_members_and_leaves_the_others() {
 
 #[test]
 fn absurd_counts_are_refused_without_using_memory() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<i64>(&mut client, "SADD s a");
     call::<()>(&mut client, "CONFIG SET proto-max-bulk-len 1mb");
-    assert!(refusal(&mut client, "SRANDMEMBER s -9223372036854775807").contains("exceeds"));
-    assert!(refusal(&mut client, "SINTERCARD 3 s").contains("Number of keys can't be greater than number of args"));
-    assert!(refusal(&mut client, "SINTERCARD 1 s LIMIT -1").contains("LIMIT can't be negative"));
+    assert!(expect_error(&mut client, "SRANDMEMBER s -9223372036854775807").contains("exceeds"));
+    assert!(
+        expect_error(&mut client, "SINTERCARD 3 s").contains("Number of keys can't be greater than number of args")
+    );
+    assert!(expect_error(&mut client, "SINTERCARD 1 s LIMIT -1").contains("LIMIT can't be negative"));
 }
 
 #[test]
 fn sismember_with_xx_reports_a_missing_set() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
-    wire.call("SISMEMBER s a XX|SISMEMBER s a|SADD s a|SISMEMBER s a XX|SISMEMBER s b XX", ":-1|:0|:1|:1|:0|");
-    wire.call("SISMEMBER s a b", "-ERR syntax error|");
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("SISMEMBER s a XX|SISMEMBER s a|SADD s a|SISMEMBER s a XX|SISMEMBER s b XX", ":-1|:0|:1|:1|:0|");
+    wire.assert_reply("SISMEMBER s a b", "-ERR syntax error|");
 }
 
 #[test]
 fn copy_of_a_large_set_of_any_length_can_grow() {
-    let node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     for member in 0..1100 {
         wire.send_all(&[&format!("SADD set m{member}"), "COPY set copy REPLACE", "SADD copy more"]);
         wire.expect(":1|:1|:1|");

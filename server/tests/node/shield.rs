@@ -12,14 +12,15 @@ use std::{
 
 use redis::{Connection, Value};
 use rondache_test_kit::{
-    lines::{call, receive, receive_as, send, send_waiting, wait_until_blocked},
+    lines::{call, receive, receive_as, send, send_and_wait_until_blocked, wait_until_blocked},
     process::NodeProcess,
     wire::Wire,
 };
 
-/// A node with a rule whose waits are much longer than these tests. `options` differ from the defaults.
-fn shielded(options: &str) -> (NodeProcess, Connection) {
-    let node = NodeProcess::alone(&["--request-deadline", "60s"]);
+/// Starts a node with a rule for `page:` whose `WAIT` outlasts these tests. `options` are appended to the SHIELD SET
+/// command.
+fn start_node_with_shield_rule(options: &str) -> (NodeProcess, Connection) {
+    let node = NodeProcess::start_standalone(&["--request-deadline", "60s"]);
     let mut client = node.connect();
     call::<()>(&mut client, format!("SHIELD SET page: WAIT 30s {options}").trim_end());
     (node, client)
@@ -27,7 +28,7 @@ fn shielded(options: &str) -> (NodeProcess, Connection) {
 
 /// Many clients GET a key at once. Each one that gets nil takes the new value from the origin, and SETs it. Returns the
 /// number of these loads, and checks that all others got `value`.
-fn look_aside_at_once(node: &NodeProcess, key: &str, value: &str) -> usize {
+fn count_loads_of_concurrent_gets(node: &NodeProcess, key: &str, value: &str) -> usize {
     const CLIENTS: usize = 50;
     let (loads, start) = (AtomicUsize::new(0), Barrier::new(CLIENTS));
     thread::scope(|scope| {
@@ -50,19 +51,19 @@ fn look_aside_at_once(node: &NodeProcess, key: &str, value: &str) -> usize {
 
 #[test]
 fn hot_key_near_its_end_is_loaded_once() {
-    let (node, mut client) = shielded("EARLY 10s");
+    let (node, mut client) = start_node_with_shield_rule("EARLY 10s");
     call::<()>(&mut client, "SET page:1 new EX 1000");
-    assert_eq!(look_aside_at_once(&node, "page:1", "new"), 0);
+    assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 0);
     call::<i64>(&mut client, "EXPIRE page:1 9");
-    assert_eq!(look_aside_at_once(&node, "page:1", "new"), 1);
+    assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 1);
 }
 
 #[test]
 fn deleted_hot_key_is_loaded_once() {
-    let (node, mut client) = shielded("");
+    let (node, mut client) = start_node_with_shield_rule("");
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "DEL page:1");
-    assert_eq!(look_aside_at_once(&node, "page:1", "new"), 1);
+    assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 1);
     // A client counts as waiting until its worker has returned from sending the reply.
     let (none, began) = ([Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)], Instant::now());
     while !call::<Vec<Value>>(&mut client, "SHIELD STATS page:").windows(2).any(|pair| pair == none) {
@@ -72,10 +73,10 @@ fn deleted_hot_key_is_loaded_once() {
 
 #[test]
 fn further_byte_ends_the_wait() {
-    let (node, mut client) = shielded("");
+    let (node, mut client) = start_node_with_shield_rule("");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     let mut waiting = node.connect();
-    send_waiting(&node, &mut waiting, "GET page:1", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "GET page:1", 0);
     send(&mut waiting, "PING");
     assert_eq!(receive(&mut waiting).unwrap(), Value::Nil);
     assert_eq!(receive_as::<String>(&mut waiting), "PONG");
@@ -83,7 +84,7 @@ fn further_byte_ends_the_wait() {
 
 #[test]
 fn reads_before_another_command_never_wait() {
-    let (node, mut client) = shielded("");
+    let (node, mut client) = start_node_with_shield_rule("");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     let mut pipeline = redis::pipe();
     for _ in 0..10 {
@@ -96,27 +97,27 @@ fn reads_before_another_command_never_wait() {
 
 #[test]
 fn client_with_tokens_gets_the_lease_that_another_releases() {
-    let (node, mut client) = shielded("LEASE 60s");
+    let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
     let (_, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
     let mut waiting = node.connect();
-    send_waiting(&node, &mut waiting, "FETCH page:1", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "FETCH page:1", 0);
     call::<()>(&mut client, &format!("RELEASE page:1 {token}"));
     assert!(receive_as::<(Value, Option<String>, i64)>(&mut waiting).1.is_some());
 }
 
 #[test]
 fn lease_of_a_key_that_is_never_filled_passes_to_a_key_that_waits() {
-    let (node, mut client) = shielded("LOADS 1");
+    let (node, mut client) = start_node_with_shield_rule("LOADS 1");
     assert_eq!(call::<Value>(&mut client, "GET page:absent"), Value::Nil);
     assert_eq!(call::<Value>(&mut node.connect(), "GET page:real"), Value::Nil);
-    assert_eq!([counter(&mut client, "loads"), counter(&mut client, "nils_without_lease")], [2, 0]);
+    assert_eq!([shield_stat(&mut client, "loads"), shield_stat(&mut client, "nils_without_lease")], [2, 0]);
 }
 
 #[test]
 fn sweep_removes_a_value_only_when_it_is_no_longer_stale() {
-    let (node, mut client) = shielded("STALE 1h LEASE 60s");
+    let (node, mut client) = start_node_with_shield_rule("STALE 1h LEASE 60s");
     call::<()>(&mut client, "SHIELD SET brief: STALE 50ms");
-    call_all(&mut client, &["SET page:1 old PX 1", "SET brief:1 old PX 1"]);
+    call_pipelined(&mut client, &["SET page:1 old PX 1", "SET brief:1 old PX 1"]);
     let began = Instant::now();
     while call::<usize>(&mut client, "DBSIZE") > 1 {
         assert!(began.elapsed() < Duration::from_secs(10), "the value stays");
@@ -127,20 +128,20 @@ fn sweep_removes_a_value_only_when_it_is_no_longer_stale() {
 
 #[test]
 fn client_that_caches_a_value_learns_when_it_becomes_stale() {
-    let (node, mut client) = shielded("STALE 1h");
+    let (node, mut client) = start_node_with_shield_rule("STALE 1h");
     let (mut caches, _) = Wire::connect_resp3(node.addr());
-    caches.call("CLIENT TRACKING ON BCAST NOLOOP", "+OK\r\n");
-    caches.call("SET page:1 old PX 50", "+OK\r\n");
+    caches.assert_reply("CLIENT TRACKING ON BCAST NOLOOP", "+OK\r\n");
+    caches.assert_reply("SET page:1 old PX 50", "+OK\r\n");
     caches.read_until("page:1\r\n");
     assert_eq!(call::<usize>(&mut client, "DBSIZE"), 1);
 }
 
 #[test]
 fn disconnected_client_stops_waiting() {
-    let (node, mut client) = shielded("");
+    let (node, mut client) = start_node_with_shield_rule("");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     let mut waiting = node.connect();
-    send_waiting(&node, &mut waiting, "GET page:1", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "GET page:1", 0);
     drop(waiting);
     wait_until_blocked(&mut client, 0);
     call::<()>(&mut client, "SET page:1 v");
@@ -149,7 +150,7 @@ fn disconnected_client_stops_waiting() {
 
 #[test]
 fn lease_that_brings_nothing_passes_on() {
-    let (node, mut client) = shielded("EARLY 10s LEASE 50ms");
+    let (node, mut client) = start_node_with_shield_rule("EARLY 10s LEASE 50ms");
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "EXPIRE page:1 9");
     let (mut first, mut second) = (node.connect(), node.connect());
@@ -160,8 +161,8 @@ fn lease_that_brings_nothing_passes_on() {
 }
 
 /// A node that allows one load at a time, and on which one is under way. Also returns the FILL that ends it.
-fn with_one_load() -> (NodeProcess, Connection, String) {
-    let (node, mut client) = shielded("LOADS 1 LEASE 60s");
+fn start_node_at_load_limit() -> (NodeProcess, Connection, String) {
+    let (node, mut client) = start_node_with_shield_rule("LOADS 1 LEASE 60s");
     // Backdate the load's start in the token by 30 s. A lease counts against `LOADS` for as long as such loads have
     // taken.
     let (_, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
@@ -171,10 +172,10 @@ fn with_one_load() -> (NodeProcess, Connection, String) {
 
 #[test]
 fn limit_on_loads_lets_keys_wait_for_their_turn() {
-    let (node, mut client, fill) = with_one_load();
+    let (node, mut client, fill) = start_node_at_load_limit();
     let (mut second, mut third) = (node.connect(), node.connect());
-    send_waiting(&node, &mut second, "GET page:2", 0);
-    send_waiting(&node, &mut third, "GET page:3", 1);
+    send_and_wait_until_blocked(&node, &mut second, "GET page:2", 0);
+    send_and_wait_until_blocked(&node, &mut third, "GET page:3", 1);
     call::<()>(&mut client, &fill);
     assert_eq!(receive(&mut second).unwrap(), Value::Nil);
     wait_until_blocked(&mut client, 1);
@@ -184,11 +185,11 @@ fn limit_on_loads_lets_keys_wait_for_their_turn() {
 
 #[test]
 fn client_with_tokens_waits_for_the_value_of_another() {
-    let (node, mut client) = shielded("");
+    let (node, mut client) = start_node_with_shield_rule("");
     let (value, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
     assert_eq!(value, Value::Nil);
     let mut waiting = node.connect();
-    send_waiting(&node, &mut waiting, "FETCH page:1", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "FETCH page:1", 0);
     call::<()>(&mut client, &format!("FILL page:1 {token} v EX 1000"));
     let (value, token, _): (String, Value, i64) = receive_as(&mut waiting);
     assert_eq!((value.as_str(), token), ("v", Value::Nil));
@@ -196,18 +197,17 @@ fn client_with_tokens_waits_for_the_value_of_another() {
 
 #[test]
 fn rules_are_read_from_the_command_line() {
-    let node = NodeProcess::alone(&["--shield-rules", "page: WAIT 1s user: LEASE 0"]);
+    let node = NodeProcess::start_standalone(&["--shield-rules", "page: WAIT 1s user: LEASE 0"]);
     let rules: Vec<Vec<String>> = call(&mut node.connect(), "SHIELD LIST");
     assert_eq!(rules.iter().map(|rule| rule[0].as_str()).collect::<Vec<_>>(), ["page:", "user:"]);
 }
 
-/// A counter of the rule.
-fn counter(client: &mut Connection, name: &str) -> usize {
+fn shield_stat(client: &mut Connection, name: &str) -> usize {
     call::<HashMap<String, usize>>(client, "SHIELD STATS page:")[name]
 }
 
 /// Sends commands without waiting between them, and returns their replies.
-fn call_all(client: &mut Connection, lines: &[&str]) -> Vec<Value> {
+fn call_pipelined(client: &mut Connection, lines: &[&str]) -> Vec<Value> {
     let mut pipeline = redis::pipe();
     for line in lines {
         pipeline.add_command(redis::Cmd::new()).arg(line.split(' ').collect::<Vec<_>>());
@@ -216,7 +216,7 @@ fn call_all(client: &mut Connection, lines: &[&str]) -> Vec<Value> {
 }
 
 /// Calls MGET or MSET for `count` keys, a thousand at a time.
-fn for_keys(client: &mut Connection, command: &str, count: usize, arguments: impl Fn(usize) -> String) {
+fn call_in_key_batches(client: &mut Connection, command: &str, count: usize, arguments: impl Fn(usize) -> String) {
     for first in (0..count).step_by(1000) {
         let arguments: Vec<String> = (first..first + 1000).map(&arguments).collect();
         call::<Value>(client, &format!("{command} {}", arguments.join(" ")));
@@ -225,19 +225,19 @@ fn for_keys(client: &mut Connection, command: &str, count: usize, arguments: imp
 
 #[test]
 fn hits_are_counted_without_pipelines() {
-    let (_node, mut client) = shielded("");
+    let (_node, mut client) = start_node_with_shield_rule("");
     call::<()>(&mut client, "SET page:1 v");
     (0..4000).for_each(|_| call::<()>(&mut client, "GET page:1"));
-    let hits = counter(&mut client, "hits");
+    let hits = shield_stat(&mut client, "hits");
     assert!((1000..8000).contains(&hits), "{hits}");
 }
 
 #[test]
 fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
-    let (node, mut client, fill) = with_one_load();
+    let (node, mut client, fill) = start_node_at_load_limit();
     let mut others = [(); 4].map(|()| node.connect());
     for (already, (other, key)) in others.iter_mut().zip([2, 2, 3, 4]).enumerate() {
-        send_waiting(&node, other, &format!("GET page:{key}"), already);
+        send_and_wait_until_blocked(&node, other, &format!("GET page:{key}"), already);
     }
     let [mut loads, mut follows, leaves, mut last] = others;
     drop(leaves);
@@ -246,12 +246,12 @@ fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
     assert_eq!(receive(&mut loads).unwrap(), Value::Nil);
     call::<()>(&mut loads, "SET page:2 v");
     assert_eq!(receive_as::<String>(&mut follows), "v");
-    assert_eq!(counter(&mut client, "loads"), 3);
+    assert_eq!(shield_stat(&mut client, "loads"), 3);
     assert_eq!(receive(&mut last).unwrap(), Value::Nil);
 }
 
 /// Loads fifty keys with the given commands, in which K stands for the key. Returns their TTLs in s.
-fn ttls_after(client: &mut Connection, lines: &[&str]) -> HashSet<i64> {
+fn ttls_after_commands(client: &mut Connection, lines: &[&str]) -> HashSet<i64> {
     let load = |number| {
         let key = format!("page:{number}");
         lines.iter().for_each(|line| call::<()>(client, &line.replace('K', &key)));
@@ -262,34 +262,35 @@ fn ttls_after(client: &mut Connection, lines: &[&str]) -> HashSet<i64> {
 
 #[test]
 fn values_that_are_added_after_a_miss_do_not_expire_together() {
-    let (_node, mut client) = shielded("LEASE 60s");
-    assert!(ttls_after(&mut client, &["GET K", "SET K v NX EX 100000"]).len() > 40);
+    let (_node, mut client) = start_node_with_shield_rule("LEASE 60s");
+    assert!(ttls_after_commands(&mut client, &["GET K", "SET K v NX EX 100000"]).len() > 40);
     call::<()>(&mut client, "SET page:lock 1 NX EX 100000");
     assert!(call::<i64>(&mut client, "TTL page:lock") > 99_900);
 }
 
 #[test]
 fn large_jitter_spreads_keys_only_once() {
-    let (_node, mut client) = shielded("JITTER 100 LEASE 60s");
-    let first = ttls_after(&mut client, &["GET K", "SET K v EX 100000000"]);
+    let (_node, mut client) = start_node_with_shield_rule("JITTER 100 LEASE 60s");
+    let first = ttls_after_commands(&mut client, &["GET K", "SET K v EX 100000000"]);
     assert!(first.iter().any(|ttl| *ttl < 50_000_000), "{first:?}");
-    let renewed = ttls_after(&mut client, &["EXPIRE K 9", "GET K", "SET K v EX 100000000"]);
+    let renewed = ttls_after_commands(&mut client, &["EXPIRE K 9", "GET K", "SET K v EX 100000000"]);
     assert!(renewed.iter().all(|ttl| *ttl > 89_000_000), "{renewed:?}");
 }
 
 #[test]
 fn value_that_is_added_after_two_changes_is_in_doubt() {
-    let (_node, mut client) = shielded("");
-    call_all(&mut client, &["GET page:1", "SET page:1 new", "DEL page:1", "SET page:1 old NX EX 1000"]);
+    let (_node, mut client) = start_node_with_shield_rule("");
+    call_pipelined(&mut client, &["GET page:1", "SET page:1 new", "DEL page:1", "SET page:1 old NX EX 1000"]);
     assert!(call::<i64>(&mut client, "TTL page:1") <= 9);
 }
 
-/// Otherwise two loads whose values differ, for example in a timestamp, would keep a hot key in doubt for ever.
+/// If it got two nils again, two loads whose values differ, for example in a timestamp, would keep a hot key in doubt
+/// for ever.
 #[test]
 fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
-    let (_node, mut client) = shielded("LEASE 1s");
-    call_all(&mut client, &["GET page:1", "GET page:1", "SET page:1 a EX 1000", "SET page:1 b EX 1000"]);
-    let read_twice = |_| call_all(&mut client, &["GET page:1", "GET page:1"]);
+    let (_node, mut client) = start_node_with_shield_rule("LEASE 1s");
+    call_pipelined(&mut client, &["GET page:1", "GET page:1", "SET page:1 a EX 1000", "SET page:1 b EX 1000"]);
+    let read_twice = |_| call_pipelined(&mut client, &["GET page:1", "GET page:1"]);
     let replies = (0..10_000_000).map(read_twice).find(|replies| replies[0] == Value::Nil);
     assert_eq!(replies, Some(vec![Value::Nil, Value::BulkString(b"b".to_vec())]));
 }
@@ -297,33 +298,33 @@ fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
 #[test]
 fn hundred_thousand_keys_are_loaded_at_once_also_in_one_slot() {
     for tag in ["", "{one}"] {
-        let (_node, mut client) = shielded("LEASE 60s");
-        for_keys(&mut client, "MGET", 100_000, |number| format!("page:{tag}{number}"));
-        assert_eq!(counter(&mut client, "loads"), 100_000);
-        for_keys(&mut client, "MSET", 100_000, |number| format!("page:{tag}{number} v"));
-        assert_eq!([counter(&mut client, "loading"), counter(&mut client, "values_in_doubt")], [0, 0]);
+        let (_node, mut client) = start_node_with_shield_rule("LEASE 60s");
+        call_in_key_batches(&mut client, "MGET", 100_000, |number| format!("page:{tag}{number}"));
+        assert_eq!(shield_stat(&mut client, "loads"), 100_000);
+        call_in_key_batches(&mut client, "MSET", 100_000, |number| format!("page:{tag}{number} v"));
+        assert_eq!([shield_stat(&mut client, "loading"), shield_stat(&mut client, "values_in_doubt")], [0, 0]);
     }
 }
 
 #[test]
 fn loaders_that_never_return_hold_others_up_for_their_wait_only() {
-    let (node, mut client) = shielded("LOADS 2 LEASE 60s WAIT 50ms");
-    call_all(&mut client, &["FETCH page:a", "FETCH page:b"]);
+    let (node, mut client) = start_node_with_shield_rule("LOADS 2 LEASE 60s WAIT 50ms");
+    call_pipelined(&mut client, &["FETCH page:a", "FETCH page:b"]);
     for number in 0..3 {
         assert_eq!(call::<Value>(&mut node.connect(), &format!("GET page:{number}")), Value::Nil);
     }
-    assert_eq!([counter(&mut client, "loading"), counter(&mut client, "nils_without_lease")], [2, 3]);
+    assert_eq!([shield_stat(&mut client, "loading"), shield_stat(&mut client, "nils_without_lease")], [2, 3]);
     call::<()>(&mut client, "SHIELD SET page: LOADS 2 LEASE 50ms");
-    assert_eq!([counter(&mut client, "loading"), counter(&mut client, "leases_without_value")], [0, 2]);
+    assert_eq!([shield_stat(&mut client, "loading"), shield_stat(&mut client, "leases_without_value")], [0, 2]);
 }
 
 #[test]
 fn waiting_client_gets_the_value_although_its_rule_changes() {
     for change in ["SHIELD DEL page:", "SHIELD SET page: LEASE 0", "SHIELD SET page:1 LOADS 1", "SHIELD SET p"] {
-        let (node, mut client) = shielded("LEASE 60s");
+        let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
         assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
         let mut waiting = node.connect();
-        send_waiting(&node, &mut waiting, "GET page:1", 0);
+        send_and_wait_until_blocked(&node, &mut waiting, "GET page:1", 0);
         call::<()>(&mut client, change);
         call::<()>(&mut client, "SET page:1 v");
         assert_eq!(receive_as::<String>(&mut waiting), "v", "{change}");
@@ -332,8 +333,8 @@ fn waiting_client_gets_the_value_although_its_rule_changes() {
 
 #[test]
 fn changed_rule_applies_to_keys_that_exist() {
-    let (_node, mut client) = shielded("");
-    call_all(&mut client, &["SET page:1 v EX 100", "SET page:own:1 v EX 100"]);
+    let (_node, mut client) = start_node_with_shield_rule("");
+    call_pipelined(&mut client, &["SET page:1 v EX 100", "SET page:own:1 v EX 100"]);
     call::<()>(&mut client, "SHIELD SET page:own:");
     call::<()>(&mut client, "SHIELD SET page: EARLY 100s");
     let found: Vec<Option<String>> = call(&mut client, "MGET page:1 page:own:1");
@@ -342,7 +343,7 @@ fn changed_rule_applies_to_keys_that_exist() {
 
 /// The commands that frameworks send after a nil. The programs in `cluster-tests/tests/clients/remember/` run the real
 /// frameworks, except Spring.
-const AFTER_NIL: [(&str, &[&str]); 5] = [
+const FRAMEWORK_COMMANDS_AFTER_MISS: [(&str, &[&str]); 5] = [
     ("Laravel", &["SETEX page:1 1000 new"]),
     ("Django", &["SET page:1 new NX EX 1000", "GET page:1"]),
     ("Rails and Keyv", &["SET page:1 new PX 1000000"]),
@@ -352,8 +353,8 @@ const AFTER_NIL: [(&str, &[&str]); 5] = [
 
 #[test]
 fn commands_of_each_framework_renew_a_due_key() {
-    for (framework, lines) in AFTER_NIL {
-        let (node, mut client) = shielded("LEASE 60s");
+    for (framework, lines) in FRAMEWORK_COMMANDS_AFTER_MISS {
+        let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
         ["GET page:1", "SET page:1 old", "EXPIRE page:1 9"].iter().for_each(|line| call::<()>(&mut client, line));
         assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
         assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
@@ -368,11 +369,11 @@ fn commands_of_each_framework_renew_a_due_key() {
 /// Rails and Keyv keep a deadline inside the value. If it has passed, they delete the key and load it without a nil.
 #[test]
 fn client_that_deletes_what_it_finds_expired_serves_those_that_wait() {
-    let (node, mut client) = shielded("LEASE 60s");
-    call_all(&mut client, &["SET page:1 old EX 1000", "GET page:1", "DEL page:1"]);
+    let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
+    call_pipelined(&mut client, &["SET page:1 old EX 1000", "GET page:1", "DEL page:1"]);
     assert_eq!(call::<Value>(&mut node.connect(), "GET page:1"), Value::Nil);
     let mut waiting = node.connect();
-    send_waiting(&node, &mut waiting, "GET page:1", 0);
+    send_and_wait_until_blocked(&node, &mut waiting, "GET page:1", 0);
     call::<()>(&mut client, "SET page:1 new PX 1000000");
     assert_eq!(receive_as::<String>(&mut waiting), "new");
 }

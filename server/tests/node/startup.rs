@@ -13,14 +13,14 @@ use rondache_test_kit::{
     wire::Wire,
 };
 
-fn rondache(args: &[&str]) -> Command {
+fn rondache_command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
     command.args(args).stdout(Stdio::null()).stderr(Stdio::piped());
     command
 }
 
 fn run(args: &[&str]) -> Output {
-    rondache(args).output().unwrap()
+    rondache_command(args).output().unwrap()
 }
 
 fn stderr(output: &Output) -> String {
@@ -74,7 +74,7 @@ fn address_in_use_is_reported() {
 #[test]
 fn full_disk_does_not_hide_the_exit_code() {
     let full = || File::options().write(true).open("/dev/full").unwrap();
-    let code = |args: &[&str]| rondache(args).stdout(full()).stderr(full()).status().unwrap().code();
+    let code = |args: &[&str]| rondache_command(args).stdout(full()).stderr(full()).status().unwrap().code();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     assert_eq!(code(&["--ttl-jiter", "5"]), Some(2));
     assert_eq!(code(&["--config", "/nowhere/node.toml"]), Some(2));
@@ -83,18 +83,18 @@ fn full_disk_does_not_hide_the_exit_code() {
 
 #[test]
 fn sigterm_stops_the_node() {
-    let mut node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
-    wire.call("PING", "+PONG|");
+    let mut node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("PING", "+PONG|");
     node.terminate();
-    wire.expect_end();
+    wire.expect_closed();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn sigterm_stops_a_node_with_a_blocked_client() {
-    let mut node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let mut node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     wire.send("BLPOP nothing 0");
     node.interrupt();
     assert_eq!(node.wait().code(), Some(0));
@@ -102,25 +102,25 @@ fn sigterm_stops_a_node_with_a_blocked_client() {
 
 #[test]
 fn shutdown_stops_the_node() {
-    let mut node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
+    let mut node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
     wire.send("SHUTDOWN NOSAVE");
-    wire.expect_end();
+    wire.expect_closed();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn shutdown_cannot_be_aborted() {
-    let mut node = NodeProcess::alone(&[]);
-    let mut wire = node.wire();
-    assert!(wire.ask("SHUTDOWN ABORT").starts_with("-ERR No shutdown in progress"));
+    let mut node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    assert!(wire.query_line("SHUTDOWN ABORT").starts_with("-ERR No shutdown in progress"));
     node.terminate();
     assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
 fn log_lines_can_be_json() {
-    let mut node = NodeProcess::alone(&["--log-format", "json"]);
+    let mut node = NodeProcess::start_standalone(&["--log-format", "json"]);
     node.terminate();
     let log = node.log();
     let line = log.lines().find(|line| line.contains("ready to accept")).unwrap();
@@ -141,7 +141,7 @@ impl Demo {
         // Choose ports below the system's ephemeral ports, and different in each run of the tests.
         let first = 20_000 + (std::process::id() % 490) as u16;
         let start = |port: u16| {
-            let mut command = rondache(&["demo", "--port", &port.to_string()]);
+            let mut command = rondache_command(&["demo", "--port", &port.to_string()]);
             let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
             let mut demo = Self { out: BufReader::new(process.stdout.take().unwrap()), process };
             demo.read_scene().map(|text| (demo, port, text))
@@ -158,7 +158,7 @@ impl Demo {
         Some(text)
     }
 
-    fn press(&mut self, key: u8) -> String {
+    fn press_key(&mut self, key: u8) -> String {
         self.process.stdin.as_ref().unwrap().write_all(&[key]).unwrap();
         self.read_scene().unwrap()
     }
@@ -176,19 +176,19 @@ impl Drop for Demo {
 fn demo_plays_its_scenes_until_it_is_interrupted() {
     let (mut demo, port, text) = Demo::start();
     assert!(text.contains(&format!("3 nodes on ports {port}, {}, {}.", port + 1, port + 2)), "{text}");
-    Wire::connect(([127, 0, 0, 1], port + 2).into()).call("PING", "+PONG|");
-    let text = demo.press(b't');
+    Wire::connect(([127, 0, 0, 1], port + 2).into()).assert_reply("PING", "+PONG|");
+    let text = demo.press_key(b't');
     assert!(text.contains("540 to 550 s  █") && text.contains("590 to 600 s  █"), "{text}");
-    let text = demo.press(b's');
+    let text = demo.press_key(b's');
     let counts = text.lines().filter(|line| line.starts_with("    queries"));
     let counts: Vec<usize> = counts.map(|line| line.matches('█').count()).collect();
     assert!(matches!(counts[..], [plain, shielded] if shielded < plain), "{text}");
-    let text = demo.press(b'k');
+    let text = demo.press_key(b'k');
     assert!(text.contains(" dead ") && text.contains(" reads, 0 errors, 0 misses."), "{text}");
-    let text = demo.press(b'j');
+    let text = demo.press_key(b'j');
     assert!(text.contains(": 3 members") && text.contains(" reads, 0 errors, 0 misses."), "{text}");
     let status =
-        rondache(&["status", "--json", "--node", &format!("127.0.0.1:{port}")]).stdout(Stdio::piped()).output();
+        rondache_command(&["status", "--json", "--node", &format!("127.0.0.1:{port}")]).stdout(Stdio::piped()).output();
     let status: serde_json::Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
     assert_eq!(status["live_members"], 3);
     let interrupted = Command::new("kill").args(["-INT", &demo.process.id().to_string()]).status();
@@ -218,7 +218,7 @@ fn systemd_hears_that_the_node_is_ready_and_alive() {
     let dir = tempfile::tempdir().unwrap();
     let systemd = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     systemd.set_read_timeout(Some(SETTLE_TIMEOUT)).unwrap();
-    let mut command = rondache(&[]);
+    let mut command = rondache_command(&[]);
     command.env("NOTIFY_SOCKET", dir.path().join("notify"));
     let _node = NodeProcess::start_with(command, ([127, 0, 0, 1], 0).into(), &[]);
     let mut messages = std::iter::repeat_with(|| {

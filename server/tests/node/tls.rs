@@ -9,7 +9,7 @@ use std::{
 };
 
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     process::NodeProcess,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -21,15 +21,15 @@ use tokio_rustls::rustls::{
 use super::certificates::{Certificates, TlsWire, connect_with};
 
 /// The largest value in these tests. It is much longer than the buffers of a socket.
-const LONG: usize = 10_000_000;
+const LONG_VALUE_LEN: usize = 10_000_000;
 
 /// A node with TLS on any free ports.
-struct Secured {
+struct TlsNode {
     node: NodeProcess,
     certificates: Certificates,
 }
 
-impl Secured {
+impl TlsNode {
     fn start(args: &[&str]) -> Self {
         let certificates = Certificates::new();
         let [cert, key, authority] = ["node.crt", "node.key", "ca.crt"].map(|name| certificates.path(name));
@@ -39,19 +39,19 @@ impl Secured {
             ["--tls-key-file", &key],
             ["--tls-ca-cert-file", &authority],
         ];
-        let node = NodeProcess::alone(&[tls.as_flattened(), args].concat());
+        let node = NodeProcess::start_standalone(&[tls.as_flattened(), args].concat());
         Self { node, certificates }
     }
 
     /// The port that the node has logged after these words.
-    fn port(&self, words: &str) -> u16 {
+    fn port_logged_after(&self, words: &str) -> u16 {
         let log = self.node.log();
         let (_, rest) = log.split_once(&format!("{words}127.0.0.1:")).expect("the node has logged the port");
         rest.split(|letter: char| !letter.is_ascii_digit()).next().unwrap().parse().unwrap()
     }
 
     fn tls_port(&self) -> u16 {
-        self.port("clients with TLS are served on ")
+        self.port_logged_after("clients with TLS are served on ")
     }
 
     fn connect(&self) -> TlsWire {
@@ -68,16 +68,16 @@ impl Secured {
 }
 
 /// A node that accepts clients without certificates.
-fn open() -> Secured {
-    Secured::start(&["--tls-auth-clients", "no"])
+fn start_without_client_auth() -> TlsNode {
+    TlsNode::start(&["--tls-auth-clients", "no"])
 }
 
 #[test]
 fn both_versions_serve_commands_and_pipelines() {
-    let secured = open();
+    let secured = start_without_client_auth();
     for versions in [[&TLS12], [&TLS13]] {
-        let mut wire = connect_with(secured.tls_port(), secured.certificates.client(&versions, None));
-        assert_eq!(wire.ask("SET n 0"), "+OK");
+        let mut wire = connect_with(secured.tls_port(), secured.certificates.client_config(&versions, None));
+        assert_eq!(wire.query_line("SET n 0"), "+OK");
         wire.send_bytes("INCR n\r\n".repeat(10_000).as_bytes());
         for number in 1..=10_000 {
             let mut line = String::new();
@@ -89,10 +89,10 @@ fn both_versions_serve_commands_and_pipelines() {
 
 #[test]
 fn long_values_arrive_whole_in_both_directions() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut wire = secured.connect();
-    let value: Vec<u8> = (0..=250).cycle().take(LONG).collect();
-    wire.send_bytes(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${LONG}\r\n").as_bytes());
+    let value: Vec<u8> = (0..=250).cycle().take(LONG_VALUE_LEN).collect();
+    wire.send_bytes(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${LONG_VALUE_LEN}\r\n").as_bytes());
     wire.send_bytes(&value);
     wire.send_bytes(b"\r\n");
     let mut line = String::new();
@@ -103,23 +103,23 @@ fn long_values_arrive_whole_in_both_directions() {
     for _ in 0..4 {
         let mut line = String::new();
         wire.reader().read_line(&mut line).unwrap();
-        assert_eq!(line, format!("${LONG}\r\n"));
-        let mut received = vec![0; LONG + 2];
+        assert_eq!(line, format!("${LONG_VALUE_LEN}\r\n"));
+        let mut received = vec![0; LONG_VALUE_LEN + 2];
         wire.reader().read_exact(&mut received).unwrap();
-        assert!(received[..LONG] == value && received.ends_with(b"\r\n"));
+        assert!(received[..LONG_VALUE_LEN] == value && received.ends_with(b"\r\n"));
     }
-    assert_eq!(wire.ask("PING"), "+PONG");
+    assert_eq!(wire.query_line("PING"), "+PONG");
 }
 
 #[test]
 fn records_may_arrive_in_single_bytes_and_with_new_keys() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut wire = secured.connect();
     wire.transport().sock.set_nodelay(true).unwrap();
     let mut hello = Vec::new();
     wire.transport().conn.write_tls(&mut hello).unwrap();
     hello.iter().for_each(|byte| wire.transport().sock.write_all(&[*byte]).unwrap());
-    assert_eq!(wire.ask("SET k v"), "+OK");
+    assert_eq!(wire.query_line("SET k v"), "+OK");
     for _ in 0..3 {
         wire.transport().conn.refresh_traffic_keys().unwrap();
         wire.transport().conn.writer().write_all(b"STRLEN k\r\n").unwrap();
@@ -136,14 +136,14 @@ fn records_may_arrive_in_single_bytes_and_with_new_keys() {
 
 #[test]
 fn clients_need_a_certificate_unless_the_settings_say_otherwise() {
-    let secured = Secured::start(&[]);
-    secured.certificates.certify("client");
+    let secured = TlsNode::start(&[]);
+    secured.certificates.issue_certificate("client");
     let strangers = Certificates::new();
-    strangers.certify("client");
+    strangers.issue_certificate("client");
     fs::copy(secured.certificates.path("ca.crt"), strangers.path("ca.crt")).unwrap();
     let answers = |certificates: &Certificates, name| {
-        let config = certificates.client(&[&TLS12, &TLS13], name);
-        connect_with(secured.tls_port(), config).try_ask("PING").is_ok()
+        let config = certificates.client_config(&[&TLS12, &TLS13], name);
+        connect_with(secured.tls_port(), config).try_query_line("PING").is_ok()
     };
     let mut admin = secured.node.connect();
     for (setting, without, with_valid, with_foreign) in
@@ -162,44 +162,44 @@ fn clients_need_a_certificate_unless_the_settings_say_otherwise() {
 #[test]
 fn plain_bytes_at_the_tls_port_get_an_alert_and_a_clean_end() {
     /// The type of a TLS record that contains an alert (RFC 8446, section 5.1).
-    const ALERT: u8 = 21;
-    let secured = open();
+    const ALERT_RECORD_TYPE: u8 = 21;
+    let secured = start_without_client_auth();
     let mut stream = TcpStream::connect(("127.0.0.1", secured.tls_port())).unwrap();
     stream.write_all(b"PING\r\n").unwrap();
     let mut received = Vec::new();
     stream.read_to_end(&mut received).expect("no reset");
-    assert_eq!(received.first(), Some(&ALERT));
+    assert_eq!(received.first(), Some(&ALERT_RECORD_TYPE));
     assert!(secured.node.log().contains("a TLS handshake failed"), "{}", secured.node.log());
 }
 
 #[test]
 fn client_that_does_not_complete_its_handshake_is_disconnected() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut silent = TcpStream::connect(("127.0.0.1", secured.tls_port())).unwrap();
     silent.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    assert_eq!(secured.connect().ask("PING"), "+PONG");
+    assert_eq!(secured.connect().query_line("PING"), "+PONG");
     assert_eq!(silent.read(&mut [0; 16]).expect("an end, not a timeout"), 0);
 }
 
 #[test]
 fn changed_certificate_is_used_for_new_connections() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut before = secured.connect();
-    assert_eq!(before.ask("PING"), "+PONG");
+    assert_eq!(before.query_line("PING"), "+PONG");
     let old = before.transport().conn.peer_certificates().unwrap()[0].clone();
-    secured.certificates.certify("node");
+    secured.certificates.issue_certificate("node");
     secured.wait_for_log("the files for TLS have changed");
     let mut after = secured.connect();
-    assert_eq!((after.ask("PING"), before.ask("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
+    assert_eq!((after.query_line("PING"), before.query_line("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
     assert_ne!(after.transport().conn.peer_certificates().unwrap()[0], old);
     fs::write(secured.certificates.path("node.crt"), "damaged").unwrap();
     secured.wait_for_log("the changed files for TLS cannot be used");
-    assert_eq!(secured.connect().ask("PING"), "+PONG");
+    assert_eq!(secured.connect().query_line("PING"), "+PONG");
 }
 
 #[test]
 fn settings_that_cannot_be_used_are_refused() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut admin = secured.node.connect();
     let mut set = |name: &str, value: &str| {
         let outcome: redis::RedisResult<()> = redis::cmd("CONFIG").arg(&["SET", name, value]).query(&mut admin);
@@ -209,13 +209,13 @@ fn settings_that_cannot_be_used_are_refused() {
     assert!(refusal.contains("Unable to update TLS configuration: /nowhere/node.crt: No such file"), "{refusal}");
     let refusal = set("tls-key-file", &secured.certificates.path("ca.crt")).unwrap_err();
     assert!(refusal.contains("holds no private key"), "{refusal}");
-    secured.certificates.certify("other");
+    secured.certificates.issue_certificate("other");
     let refusal = set("tls-key-file", &secured.certificates.path("other.key")).unwrap_err();
     assert!(refusal.contains("not the key of the certificate"), "{refusal}");
     assert_eq!(set("tls-protocols", "TLSv1.2"), Ok(()));
-    let only_13 = secured.certificates.client(&[&TLS13], None);
-    assert!(connect_with(secured.tls_port(), only_13).try_ask("PING").is_err());
-    assert_eq!(secured.connect().ask("PING"), "+PONG");
+    let only_13 = secured.certificates.client_config(&[&TLS13], None);
+    assert!(connect_with(secured.tls_port(), only_13).try_query_line("PING").is_err());
+    assert_eq!(secured.connect().query_line("PING"), "+PONG");
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn without_a_plain_port_only_tls_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("node.sock");
     let socket = socket.to_str().unwrap();
-    let secured = Secured::start(&["--tls-auth-clients", "no", "--port", "0", "--unixsocket", socket]);
+    let secured = TlsNode::start(&["--tls-auth-clients", "no", "--port", "0", "--unixsocket", socket]);
     assert!(!secured.node.log().contains("cluster clients are redirected"), "{}", secured.node.log());
     assert_eq!(secured.node.port(), secured.tls_port());
     let mut wire = secured.connect();
@@ -237,9 +237,9 @@ fn without_a_plain_port_only_tls_is_served() {
 
 #[test]
 fn cluster_clients_get_the_ports_of_their_kind() {
-    let secured = open();
-    let with_tls = secured.port("cluster clients with TLS are redirected on ");
-    let plain = secured.port("cluster clients are redirected on ");
+    let secured = start_without_client_auth();
+    let with_tls = secured.port_logged_after("cluster clients with TLS are redirected on ");
+    let plain = secured.port_logged_after("cluster clients are redirected on ");
     let mut wire = secured.connect();
     wire.send_bytes(b"RONDACHE SLOTS\r\nQUIT\r\n");
     let mut listed = String::new();
@@ -256,22 +256,22 @@ fn cluster_clients_get_the_ports_of_their_kind() {
 
 #[test]
 fn client_can_kill_the_script_that_blocks_its_thread() {
-    let secured = Secured::start(&["--tls-auth-clients", "no", "--threads", "1", "--busy-reply-threshold", "50"]);
+    let secured = TlsNode::start(&["--tls-auth-clients", "no", "--threads", "1", "--busy-reply-threshold", "50"]);
     let (mut busy, mut other) = (secured.connect(), secured.connect());
-    assert_eq!((busy.ask("PING"), other.ask("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
+    assert_eq!((busy.query_line("PING"), other.query_line("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
     busy.send_bytes(b"*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n");
     // Repeat until the script is running. Earlier commands get their normal replies.
-    while !other.ask("GET k").starts_with("-BUSY") {}
-    assert_eq!(other.ask("SCRIPT KILL"), "+OK");
-    assert_eq!(other.ask("PING"), "+PONG");
+    while !other.query_line("GET k").starts_with("-BUSY") {}
+    assert_eq!(other.query_line("SCRIPT KILL"), "+OK");
+    assert_eq!(other.query_line("PING"), "+PONG");
 }
 
 #[test]
 fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
-    let secured = Secured::start(&["--tls-auth-clients", "no", "--threads", "1"]);
+    let secured = TlsNode::start(&["--tls-auth-clients", "no", "--threads", "1"]);
     let (mut loader, mut reader) = (secured.connect(), secured.connect());
-    assert_eq!(loader.ask("SHIELD SET page: WAIT 30s"), "+OK");
-    assert_eq!((loader.ask("GET page:1"), reader.ask("PING")), ("$-1".to_owned(), "+PONG".to_owned()));
+    assert_eq!(loader.query_line("SHIELD SET page: WAIT 30s"), "+OK");
+    assert_eq!((loader.query_line("GET page:1"), reader.query_line("PING")), ("$-1".to_owned(), "+PONG".to_owned()));
     // The read and the end of the TLS connection arrive together. The TCP connection stays open.
     let connection = &mut reader.transport().conn;
     connection.writer().write_all(b"GET page:1\r\n").unwrap();
@@ -283,12 +283,12 @@ fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
     reader.transport().sock.write_all(&records).unwrap();
     let mut reply = String::new();
     reader.reader().read_to_string(&mut reply).expect("an orderly end");
-    assert_eq!((reply.as_str(), loader.ask("PING").as_str()), ("$-1\r\n", "+PONG"));
+    assert_eq!((reply.as_str(), loader.query_line("PING").as_str()), ("$-1\r\n", "+PONG"));
 }
 
 #[test]
 fn certificate_logs_in_the_user_that_it_names() {
-    let secured = Secured::start(&[]);
+    let secured = TlsNode::start(&[]);
     let mut admin = secured.node.connect();
     for user in ["app on", "spiffe://shop/job on", "former off"] {
         call::<()>(&mut admin, &format!("ACL SETUSER {user} +ping"));
@@ -303,11 +303,11 @@ fn certificate_logs_in_the_user_that_it_names() {
         ("URI", "app", "-NOAUTH"),
     ] {
         call::<()>(&mut admin, &format!("CONFIG SET tls-auth-clients-user {field}"));
-        secured.certificates.certify(name);
-        let config = secured.certificates.client(&[&TLS13], Some(name));
+        secured.certificates.issue_certificate(name);
+        let config = secured.certificates.client_config(&[&TLS13], Some(name));
         for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
             let mut wire = connect_with(secured.tls_port(), config.clone());
-            assert!(wire.ask("GET k").starts_with(reply), "{field} {name}");
+            assert!(wire.query_line("GET k").starts_with(reply), "{field} {name}");
             assert_eq!(wire.transport().conn.handshake_kind(), Some(kind));
         }
     }
@@ -316,19 +316,19 @@ fn certificate_logs_in_the_user_that_it_names() {
 
 #[test]
 fn password_that_is_set_during_a_handshake_applies_to_its_client() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let (mut admin, mut waiting) = (secured.node.connect(), secured.connect());
     let mut hello = Vec::new();
     waiting.transport().conn.write_tls(&mut hello).unwrap();
     waiting.transport().sock.write_all(&hello).unwrap();
     waiting.transport().sock.peek(&mut [0]).expect("the node's first message");
     call::<()>(&mut admin, "CONFIG SET requirepass hush");
-    assert!(waiting.ask("GET k").starts_with("-NOAUTH"));
+    assert!(waiting.query_line("GET k").starts_with("-NOAUTH"));
 }
 
 #[test]
 fn settings_choose_the_cipher_suite() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut admin = secured.node.connect();
     let aes_128 = CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256;
     let chacha = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
@@ -341,23 +341,26 @@ fn settings_choose_the_cipher_suite() {
         ("tls-ciphers ALL:+AES256", &TLS12, aes_128),
     ] {
         call::<()>(&mut admin, &format!("CONFIG SET {setting}"));
-        let mut wire = connect_with(secured.tls_port(), secured.certificates.client(&[version], None));
-        assert_eq!(wire.ask("PING"), "+PONG");
+        let mut wire = connect_with(secured.tls_port(), secured.certificates.client_config(&[version], None));
+        assert_eq!(wire.query_line("PING"), "+PONG");
         assert_eq!(wire.transport().conn.negotiated_cipher_suite().unwrap().suite(), suite, "{setting}");
     }
-    assert!(refusal(&mut admin, "CONFIG SET tls-ciphers AES128-SHA256").contains("no supported cipher suite"));
+    assert!(expect_error(&mut admin, "CONFIG SET tls-ciphers AES128-SHA256").contains("no supported cipher suite"));
 }
 
 #[test]
 fn sessions_are_resumed_only_if_the_settings_allow_it() {
-    let secured = open();
+    let secured = start_without_client_auth();
     for (setting, second) in [("yes", HandshakeKind::Resumed), ("no", HandshakeKind::Full)] {
         call::<()>(&mut secured.node.connect(), &format!("CONFIG SET tls-session-caching {setting}"));
         for version in [&TLS12, &TLS13] {
-            let config = secured.certificates.client(&[version], None);
+            let config = secured.certificates.client_config(&[version], None);
             for kind in [HandshakeKind::Full, second] {
                 let mut wire = connect_with(secured.tls_port(), config.clone());
-                assert_eq!((wire.ask("PING").as_str(), wire.transport().conn.handshake_kind()), ("+PONG", Some(kind)));
+                assert_eq!(
+                    (wire.query_line("PING").as_str(), wire.transport().conn.handshake_kind()),
+                    ("+PONG", Some(kind))
+                );
             }
         }
     }
@@ -365,7 +368,7 @@ fn sessions_are_resumed_only_if_the_settings_allow_it() {
 
 #[test]
 fn encrypted_key_needs_its_password() {
-    let secured = open();
+    let secured = start_without_client_auth();
     let (_, key) =
         pkcs8::SecretDocument::from_pem(&fs::read_to_string(secured.certificates.path("node.key")).unwrap()).unwrap();
     let scheme = pkcs8::pkcs5::pbes2::Parameters::generate_pbkdf2_sha256_aes256cbc(2048, &[1; 8], [2; 16]).unwrap();
@@ -375,15 +378,15 @@ fn encrypted_key_needs_its_password() {
     fs::write(&path, encrypted.to_pem("ENCRYPTED PRIVATE KEY", pkcs8::LineEnding::LF).unwrap()).unwrap();
     let mut admin = secured.node.connect();
     let set = |password| format!("CONFIG SET tls-key-file {path} tls-key-file-pass {password}");
-    assert!(refusal(&mut admin, &set("wrong")).contains("tls-key-file-pass does not open"));
+    assert!(expect_error(&mut admin, &set("wrong")).contains("tls-key-file-pass does not open"));
     call::<()>(&mut admin, &set("hush"));
-    assert_eq!(secured.connect().ask("CONFIG GET tls-key-file-pass"), "*0");
+    assert_eq!(secured.connect().query_line("CONFIG GET tls-key-file-pass"), "*0");
     assert!(!secured.node.log().contains("hush"));
 }
 
 #[test]
 fn tools_verify_the_node_and_log_in() {
-    let secured = Secured::start(&["--user", "default off", "--user", "operator on >hush +@all"]);
+    let secured = TlsNode::start(&["--user", "default off", "--user", "operator on >hush +@all"]);
     let (own, foreign) = (&secured.certificates, Certificates::new());
     let run = |tool: &str, authority: &Certificates, name: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
@@ -401,8 +404,8 @@ fn tools_verify_the_node_and_log_in() {
 
 #[test]
 fn admin_port_can_be_https() {
-    let secured = Secured::start(&["--tls-auth-clients", "no", "--tls-admin", "yes"]);
-    let mut wire = secured.certificates.connect(secured.port("metrics on https://"));
+    let secured = TlsNode::start(&["--tls-auth-clients", "no", "--tls-admin", "yes"]);
+    let mut wire = secured.certificates.connect(secured.port_logged_after("metrics on https://"));
     wire.send_bytes(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n");
     let mut response = String::new();
     wire.reader().read_to_string(&mut response).unwrap();
@@ -412,12 +415,12 @@ fn admin_port_can_be_https() {
 #[test]
 #[ignore = ".ci/ignored alone"]
 fn flood_of_handshakes_does_not_delay_connected_clients() {
-    const FLOOD: usize = 5000;
+    const FLOOD_CONNECTIONS: usize = 5000;
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
-    let secured = open();
+    let secured = start_without_client_auth();
     let mut wire = secured.connect();
-    assert_eq!(wire.ask("PING"), "+PONG");
+    assert_eq!(wire.query_line("PING"), "+PONG");
     // The first message of a handshake costs the node the same, whether the client continues or not.
     let (mut hello, port) = (Vec::new(), secured.tls_port());
     secured.connect().transport().conn.write_tls(&mut hello).unwrap();
@@ -427,13 +430,13 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
             stream.write_all(&hello).unwrap();
             stream
         };
-        let streams: Vec<TcpStream> = (0..FLOOD).map(begin).collect();
+        let streams: Vec<TcpStream> = (0..FLOOD_CONNECTIONS).map(begin).collect();
         streams.iter().for_each(|mut stream| stream.read_exact(&mut [0; 5]).expect("the node's first message"));
     });
     let mut delays = Vec::new();
     while !flood.is_finished() {
         let asked = Instant::now();
-        assert_eq!(wire.ask("PING"), "+PONG");
+        assert_eq!(wire.query_line("PING"), "+PONG");
         delays.push(asked.elapsed());
     }
     flood.join().unwrap();

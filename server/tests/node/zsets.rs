@@ -4,27 +4,27 @@ use std::time::{Duration, Instant};
 
 use redis::{Connection, Value};
 use rondache_test_kit::{
-    lines::{call, refusal},
+    lines::{call, expect_error},
     process::NodeProcess,
 };
 
-fn words(connection: &mut Connection, line: &str) -> Vec<String> {
+fn call_for_strings(connection: &mut Connection, line: &str) -> Vec<String> {
     call(connection, line)
 }
 
 #[test]
 fn zadd_counts_new_members_or_with_ch_changed_ones() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     assert_eq!(call::<i64>(&mut connection, "ZADD z 1 a 2 b"), 2);
     assert_eq!(call::<i64>(&mut connection, "ZADD z 1 a 3 b 4 c"), 1);
     assert_eq!(call::<i64>(&mut connection, "ZADD z CH 1 a 5 b 6 d"), 2);
-    assert_eq!(words(&mut connection, "ZRANGE z 0 -1 WITHSCORES"), ["a", "1", "c", "4", "b", "5", "d", "6"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE z 0 -1 WITHSCORES"), ["a", "1", "c", "4", "b", "5", "d", "6"]);
 }
 
 #[test]
 fn zadd_options_keep_scores_that_they_exclude() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     assert_eq!(call::<i64>(&mut connection, "ZADD z XX 1 a"), 0);
     assert_eq!(call::<i64>(&mut connection, "ZCARD z"), 0);
@@ -39,29 +39,29 @@ fn zadd_options_keep_scores_that_they_exclude() {
 
 #[test]
 fn a_zadd_with_a_bad_score_or_option_changes_nothing() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
-    assert!(refusal(&mut connection, "ZADD z 1 a x b").contains("not a valid float"));
-    assert!(refusal(&mut connection, "ZADD z nan a").contains("not a valid float"));
-    assert!(refusal(&mut connection, "ZADD z 1 a 2").contains("syntax error"));
-    assert!(refusal(&mut connection, "ZADD z NX XX 1 a").contains("XX and NX options"));
-    assert!(refusal(&mut connection, "ZADD z INCR 1 a 2 b").contains("single increment-element pair"));
+    assert!(expect_error(&mut connection, "ZADD z 1 a x b").contains("not a valid float"));
+    assert!(expect_error(&mut connection, "ZADD z nan a").contains("not a valid float"));
+    assert!(expect_error(&mut connection, "ZADD z 1 a 2").contains("syntax error"));
+    assert!(expect_error(&mut connection, "ZADD z NX XX 1 a").contains("XX and NX options"));
+    assert!(expect_error(&mut connection, "ZADD z INCR 1 a 2 b").contains("single increment-element pair"));
     assert_eq!(call::<i64>(&mut connection, "ZCARD z"), 0);
 }
 
 #[test]
 fn an_increment_that_is_not_a_number_leaves_the_score() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z inf a");
-    assert!(refusal(&mut connection, "ZINCRBY z -inf a").contains("not a number (NaN)"));
+    assert!(expect_error(&mut connection, "ZINCRBY z -inf a").contains("not a number (NaN)"));
     assert_eq!(call::<String>(&mut connection, "ZSCORE z a"), "inf");
     assert_eq!(call::<String>(&mut connection, "ZINCRBY z 2.5 b"), "2.5");
 }
 
 #[test]
 fn key_is_deleted_with_its_last_member() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     for removal in
         ["ZREM z a b", "ZREMRANGEBYRANK z 0 -1", "ZREMRANGEBYSCORE z 1 2", "ZREMRANGEBYLEX z - +", "ZPOPMIN z 9"]
@@ -75,34 +75,34 @@ fn key_is_deleted_with_its_last_member() {
 
 #[test]
 fn ranges_are_read_from_either_end() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c 4 d 5 e");
-    assert_eq!(words(&mut connection, "ZRANGE z 1 -2"), ["b", "c", "d"]);
-    assert_eq!(words(&mut connection, "ZRANGE z 0 1 REV"), ["e", "d"]);
-    assert_eq!(words(&mut connection, "ZRANGE z (1 4 BYSCORE LIMIT 1 9"), ["c", "d"]);
-    assert_eq!(words(&mut connection, "ZRANGE z +inf (2 BYSCORE REV LIMIT 1 1"), ["d"]);
-    assert_eq!(words(&mut connection, "ZREVRANGEBYSCORE z 2 -inf WITHSCORES"), ["b", "2", "a", "1"]);
-    assert_eq!(words(&mut connection, "ZRANGEBYSCORE z 1 5 LIMIT -1 2"), [""; 0]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE z 1 -2"), ["b", "c", "d"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE z 0 1 REV"), ["e", "d"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE z (1 4 BYSCORE LIMIT 1 9"), ["c", "d"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE z +inf (2 BYSCORE REV LIMIT 1 1"), ["d"]);
+    assert_eq!(call_for_strings(&mut connection, "ZREVRANGEBYSCORE z 2 -inf WITHSCORES"), ["b", "2", "a", "1"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGEBYSCORE z 1 5 LIMIT -1 2"), [""; 0]);
     assert_eq!(call::<i64>(&mut connection, "ZCOUNT z (1 +inf"), 4);
     assert_eq!(call::<i64>(&mut connection, "ZRANGESTORE y z 1 2"), 2);
-    assert_eq!(words(&mut connection, "ZREVRANGE y 0 -1 WITHSCORES"), ["c", "3", "b", "2"]);
+    assert_eq!(call_for_strings(&mut connection, "ZREVRANGE y 0 -1 WITHSCORES"), ["c", "3", "b", "2"]);
 }
 
 #[test]
 fn members_of_equal_scores_are_found_by_name() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 0 a 0 b 0 c 0 d");
-    assert_eq!(words(&mut connection, "ZRANGEBYLEX z [b (d"), ["b", "c"]);
-    assert_eq!(words(&mut connection, "ZRANGE z + (b BYLEX REV"), ["d", "c"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGEBYLEX z [b (d"), ["b", "c"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE z + (b BYLEX REV"), ["d", "c"]);
     assert_eq!(call::<i64>(&mut connection, "ZLEXCOUNT z - [c"), 3);
-    assert!(refusal(&mut connection, "ZRANGEBYLEX z b c").contains("not valid string range item"));
+    assert!(expect_error(&mut connection, "ZRANGEBYLEX z b c").contains("not valid string range item"));
 }
 
 #[test]
 fn ranks_count_from_either_end() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c");
     assert_eq!(call::<Option<i64>>(&mut connection, "ZRANK z a"), Some(0));
@@ -113,25 +113,25 @@ fn ranks_count_from_either_end() {
 
 #[test]
 fn unions_weigh_and_aggregate_sorted_and_plain_sets() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD x 1 a 2 b");
     call::<i64>(&mut connection, "ZADD y 10 b 20 c");
-    assert_eq!(words(&mut connection, "ZUNION 2 x y WITHSCORES"), ["a", "1", "b", "12", "c", "20"]);
-    assert_eq!(words(&mut connection, "ZINTER 2 x y WEIGHTS 2 3 AGGREGATE MAX WITHSCORES"), ["b", "30"]);
-    assert_eq!(words(&mut connection, "ZDIFF 2 x y WITHSCORES"), ["a", "1"]);
+    assert_eq!(call_for_strings(&mut connection, "ZUNION 2 x y WITHSCORES"), ["a", "1", "b", "12", "c", "20"]);
+    assert_eq!(call_for_strings(&mut connection, "ZINTER 2 x y WEIGHTS 2 3 AGGREGATE MAX WITHSCORES"), ["b", "30"]);
+    assert_eq!(call_for_strings(&mut connection, "ZDIFF 2 x y WITHSCORES"), ["a", "1"]);
     assert_eq!(call::<i64>(&mut connection, "ZINTERCARD 2 x y LIMIT 1"), 1);
     assert_eq!(call::<i64>(&mut connection, "ZUNIONSTORE x 2 x y WEIGHTS 1 0"), 3);
-    assert_eq!(words(&mut connection, "ZRANGE x 0 -1 WITHSCORES"), ["c", "0", "a", "1", "b", "2"]);
+    assert_eq!(call_for_strings(&mut connection, "ZRANGE x 0 -1 WITHSCORES"), ["c", "0", "a", "1", "b", "2"]);
 }
 
 #[test]
 fn pops_remove_from_the_right_end() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c 4 d");
-    assert_eq!(words(&mut connection, "ZPOPMAX z 2"), ["d", "4", "c", "3"]);
-    assert_eq!(words(&mut connection, "BZPOPMIN none z 0"), ["z", "a", "1"]);
+    assert_eq!(call_for_strings(&mut connection, "ZPOPMAX z 2"), ["d", "4", "c", "3"]);
+    assert_eq!(call_for_strings(&mut connection, "BZPOPMIN none z 0"), ["z", "a", "1"]);
     let popped: (String, Vec<(String, f64)>) = call(&mut connection, "ZMPOP 2 none z MIN COUNT 5");
     assert_eq!(popped, ("z".to_owned(), vec![("b".to_owned(), 2.0)]));
     assert_eq!(call::<Value>(&mut connection, "ZMPOP 1 z MIN"), Value::Nil);
@@ -139,9 +139,9 @@ fn pops_remove_from_the_right_end() {
 
 #[test]
 fn a_blocked_pop_gets_the_member_that_another_client_adds() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let (mut waiting, mut adding) = (node.connect(), node.connect());
-    let waiter = std::thread::spawn(move || words(&mut waiting, "BZPOPMAX z 20"));
+    let waiter = std::thread::spawn(move || call_for_strings(&mut waiting, "BZPOPMAX z 20"));
     // In the first rounds the client may not be blocked yet. Then its command finds the member at once.
     let deadline = Instant::now() + Duration::from_secs(10);
     while !waiter.is_finished() && Instant::now() < deadline {
@@ -152,7 +152,7 @@ fn a_blocked_pop_gets_the_member_that_another_client_adds() {
 
 #[test]
 fn a_scan_visits_every_member_of_a_large_set() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     let mut added = redis::cmd("ZADD");
     added.arg("z");
@@ -175,12 +175,12 @@ fn a_scan_visits_every_member_of_a_large_set() {
 
 #[test]
 fn random_members_are_distinct_unless_the_count_is_negative() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<i64>(&mut connection, "ZADD z 1 a 2 b 3 c");
-    let mut all = words(&mut connection, "ZRANDMEMBER z 9");
+    let mut all = call_for_strings(&mut connection, "ZRANDMEMBER z 9");
     all.sort_unstable();
     assert_eq!(all, ["a", "b", "c"]);
-    assert_eq!(words(&mut connection, "ZRANDMEMBER z -9").len(), 9);
-    assert!(refusal(&mut connection, "ZRANDMEMBER z -9223372036854775807").contains("out of range"));
+    assert_eq!(call_for_strings(&mut connection, "ZRANDMEMBER z -9").len(), 9);
+    assert!(expect_error(&mut connection, "ZRANDMEMBER z -9223372036854775807").contains("out of range"));
 }

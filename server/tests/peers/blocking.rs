@@ -8,7 +8,7 @@ fn client_is_blocked_at_the_owner_and_served_by_any_push() {
     for at in 0..2 {
         let (mut waits, mut pushes) = (cluster.connect(at), cluster.connect(1 - at));
         waits.send_all(&["BLPOP {b}list 0", "PING"]);
-        pushes.call("RPUSH {b}list v", ":1\r\n");
+        pushes.assert_reply("RPUSH {b}list v", ":1\r\n");
         waits.expect("*2\r\n$7\r\n{b}list\r\n$1\r\nv\r\n+PONG\r\n");
     }
 }
@@ -18,7 +18,7 @@ fn wait_at_another_node_ends_at_its_timeout() {
     let cluster = Cluster::start(2);
     for owner in 0..2 {
         let mut client = cluster.connect(0);
-        client.call(&format!("BLPOP {} 0.05", cluster.key_of(owner, 0)), "*-1\r\n");
+        client.assert_reply(&format!("BLPOP {} 0.05", cluster.key_owned_by(owner, 0)), "*-1\r\n");
     }
 }
 
@@ -26,25 +26,25 @@ fn wait_at_another_node_ends_at_its_timeout() {
 fn client_unblock_ends_a_wait_at_another_node() {
     let cluster = Cluster::start(2);
     let (mut waits, mut says) = (cluster.connect(0), cluster.connect(0));
-    let id = waits.ask("CLIENT ID");
-    waits.send_all(&[&format!("BLPOP {} 0", cluster.key_of(1, 0))]);
-    while says.ask(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
-    assert!(waits.line().starts_with("-UNBLOCKED "));
-    waits.call("PING", "+PONG\r\n");
+    let id = waits.query_line("CLIENT ID");
+    waits.send_all(&[&format!("BLPOP {} 0", cluster.key_owned_by(1, 0))]);
+    while says.query_line(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
+    assert!(waits.read_line().starts_with("-UNBLOCKED "));
+    waits.assert_reply("PING", "+PONG\r\n");
 }
 
 #[test]
 fn wait_continues_at_the_slots_next_owner() {
     let cluster = Cluster::start(2);
     for (from, to) in [(1, 0), (0, 1)] {
-        let key = cluster.key_of(from, 3);
+        let key = cluster.key_owned_by(from, 3);
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
         let mut waits = cluster.connect(0);
         waits.send_all(&[&format!("BLPOP {key} 0")]);
         cluster.wait_for_blocked(from);
-        cluster.assign(slot, to);
+        cluster.assign_slot(slot, to);
         let mut pushes = cluster.connect(1);
-        pushes.call(&format!("RPUSH {key} v"), ":1\r\n");
+        pushes.assert_reply(&format!("RPUSH {key} v"), ":1\r\n");
         waits.expect(&format!("*2\r\n${}\r\n{key}\r\n$1\r\nv\r\n", key.len()));
     }
 }
@@ -52,7 +52,7 @@ fn wait_continues_at_the_slots_next_owner() {
 #[test]
 fn disconnected_client_gets_no_element() {
     let cluster = Cluster::start(2);
-    let key = cluster.key_of(1, 0);
+    let key = cluster.key_owned_by(1, 0);
     let mut waits = cluster.connect(0);
     waits.send_all(&[&format!("BLPOP {key} 0")]);
     cluster.wait_for_blocked(1);
@@ -69,19 +69,19 @@ fn disconnected_client_gets_no_element() {
 fn reader_waits_at_the_owner_for_entries_after_its_first_execution() {
     let cluster = Cluster::start(2);
     for owner in 0..2 {
-        let key = cluster.key_of(owner, 5);
+        let key = cluster.key_owned_by(owner, 5);
         let (mut waits, mut adds) = (cluster.connect(0), cluster.connect(1));
-        adds.call(&format!("XADD {key} 1 f old"), "$3\r\n1-0\r\n");
+        adds.assert_reply(&format!("XADD {key} 1 f old"), "$3\r\n1-0\r\n");
         waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS {key} $")]);
         cluster.wait_for_blocked(owner);
-        adds.call(&format!("XADD {key} 2 f new"), "$3\r\n2-0\r\n");
-        waits.expect(&read_reply(&key, "2-0", "new"));
-        waits.call(&format!("XREAD BLOCK 5 STREAMS {key} $"), "*-1\r\n");
+        adds.assert_reply(&format!("XADD {key} 2 f new"), "$3\r\n2-0\r\n");
+        waits.expect(&expected_xread_reply(&key, "2-0", "new"));
+        waits.assert_reply(&format!("XREAD BLOCK 5 STREAMS {key} $"), "*-1\r\n");
     }
 }
 
 /// XREAD's reply for one entry whose field is `f`.
-fn read_reply(key: &str, id: &str, value: &str) -> String {
+fn expected_xread_reply(key: &str, id: &str, value: &str) -> String {
     let entry = format!("*2\r\n${}\r\n{id}\r\n*2\r\n$1\r\nf\r\n${}\r\n{value}\r\n", id.len(), value.len());
     format!("*1\r\n*2\r\n${}\r\n{key}\r\n*1\r\n{entry}", key.len())
 }
@@ -91,16 +91,16 @@ fn read_reply(key: &str, id: &str, value: &str) -> String {
 fn reader_gets_entries_that_came_while_its_slot_moved() {
     let cluster = Cluster::start(2);
     for (from, to) in [(1, 0), (0, 1)] {
-        let key = cluster.key_of(from, 6);
+        let key = cluster.key_owned_by(from, 6);
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
         let mut waits = cluster.connect(0);
         waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS other{{{key}}} {key} $ $")]);
         cluster.wait_for_blocked(from);
         // Without a coordinator no data moves, so the entry is added at the next owner before the reader comes there.
-        cluster.tell(to, slot, to);
-        cluster.connect(to).call(&format!("XADD {key} 7 f v"), "$3\r\n7-0\r\n");
-        cluster.tell(from, slot, to);
-        waits.expect(&read_reply(&key, "7-0", "v"));
+        cluster.set_owner_at_node(to, slot, to);
+        cluster.connect(to).assert_reply(&format!("XADD {key} 7 f v"), "$3\r\n7-0\r\n");
+        cluster.set_owner_at_node(from, slot, to);
+        waits.expect(&expected_xread_reply(&key, "7-0", "v"));
     }
 }
 
@@ -108,19 +108,19 @@ fn reader_gets_entries_that_came_while_its_slot_moved() {
 fn consumer_waits_on_at_the_slots_next_owner() {
     let cluster = Cluster::start(2);
     for (from, to) in [(1, 0), (0, 1)] {
-        let key = cluster.key_of(from, 8);
+        let key = cluster.key_owned_by(from, 8);
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
         let create = format!("XGROUP CREATE {key} g $ MKSTREAM");
         let mut waits = cluster.connect(0);
-        waits.call(&create, "+OK\r\n");
+        waits.assert_reply(&create, "+OK\r\n");
         waits.send_all(&[&format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >")]);
         cluster.wait_for_blocked(from);
-        cluster.tell(to, slot, to);
-        cluster.connect(to).call(&create, "+OK\r\n");
-        cluster.tell(from, slot, to);
+        cluster.set_owner_at_node(to, slot, to);
+        cluster.connect(to).assert_reply(&create, "+OK\r\n");
+        cluster.set_owner_at_node(from, slot, to);
         cluster.wait_for_blocked(to);
-        cluster.connect(1).call(&format!("XADD {key} 7 f v"), "$3\r\n7-0\r\n");
-        waits.expect(&read_reply(&key, "7-0", "v"));
+        cluster.connect(1).assert_reply(&format!("XADD {key} 7 f v"), "$3\r\n7-0\r\n");
+        waits.expect(&expected_xread_reply(&key, "7-0", "v"));
     }
 }
 
@@ -133,11 +133,11 @@ fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
     other.expect(":1\r\n:1\r\n");
     waits.send_all(&["PING", "BRPOP a c b 0", "BRPOP a c b 0", "BRPOP a c b 0.02", "BRPOP b c a 0", "PING"]);
     waits.expect(&format!("+PONG\r\n{}{}*-1\r\n", popped("c"), popped("b")));
-    other.call("RPUSH a v", ":1\r\n");
+    other.assert_reply("RPUSH a v", ":1\r\n");
     waits.expect(&format!("{}+PONG\r\n", popped("a")));
-    assert!(waits.ask("BZPOPMIN a b soon").starts_with("-ERR timeout"));
-    let id = waits.ask("CLIENT ID");
+    assert!(waits.query_line("BZPOPMIN a b soon").starts_with("-ERR timeout"));
+    let id = waits.query_line("CLIENT ID");
     waits.send_all(&["BZPOPMIN a b 0"]);
-    while other.ask(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
-    assert!(waits.line().starts_with("-UNBLOCKED "));
+    while other.query_line(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
+    assert!(waits.read_line().starts_with("-UNBLOCKED "));
 }

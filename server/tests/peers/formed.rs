@@ -13,22 +13,22 @@ use rondache_test_kit::wire::Wire;
 use super::support::settings;
 
 /// A timeout that is long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes that have formed a cluster.
-pub(crate) struct Formed {
+pub(crate) struct FormedCluster {
     pub(crate) nodes: Vec<RunningNode>,
 }
 
-impl Formed {
+impl FormedCluster {
     /// A single node.
-    pub(crate) fn alone(change: impl Fn(&mut Settings)) -> Self {
-        Self::launch(1, change)
+    pub(crate) fn start_single_node(change: impl Fn(&mut Settings)) -> Self {
+        Self::start_without_waiting(1, change)
     }
 
     /// Starts nodes with one replica per slot, and waits until every slot has it and none moves any more.
     pub(crate) fn start(count: usize, change: impl Fn(&mut Settings)) -> Self {
-        let formed = Self::launch(count, change);
+        let formed = Self::start_without_waiting(count, change);
         formed.wait_until("every node owns slots, and every slot has a replica", |formed| {
             let slots = || 0..SLOTS;
             let owns = |at| slots().filter(|slot| formed.owner(*slot) == Some(at)).count();
@@ -41,14 +41,14 @@ impl Formed {
         formed
     }
 
-    fn launch(count: usize, change: impl Fn(&mut Settings)) -> Self {
+    fn start_without_waiting(count: usize, change: impl Fn(&mut Settings)) -> Self {
         let mut formed = Self { nodes: Vec::new() };
-        (0..count).for_each(|_| formed.add(&change));
+        (0..count).for_each(|_| formed.add_node(&change));
         formed
     }
 
     /// Starts one more node, which joins the others.
-    pub(crate) fn add(&mut self, change: impl Fn(&mut Settings)) {
+    pub(crate) fn add_node(&mut self, change: impl Fn(&mut Settings)) {
         let mut settings = settings();
         // With a secret the connections between nodes are encrypted. Tests with real processes use unencrypted ones.
         settings.cluster.secret = "the secret of nodes in tests".to_owned();
@@ -62,16 +62,16 @@ impl Formed {
 
     /// Polls for a condition that has no event to wait on, such as an agreement of all nodes.
     pub(crate) fn wait_until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !is_so(self) {
-            assert!(Instant::now() < deadline, "not in time: {what}; {}", self.describe());
+            assert!(Instant::now() < deadline, "not in time: {what}; {}", self.describe_slot_counts());
             thread::yield_now();
             thread::park_timeout(Duration::from_millis(5));
         }
     }
 
     /// The number of slots that each node owns and replicates.
-    fn describe(&self) -> String {
+    fn describe_slot_counts(&self) -> String {
         let slots = || 0..SLOTS;
         let shares = self.nodes.iter().map(|node| {
             let routing = &node.node().cluster.routing;
@@ -92,7 +92,7 @@ impl Formed {
     }
 
     /// A key that one node owns and another replicates.
-    pub(crate) fn key_with(&self, owner: usize, replica: usize) -> String {
+    pub(crate) fn key_with_owner_and_replica(&self, owner: usize, replica: usize) -> String {
         let fits = |key: &String| {
             let slot = slot_of(key.as_bytes());
             self.owner(slot) == Some(owner) && self.replica(slot) == Some(replica)
@@ -106,12 +106,12 @@ impl Formed {
     }
 
     /// A connection to a node's redirect port.
-    pub(crate) fn connect_redirecting(&self, at: usize) -> Wire {
+    pub(crate) fn connect_to_redirect_port(&self, at: usize) -> Wire {
         Wire::connect(self.nodes[at].redirect_addrs()[0])
     }
 }
 
-impl Drop for Formed {
+impl Drop for FormedCluster {
     fn drop(&mut self) {
         self.nodes.iter().for_each(RunningNode::shutdown);
     }

@@ -11,13 +11,13 @@ use rondache_protocol::slot::slot_of;
 use rondache_server::LocalNode;
 use rondache_store::{
     SHARDS,
-    expire::{SOON_MS, Sweeper},
+    expire::{EXPIRES_SOON_MS, Sweeper},
     keyspace::{CommandContext, Keyspace},
 };
 use rondache_system::clock;
-use rondache_test_kit::PATIENCE;
+use rondache_test_kit::TEST_TIMEOUT;
 
-use super::{formed::Formed, support::settings};
+use super::{formed::FormedCluster, support::settings};
 
 fn make_idle(node: &Node) {
     while !node.activity.is_idle() {
@@ -25,25 +25,26 @@ fn make_idle(node: &Node) {
     }
 }
 
-fn wait_for_all(formed: &Formed, is_idle: bool) {
+fn wait_for_idle_state(formed: &FormedCluster, is_idle: bool) {
     formed.wait_until(if is_idle { "all nodes are idle" } else { "all nodes are awake" }, |formed| {
         formed.nodes.iter().all(|running| running.node().activity.is_idle() == is_idle)
     });
 }
 
-/// Rounds wake nobody while a node is awake, so a lost wake-up would last until it is idle again.
+/// The periodic round wakes sleeping threads only while the node is idle. So a thread that missed a wake-up would sleep
+/// until the node is idle again.
 #[test]
 fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
-    const LATE: Duration = Duration::from_secs(5);
+    const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
     let (node, runtime) = (Node::new(settings()), tokio::runtime::Runtime::new().unwrap());
     let of_rounds = node.clone();
-    runtime.spawn(async move { of_rounds.run_rounds().await });
+    runtime.spawn(async move { of_rounds.run_idle_timer().await });
     for turn in 0..200 {
         make_idle(&node);
         let (done, woken) = mpsc::channel();
         let (of_task, of_thread) = ((node.clone(), done.clone()), (node.clone(), done));
         runtime.spawn(async move {
-            of_task.0.activity.ticks(PATIENCE).tick().await;
+            of_task.0.activity.ticks(TEST_TIMEOUT).tick().await;
             of_task.1.send(())
         });
         thread::spawn(move || {
@@ -52,19 +53,19 @@ fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
         });
         (0..turn % 4).for_each(|_| thread::yield_now());
         node.stay_awake();
-        (0..2).for_each(|_| woken.recv_timeout(LATE).unwrap());
+        (0..2).for_each(|_| woken.recv_timeout(WAKE_TIMEOUT).unwrap());
     }
 }
 
 #[test]
 fn first_write_of_an_idle_node_is_listed_with_the_present_time() {
     let node = Node::new(settings());
-    node.store.prepare_slots();
-    node.store.record_effects(true);
+    node.store.init_slot_states();
+    node.store.set_records_effects(true);
     make_idle(&node);
     let before_ms = clock::boot_ms();
     assert!(LocalNode::new(&node).execute(b"SET", b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", &mut Vec::new()));
-    let list = node.store.control(slot_of(b"k"), |control| control.changes(usize::MAX, before_ms));
+    let list = node.store.with_slot_control(slot_of(b"k"), |control| control.changes(usize::MAX, before_ms));
     assert_eq!(list.changes[0].age_ms, 0);
 }
 
@@ -73,43 +74,43 @@ fn freeze_wakes_an_idle_node_and_holds_its_requests() {
     let node = Node::new(settings());
     node.cluster.guard.arm(600, clock::boot_ms() - 1000);
     make_idle(&node);
-    node.beat_guard();
-    assert!(!node.activity.is_idle() && !node.cluster.guard.may_run(clock::boot_ms()));
+    node.record_freeze_guard_heartbeat();
+    assert!(!node.activity.is_idle() && !node.cluster.guard.may_run_requests(clock::boot_ms()));
 }
 
 #[test]
 fn deadline_of_a_key_wakes_an_idle_node() {
-    let formed = Formed::alone(|_| {});
+    let formed = FormedCluster::start_single_node(|_| {});
     let (node, mut client) = (formed.nodes[0].node(), formed.connect(0));
     node.housekeeping.is_paused.store(true, Relaxed);
-    let deadline_ms = clock::unix_ms() + 2 * SOON_MS;
-    client.call(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
-    wait_for_all(&formed, true);
-    for (before_ms, is_soon) in [(SOON_MS + 1, false), (SOON_MS, true)] {
-        let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::at(deadline_ms - before_ms));
+    let deadline_ms = clock::unix_ms() + 2 * EXPIRES_SOON_MS;
+    client.assert_reply(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
+    wait_for_idle_state(&formed, true);
+    for (before_ms, is_soon) in [(EXPIRES_SOON_MS + 1, false), (EXPIRES_SOON_MS, true)] {
+        let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(deadline_ms - before_ms));
         let mut sweeper = Sweeper::default();
         // Twice, because a locked shard is skipped.
         assert_eq!((0..2 * SHARDS).any(|_| sweeper.step(&mut ks).expires_soon), is_soon);
     }
     node.housekeeping.is_paused.store(false, Relaxed);
-    wait_for_all(&formed, false);
+    wait_for_idle_state(&formed, false);
 }
 
 #[test]
 fn write_wakes_its_entry_node_its_owner_and_its_replica() {
-    let formed = Formed::start(3, |_| {});
-    let (mut client, key) = (formed.connect(0), formed.key_with(1, 2));
-    wait_for_all(&formed, true);
-    client.call(&format!("SET {key} v"), "+OK|");
-    wait_for_all(&formed, false);
+    let formed = FormedCluster::start(3, |_| {});
+    let (mut client, key) = (formed.connect(0), formed.key_with_owner_and_replica(1, 2));
+    wait_for_idle_state(&formed, true);
+    client.assert_reply(&format!("SET {key} v"), "+OK|");
+    wait_for_idle_state(&formed, false);
 }
 
 #[test]
 fn worker_that_stalls_on_an_idle_node_is_detected() {
-    let formed = Formed::alone(|_| {});
-    wait_for_all(&formed, true);
+    let formed = FormedCluster::start_single_node(|_| {});
+    wait_for_idle_state(&formed, true);
     let (_release, released) = mpsc::channel::<()>();
     let stall = formed.nodes[0].workers().spawn(0, async move { _ = released.recv() });
     tokio::runtime::Runtime::new().unwrap().block_on(stall);
-    formed.wait_until("the stall is detected", |formed| formed.nodes[0].node().progress.stalled().is_some());
+    formed.wait_until("the stall is detected", |formed| formed.nodes[0].node().progress.stall_duration().is_some());
 }

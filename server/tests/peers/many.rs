@@ -16,15 +16,15 @@ fn strings_of_several_slots_are_written_and_read_in_one_command() {
     let cluster = Cluster::start(3);
     for at in 0..3 {
         let mut client = cluster.connect(at);
-        client.call("MSET a 1 b 2 c 3 d 4 e 5", "+OK\r\n");
-        client.call(
+        client.assert_reply("MSET a 1 b 2 c 3 d 4 e 5", "+OK\r\n");
+        client.assert_reply(
             "MGET e missing d a c a b",
             "*7\r\n$1\r\n5\r\n$-1\r\n$1\r\n4\r\n$1\r\n1\r\n$1\r\n3\r\n$1\r\n1\r\n$1\r\n2\r\n",
         );
-        client.call("EXISTS a b a missing", ":3\r\n");
-        client.call("TOUCH a b c d e f", ":5\r\n");
-        client.call("DEL a b missing", ":2\r\n");
-        client.call("UNLINK c d e", ":3\r\n");
+        client.assert_reply("EXISTS a b a missing", ":3\r\n");
+        client.assert_reply("TOUCH a b c d e f", ":5\r\n");
+        client.assert_reply("DEL a b missing", ":2\r\n");
+        client.assert_reply("UNLINK c d e", ":3\r\n");
     }
 }
 
@@ -39,25 +39,25 @@ fn divided_command_keeps_its_position_in_a_pipeline() {
 #[test]
 fn incomplete_divided_write_reports_whether_anything_was_executed() {
     let cluster = Cluster::start_with(3, |settings| settings.cluster.request_deadline_ms = 50);
-    let [mine, b, c] = [0, 1, 2].map(|owner| cluster.key_of(owner, 0));
-    let park = |key: &str| (0..3).for_each(|at| cluster.set(at, slot_of(key.as_bytes()), Route::Parked));
+    let [mine, b, c] = [0, 1, 2].map(|owner| cluster.key_owned_by(owner, 0));
+    let park = |key: &str| (0..3).for_each(|at| cluster.set_route(at, slot_of(key.as_bytes()), Route::Parked));
     let mut client = cluster.connect(0);
-    client.call(&format!("SET {mine} 1"), "+OK\r\n");
+    client.assert_reply(&format!("SET {mine} 1"), "+OK\r\n");
     [&b, &c].into_iter().for_each(|key| park(key));
     for nothing in [format!("MSET {b} 1 {c} 1"), format!("DEL {c} {b}")] {
-        assert!(client.ask(&nothing).starts_with("-TRYAGAIN "), "{nothing}");
+        assert!(client.query_line(&nothing).starts_with("-TRYAGAIN "), "{nothing}");
     }
-    assert!(client.ask(&format!("DEL {b} {mine}")).starts_with("-UNKNOWN "));
-    client.call(&format!("GET {mine}"), "$-1\r\n");
-    assert!(client.ask(&format!("MSET {mine} 2 {c} 2")).starts_with("-UNKNOWN "));
-    client.call(&format!("GET {mine}"), "$1\r\n2\r\n");
+    assert!(client.query_line(&format!("DEL {b} {mine}")).starts_with("-UNKNOWN "));
+    client.assert_reply(&format!("GET {mine}"), "$-1\r\n");
+    assert!(client.query_line(&format!("MSET {mine} 2 {c} 2")).starts_with("-UNKNOWN "));
+    client.assert_reply(&format!("GET {mine}"), "$1\r\n2\r\n");
 }
 
 #[test]
 fn wrong_number_of_arguments_is_refused_before_the_division() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
-    client.call("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command\r\n");
+    client.assert_reply("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command\r\n");
 }
 
 #[test]
@@ -65,10 +65,13 @@ fn other_commands_over_several_slots_are_refused() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
     for line in ["RENAME a b", "SINTERSTORE a b c", "MSETNX a 1 b 2", "PFMERGE a b"] {
-        assert!(client.ask(line).starts_with("-CROSSSLOT Keys in request don't hash to the same slot"), "{line}");
+        assert!(
+            client.query_line(line).starts_with("-CROSSSLOT Keys in request don't hash to the same slot"),
+            "{line}"
+        );
     }
-    client.call("MSETNX {t}a 1 {t}b 2", ":1\r\n");
-    assert!(client.ask("SWAPDB 0 1").starts_with("-ERR SWAPDB is not allowed"));
+    client.assert_reply("MSETNX {t}a 1 {t}b 2", ":1\r\n");
+    assert!(client.query_line("SWAPDB 0 1").starts_with("-ERR SWAPDB is not allowed"));
 }
 
 #[test]
@@ -76,31 +79,31 @@ fn scans_and_flushes_include_every_node() {
     let cluster = Cluster::start(3);
     let (mut client, mut other) = (cluster.connect(0), cluster.connect(2));
     for number in 0..100 {
-        client.call(&format!("SET w{number} 1"), "+OK\r\n");
+        client.assert_reply(&format!("SET w{number} 1"), "+OK\r\n");
     }
-    client.call("DBSIZE", ":100\r\n");
-    assert_eq!(other.ask("KEYS w*"), "*100");
-    (0..200).for_each(|_| drop(other.line()));
-    assert!(client.ask("RANDOMKEY").starts_with('$'));
-    client.line();
+    client.assert_reply("DBSIZE", ":100\r\n");
+    assert_eq!(other.query_line("KEYS w*"), "*100");
+    (0..200).for_each(|_| drop(other.read_line()));
+    assert!(client.query_line("RANDOMKEY").starts_with('$'));
+    client.read_line();
     client.send_all(&["SELECT 1", "FLUSHDB", "SELECT 0", "DBSIZE", "FLUSHALL", "DBSIZE"]);
     client.expect("+OK\r\n+OK\r\n+OK\r\n:100\r\n+OK\r\n:0\r\n");
-    other.call("RANDOMKEY", "$-1\r\n");
+    other.assert_reply("RANDOMKEY", "$-1\r\n");
 }
 
 /// Scans all keys, and returns each as often as it was found.
-fn scan(cluster: &Cluster, mut between: impl FnMut(usize)) -> Vec<String> {
+fn scan_through_rotating_nodes(cluster: &Cluster, mut between: impl FnMut(usize)) -> Vec<String> {
     let mut keys = Vec::new();
     let mut cursor = "0".to_owned();
     for call in 0.. {
         let mut client = cluster.connect(call % cluster.nodes.len());
-        assert_eq!(client.ask(&format!("SCAN {cursor} COUNT 10")), "*2");
-        client.line();
-        cursor = client.line();
-        let count: usize = client.line().trim_start_matches('*').parse().expect("a count");
+        assert_eq!(client.query_line(&format!("SCAN {cursor} COUNT 10")), "*2");
+        client.read_line();
+        cursor = client.read_line();
+        let count: usize = client.read_line().trim_start_matches('*').parse().expect("a count");
         for _ in 0..count {
-            client.line();
-            keys.push(client.line());
+            client.read_line();
+            keys.push(client.read_line());
         }
         if cursor == "0" {
             break;
@@ -115,8 +118,8 @@ fn scan_through_different_nodes_returns_every_key_once() {
     let cluster = Cluster::start(3);
     let mut client = cluster.connect(0);
     let names: BTreeSet<String> = (0..200).map(|number| format!("s{number}")).collect();
-    names.iter().for_each(|name| client.call(&format!("SET {name} 1"), "+OK\r\n"));
-    let keys = scan(&cluster, |_| {});
+    names.iter().for_each(|name| client.assert_reply(&format!("SET {name} 1"), "+OK\r\n"));
+    let keys = scan_through_rotating_nodes(&cluster, |_| {});
     assert_eq!(keys.len(), names.len());
     assert_eq!(keys.into_iter().collect::<BTreeSet<_>>(), names);
 }
@@ -125,25 +128,25 @@ fn scan_through_different_nodes_returns_every_key_once() {
 fn cursor_from_before_the_cluster_restarts_the_scan() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
-    client.call("SET key 1", "+OK\r\n");
-    client.call(&format!("SCAN {} COUNT 1000000", 5_u64 << 32), "*2\r\n$15\r\n");
+    client.assert_reply("SET key 1", "+OK\r\n");
+    client.assert_reply(&format!("SCAN {} COUNT 1000000", 5_u64 << 32), "*2\r\n$15\r\n");
 }
 
 #[test]
 fn info_counts_the_same_keys_as_dbsize() {
     let cluster = Cluster::start(3);
-    let keys: Vec<String> = (0..3).map(|owner| cluster.key_of(owner, 0)).collect();
+    let keys: Vec<String> = (0..3).map(|owner| cluster.key_owned_by(owner, 0)).collect();
     let mut client = cluster.connect(0);
-    keys.iter().for_each(|key| client.call(&format!("SET {key} v EX 100"), "+OK\r\n"));
+    keys.iter().for_each(|key| client.assert_reply(&format!("SET {key} v EX 100"), "+OK\r\n"));
     for at in 0..3 {
         let mut client = cluster.connect(at);
-        client.call("DBSIZE", ":3\r\n");
-        client.call(
+        client.assert_reply("DBSIZE", ":3\r\n");
+        client.assert_reply(
             "INFO keyspace",
             "$71\r\n# Keyspace\r\ndb0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
         );
         client.send_all(&["INFO", "HELLO 3", "INFO", "ECHO end"]);
-        let lines: Vec<String> = std::iter::from_fn(|| Some(client.line()).filter(|line| line != "end")).collect();
+        let lines: Vec<String> = std::iter::from_fn(|| Some(client.read_line()).filter(|line| line != "end")).collect();
         assert_eq!(
             lines.iter().filter(|line| *line == "db0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0").count(),
             2,
@@ -151,8 +154,8 @@ fn info_counts_the_same_keys_as_dbsize() {
         );
         assert_eq!(lines.iter().filter(|line| line.starts_with("used_memory:")).count(), 2, "{lines:?}");
         let mut redirected = Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
-        redirected.call("DBSIZE", ":1\r\n");
-        redirected.call(
+        redirected.assert_reply("DBSIZE", ":1\r\n");
+        redirected.assert_reply(
             "INFO keyspace",
             "$71\r\n# Keyspace\r\ndb0:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
         );
@@ -162,38 +165,38 @@ fn info_counts_the_same_keys_as_dbsize() {
 #[test]
 fn any_node_reports_the_hot_keys_of_all_nodes() {
     let cluster = Cluster::start(3);
-    let keys = [0, 1, 2].map(|owner| cluster.key_of(owner, 0));
+    let keys = [0, 1, 2].map(|owner| cluster.key_owned_by(owner, 0));
     // The entry node merges the reads of the hotter key, so its owner sees only one of them.
     let reads = [vec![format!("STRLEN {}", keys[2]); 40], vec![format!("STRLEN {}", keys[1]); 8]].concat().join("|");
-    keys.iter().for_each(|key| cluster.connect(0).call(&format!("SET {key} v"), "+OK|"));
+    keys.iter().for_each(|key| cluster.connect(0).assert_reply(&format!("SET {key} v"), "+OK|"));
     let (mut reader, mut operator) = (cluster.connect(1), cluster.connect(0));
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        reader.call(&reads, &":1|".repeat(48));
-        let len: usize = operator.ask("HOTKEYS GET")[1..].parse().expect("an array");
-        let entries: Vec<Vec<String>> = (0..len).map(|_| (0..11).map(|_| operator.line()).collect()).collect();
+        reader.assert_reply(&reads, &":1|".repeat(48));
+        let len: usize = operator.query_line("HOTKEYS GET")[1..].parse().expect("an array");
+        let entries: Vec<Vec<String>> = (0..len).map(|_| (0..11).map(|_| operator.read_line()).collect()).collect();
         assert!(len <= 2 && Instant::now() < deadline, "{entries:?}");
         if entries.iter().map(|entry| &entry[4]).eq([&keys[2], &keys[1]]) {
             assert_eq!([2, 6, 7, 9].map(|at| entries[0][at].as_str()), ["key", "db", ":0", "qps"]);
             break;
         }
     }
-    operator.call("HOTKEYS RESET", "+OK\r\n");
-    reader.call("HOTKEYS GET", "*0\r\n");
+    operator.assert_reply("HOTKEYS RESET", "+OK\r\n");
+    reader.assert_reply("HOTKEYS GET", "*0\r\n");
 }
 
 #[test]
 fn msetex_is_split_unless_it_has_a_condition() {
     let cluster = Cluster::start(3);
     let mut client = cluster.connect(0);
-    client.call("MSETEX 4 a 1 b nx c 3 {a}x 4 EXAT 9000000000", ":1\r\n");
+    client.assert_reply("MSETEX 4 a 1 b nx c 3 {a}x 4 EXAT 9000000000", ":1\r\n");
     client.send_all(&["MULTI", "MSETEX 2 a 5 c 6 KEEPTTL", "EXEC"]);
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
-    assert!(client.ask("MSETEX 2 a 7 b 7 XX").starts_with("-CROSSSLOT"));
-    assert!(client.ask("MSETEX 2 a 7 b 7 EX 0").starts_with("-ERR invalid expire time"));
+    assert!(client.query_line("MSETEX 2 a 7 b 7 XX").starts_with("-CROSSSLOT"));
+    assert!(client.query_line("MSETEX 2 a 7 b 7 EX 0").starts_with("-ERR invalid expire time"));
     for (key, value) in [("a", "5"), ("b", "nx"), ("c", "6"), ("{a}x", "4")] {
-        client.call(&format!("EXPIRETIME {key}"), ":9000000000\r\n");
-        client.call(&format!("DELIFEQ {key} {value}"), ":1\r\n");
+        client.assert_reply(&format!("EXPIRETIME {key}"), ":9000000000\r\n");
+        client.assert_reply(&format!("DELIFEQ {key} {value}"), ":1\r\n");
     }
 }
 
@@ -202,11 +205,11 @@ fn cluster_scan(options: &str, connect: impl Fn() -> Wire) -> BTreeSet<String> {
     let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
     for _ in 0..200 {
         let mut client = connect();
-        assert_eq!(client.ask(&format!("CLUSTERSCAN {cursor} {options}")), "*2");
-        client.line();
-        cursor = client.line();
-        let len: usize = client.line()[1..].parse().expect("an array");
-        keys.extend((0..2 * len).map(|_| client.line()).filter(|line| !line.starts_with('$')));
+        assert_eq!(client.query_line(&format!("CLUSTERSCAN {cursor} {options}")), "*2");
+        client.read_line();
+        cursor = client.read_line();
+        let len: usize = client.read_line()[1..].parse().expect("an array");
+        keys.extend((0..2 * len).map(|_| client.read_line()).filter(|line| !line.starts_with('$')));
         if cursor == "0" {
             return keys;
         }
@@ -221,15 +224,15 @@ fn clusterscan_visits_the_keys_of_all_nodes() {
     for db in [0, 8] {
         let connect = || {
             let mut client = cluster.connect(1);
-            client.call(&format!("SELECT {db}"), "+OK\r\n");
+            client.assert_reply(&format!("SELECT {db}"), "+OK\r\n");
             client
         };
         let mut client = connect();
-        keys.iter().for_each(|key| client.call(&format!("SET {key} v"), "+OK\r\n"));
+        keys.iter().for_each(|key| client.assert_reply(&format!("SET {key} v"), "+OK\r\n"));
         assert_eq!(cluster_scan("COUNT 7", connect), keys);
         assert_eq!(cluster_scan("MATCH k1?", connect).len(), 10);
     }
     let of_slot = cluster_scan(&format!("SLOT {}", slot_of(b"k7")), || cluster.connect(0));
     assert_eq!(of_slot, ["k7".to_owned()].into());
-    cluster.connect(0).call("CLUSTERSCAN 5", "-ERR Invalid cursor\r\n");
+    cluster.connect(0).assert_reply("CLUSTERSCAN 5", "-ERR Invalid cursor\r\n");
 }

@@ -1,31 +1,31 @@
 //! Replicas as clients see them: writes that wait for acknowledgements, reads from replicas, and writes that need a
 //! quorum.
 
-use super::formed::Formed;
+use super::formed::FormedCluster;
 
-fn with_acks(settings: &mut rondache_server::Settings) {
+fn require_one_write_ack(settings: &mut rondache_server::Settings) {
     settings.cluster.write_acks = 1;
 }
 
 #[test]
 fn acknowledged_write_is_on_the_replica_through_any_node() {
-    let formed = Formed::start(2, with_acks);
+    let formed = FormedCluster::start(2, require_one_write_ack);
     for number in 0..40 {
         let at = number % 2;
         let key = format!("w{number}");
         let slot = rondache_protocol::slot::slot_of(key.as_bytes());
-        formed.connect(at).call(&format!("SET {key} v{number}"), "+OK\r\n");
+        formed.connect(at).assert_reply(&format!("SET {key} v{number}"), "+OK\r\n");
         let replica = formed.replica(slot).expect("the slot has a replica");
-        let mut reader = formed.connect_redirecting(replica);
-        reader.call("READONLY", "+OK\r\n");
+        let mut reader = formed.connect_to_redirect_port(replica);
+        reader.assert_reply("READONLY", "+OK\r\n");
         let value = format!("v{number}");
-        reader.call(&format!("GET {key}"), &format!("${}\r\n{value}\r\n", value.len()));
+        reader.assert_reply(&format!("GET {key}"), &format!("${}\r\n{value}\r\n", value.len()));
     }
 }
 
 #[test]
 fn pipeline_keeps_its_order_while_writes_wait_for_acknowledgements() {
-    let formed = Formed::start(3, with_acks);
+    let formed = FormedCluster::start(3, require_one_write_ack);
     for at in 0..3 {
         let mut client = formed.connect(at);
         let mut lines = Vec::new();
@@ -43,77 +43,77 @@ fn pipeline_keeps_its_order_while_writes_wait_for_acknowledgements() {
 
 #[test]
 fn blocked_pop_waits_for_the_acknowledgement() {
-    let formed = Formed::start(2, with_acks);
-    let key = formed.key_with(0, 1);
+    let formed = FormedCluster::start(2, require_one_write_ack);
+    let key = formed.key_with_owner_and_replica(0, 1);
     for at in 0..2 {
         let (mut waiting, mut pushing) = (formed.connect(at), formed.connect(1 - at));
         waiting.send_all(&[&format!("BLPOP {key} 0")]);
         formed.wait_until("it waits", |formed| !formed.nodes[0].node().blocked.is_empty());
-        pushing.call(&format!("RPUSH {key} a"), ":1\r\n");
+        pushing.assert_reply(&format!("RPUSH {key} a"), ":1\r\n");
         waiting.expect(&format!("*2\r\n${}\r\n{key}\r\n$1\r\na\r\n", key.len()));
     }
 }
 
 #[test]
 fn wait_counts_replicas_with_the_connections_writes() {
-    let formed = Formed::start(2, |_| {});
+    let formed = FormedCluster::start(2, |_| {});
     for at in 0..2 {
         let mut client = formed.connect(at);
-        client.call(&format!("SET {} 1", formed.key_with(0, 1)), "+OK\r\n");
-        client.call(&format!("SET {} 1", formed.key_with(1, 0)), "+OK\r\n");
-        client.call("WAIT 1 20000", ":1\r\n");
-        client.send_all(&[&format!("INCR {}", formed.key_with(0, 1)), "WAIT 1 20000", "ECHO after"]);
-        client.line();
+        client.assert_reply(&format!("SET {} 1", formed.key_with_owner_and_replica(0, 1)), "+OK\r\n");
+        client.assert_reply(&format!("SET {} 1", formed.key_with_owner_and_replica(1, 0)), "+OK\r\n");
+        client.assert_reply("WAIT 1 20000", ":1\r\n");
+        client.send_all(&[&format!("INCR {}", formed.key_with_owner_and_replica(0, 1)), "WAIT 1 20000", "ECHO after"]);
+        client.read_line();
         client.expect(":1\r\n$5\r\nafter\r\n");
     }
 }
 
 #[test]
 fn wait_returns_the_present_count_at_its_timeout() {
-    let formed = Formed::start(2, |_| {});
+    let formed = FormedCluster::start(2, |_| {});
     for at in 0..2 {
         let mut client = formed.connect(at);
-        let key = formed.key_with(0, 1);
+        let key = formed.key_with_owner_and_replica(0, 1);
         client.send_all(&[&format!("SET {key} 1"), "WAIT 2 200", &format!("GET {key}")]);
         client.expect("+OK\r\n:1\r\n$1\r\n1\r\n");
-        assert!(client.ask("WAIT 1 -1").starts_with("-ERR timeout is negative"));
+        assert!(client.query_line("WAIT 1 -1").starts_with("-ERR timeout is negative"));
     }
 }
 
 #[test]
 fn write_without_enough_replicas_is_refused_before_its_execution() {
-    let formed = Formed::start(2, |settings| settings.cluster.write_acks = 2);
-    let key = formed.key_with(0, 1);
+    let formed = FormedCluster::start(2, |settings| settings.cluster.write_acks = 2);
+    let key = formed.key_with_owner_and_replica(0, 1);
     for at in 0..2 {
         let mut client = formed.connect(at);
-        assert!(client.ask(&format!("SET {key} 1")).starts_with("-NOREPLICAS "));
-        client.call("MULTI", "+OK\r\n");
-        client.call(&format!("SET {key} 1"), "+QUEUED\r\n");
-        assert!(client.ask("EXEC").starts_with("-NOREPLICAS "));
-        client.call(&format!("GET {key}"), "$-1\r\n");
+        assert!(client.query_line(&format!("SET {key} 1")).starts_with("-NOREPLICAS "));
+        client.assert_reply("MULTI", "+OK\r\n");
+        client.assert_reply(&format!("SET {key} 1"), "+QUEUED\r\n");
+        assert!(client.query_line("EXEC").starts_with("-NOREPLICAS "));
+        client.assert_reply(&format!("GET {key}"), "$-1\r\n");
     }
 }
 
 #[test]
 fn single_node_refuses_writes_that_need_a_replica() {
-    let formed = Formed::alone(with_acks);
+    let formed = FormedCluster::start_single_node(require_one_write_ack);
     let mut client = formed.connect(0);
-    assert!(client.ask("SET k 1").starts_with("-NOREPLICAS "));
-    client.call("GET k", "$-1\r\n");
-    client.call("CONFIG SET write-acks 0", "+OK\r\n");
-    client.call("SET k 1", "+OK\r\n");
+    assert!(client.query_line("SET k 1").starts_with("-NOREPLICAS "));
+    client.assert_reply("GET k", "$-1\r\n");
+    client.assert_reply("CONFIG SET write-acks 0", "+OK\r\n");
+    client.assert_reply("SET k 1", "+OK\r\n");
 }
 
 #[test]
 fn write_waits_for_the_replacement_of_a_dead_replica() {
-    let formed = Formed::start(3, |settings| {
-        with_acks(settings);
+    let formed = FormedCluster::start(3, |settings| {
+        require_one_write_ack(settings);
         settings.cluster.request_deadline_ms = 60_000;
     });
-    let watched = formed.key_with(0, 2);
+    let watched = formed.key_with_owner_and_replica(0, 2);
     let mut clients = [formed.connect(0), formed.connect(1)];
-    clients[0].call(&format!("SET {watched} 1"), "+OK\r\n");
-    clients[0].call(&format!("WATCH {watched}"), "+OK\r\n");
+    clients[0].assert_reply(&format!("SET {watched} 1"), "+OK\r\n");
+    clients[0].assert_reply(&format!("WATCH {watched}"), "+OK\r\n");
     // This node stops at once, without handing its slots over.
     formed.nodes[2].node().shutdown.cancel();
     formed.wait_until("its replicas are missed", |formed| {
@@ -133,101 +133,102 @@ fn write_waits_for_the_replacement_of_a_dead_replica() {
         ]);
         client.expect(":1\r\n:2\r\n$1\r\n2\r\n+OK\r\n");
     }
-    clients[1].call(&format!("GET {watched}"), "$1\r\n2\r\n");
+    clients[1].assert_reply(&format!("GET {watched}"), "$1\r\n2\r\n");
 }
 
 #[test]
 fn node_that_lost_its_only_peer_refuses_writes_at_once() {
-    let formed = Formed::start(2, |settings| {
-        with_acks(settings);
+    let formed = FormedCluster::start(2, |settings| {
+        require_one_write_ack(settings);
         // Longer than the client's timeout.
         settings.cluster.request_deadline_ms = 60_000;
     });
-    let key = formed.key_with(0, 1);
+    let key = formed.key_with_owner_and_replica(0, 1);
     let mut client = formed.connect(0);
-    client.call(&format!("SET {key} 1"), "+OK\r\n");
+    client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
     formed.nodes[1].node().shutdown.cancel();
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
     // Until the replica is removed from the slot, a write would still wait for it.
     formed.wait_until("the death is known", |formed| {
         let node = formed.nodes[0].node();
-        node.cluster.awaited.possible() == 0 && node.store.control(slot, |control| control.acks().is_empty())
+        node.cluster.awaited.possible_replica_count() == 0
+            && node.store.with_slot_control(slot, |control| control.required_ack_positions().is_empty())
     });
-    assert!(client.ask(&format!("SET {key} 2")).starts_with("-NOREPLICAS "));
-    client.call(&format!("GET {key}"), "$1\r\n1\r\n");
+    assert!(client.query_line(&format!("SET {key} 2")).starts_with("-NOREPLICAS "));
+    client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
 }
 
 #[test]
 fn flush_waits_for_all_replicas_and_is_refused_if_there_are_too_few() {
-    let formed = Formed::start(2, with_acks);
+    let formed = FormedCluster::start(2, require_one_write_ack);
     for (at, flush) in [(0, "FLUSHALL"), (1, "FLUSHDB")] {
         let mut client = formed.connect(at);
-        let keys = [formed.key_with(0, 1), formed.key_with(1, 0)];
-        keys.iter().for_each(|key| client.call(&format!("SET {key} 1"), "+OK\r\n"));
-        client.call(flush, "+OK\r\n");
+        let keys = [formed.key_with_owner_and_replica(0, 1), formed.key_with_owner_and_replica(1, 0)];
+        keys.iter().for_each(|key| client.assert_reply(&format!("SET {key} 1"), "+OK\r\n"));
+        client.assert_reply(flush, "+OK\r\n");
         for (replica, key) in [1, 0].into_iter().zip(&keys) {
-            let mut reader = formed.connect_redirecting(replica);
-            reader.call("READONLY", "+OK\r\n");
-            reader.call(&format!("GET {key}"), "$-1\r\n");
+            let mut reader = formed.connect_to_redirect_port(replica);
+            reader.assert_reply("READONLY", "+OK\r\n");
+            reader.assert_reply(&format!("GET {key}"), "$-1\r\n");
         }
     }
     let mut client = formed.connect(0);
-    client.call("SET k 1", "+OK\r\n");
-    client.call("CONFIG SET write-acks 2", "+OK\r\n");
+    client.assert_reply("SET k 1", "+OK\r\n");
+    client.assert_reply("CONFIG SET write-acks 2", "+OK\r\n");
     // Wait until the setting has reached all nodes, because each owner reads its own copy.
     formed.wait_until("the setting is everywhere", |formed| {
         formed.nodes.iter().all(|node| node.node().settings.load().cluster.write_acks == 2)
     });
     for at in 0..2 {
         for flush in ["FLUSHALL", "FLUSHDB"] {
-            assert!(formed.connect(at).ask(flush).starts_with("-NOREPLICAS "));
+            assert!(formed.connect(at).query_line(flush).starts_with("-NOREPLICAS "));
         }
     }
-    client.call("GET k", "$1\r\n1\r\n");
+    client.assert_reply("GET k", "$1\r\n1\r\n");
 }
 
 #[test]
 fn without_a_quorum_writes_are_refused_and_reads_served() {
-    let formed = Formed::start(2, |settings| {
+    let formed = FormedCluster::start(2, |settings| {
         settings.cluster.partition_policy = rondache_server::PartitionPolicy::Majority;
     });
-    let key = formed.key_with(0, 1);
+    let key = formed.key_with_owner_and_replica(0, 1);
     let mut client = formed.connect(0);
-    client.call(&format!("SET {key} 1"), "+OK\r\n");
+    client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
     // This node stops at once. If it left in an orderly way, it would not count for the quorum.
     formed.nodes[1].node().shutdown.cancel();
     formed.wait_until("the node knows that it is left alone", |formed| !formed.nodes[0].node().cluster.may_write());
-    let refusal = client.ask(&format!("SET {key} 2"));
+    let refusal = client.query_line(&format!("SET {key} 2"));
     assert!(refusal.starts_with("-CLUSTERDOWN ") && refusal.contains("majority"), "{refusal}");
-    client.call(&format!("GET {key}"), "$1\r\n1\r\n");
+    client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
 }
 
 #[test]
 fn read_from_makes_the_main_port_read_replicas() {
-    let formed = Formed::start(2, with_acks);
-    let key = formed.key_with(0, 1);
+    let formed = FormedCluster::start(2, require_one_write_ack);
+    let key = formed.key_with_owner_and_replica(0, 1);
     let mut client = formed.connect(1);
-    client.call("CONFIG SET read-from nearest", "+OK\r\n");
-    client.call(&format!("SET {key} 1"), "+OK\r\n");
+    client.assert_reply("CONFIG SET read-from nearest", "+OK\r\n");
+    client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
     let hits = || formed.nodes[1].node().stats.sum(|worker| worker.hits.get());
     let before = hits();
-    client.call(&format!("GET {key}"), "$1\r\n1\r\n");
+    client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
     assert_eq!(hits(), before + 1, "the replica itself answered");
     // In one pipeline, a read sees the write before it.
     client.send_all(&[&format!("SET {key} 2"), &format!("GET {key}")]);
     client.expect("+OK\r\n$1\r\n2\r\n");
-    client.call("MULTI", "+OK\r\n");
-    client.call(&format!("GET {key}"), "+QUEUED\r\n");
-    client.call("EXEC", "*1\r\n$1\r\n2\r\n");
+    client.assert_reply("MULTI", "+OK\r\n");
+    client.assert_reply(&format!("GET {key}"), "+QUEUED\r\n");
+    client.assert_reply("EXEC", "*1\r\n$1\r\n2\r\n");
 }
 
 #[test]
 fn replica_on_another_node_is_read_unless_the_client_watches() {
-    let formed = Formed::start(3, |settings| {
-        with_acks(settings);
+    let formed = FormedCluster::start(3, |settings| {
+        require_one_write_ack(settings);
         settings.cluster.read_from = rondache_server::ReadFrom::Replica;
     });
-    let key = formed.key_with(0, 1);
+    let key = formed.key_with_owner_and_replica(0, 1);
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
     formed.wait_until("the replica is chosen", |formed| {
         let cluster = &formed.nodes[2].node().cluster;
@@ -236,33 +237,33 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
     });
     let mut client = formed.connect(2);
     let hits = |at: usize| formed.nodes[at].node().stats.sum(|worker| worker.hits.get());
-    client.call(&format!("SET {key} 1"), "+OK\r\n");
+    client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
     let before = (hits(0), hits(1));
-    client.call(&format!("GET {key}"), "$1\r\n1\r\n");
-    client.call(&format!("MGET {key} {key}"), "*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
+    client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
+    client.assert_reply(&format!("MGET {key} {key}"), "*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
     assert_eq!((hits(0), hits(1)), (before.0, before.1 + 3), "the replica answered");
     // Reads and writes of a pipeline keep their order, although they go to different nodes.
     let lines = [format!("GET {key}"), format!("INCR {key}"), format!("GET {key}"), format!("INCR {key}")];
     client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
     client.expect("$1\r\n1\r\n:2\r\n$1\r\n2\r\n:3\r\n");
     let before = hits(1);
-    client.call(&format!("WATCH {key}"), "+OK\r\n");
-    client.call(&format!("GET {key}"), "$1\r\n3\r\n");
+    client.assert_reply(&format!("WATCH {key}"), "+OK\r\n");
+    client.assert_reply(&format!("GET {key}"), "$1\r\n3\r\n");
     assert_eq!(hits(1), before, "the owner answered");
-    client.call("UNWATCH", "+OK\r\n");
-    client.call("FLUSHALL", "+OK\r\n");
-    client.call(&format!("SET {key} 4"), "+OK\r\n");
+    client.assert_reply("UNWATCH", "+OK\r\n");
+    client.assert_reply("FLUSHALL", "+OK\r\n");
+    client.assert_reply(&format!("SET {key} 4"), "+OK\r\n");
     let mut cursor = "0".to_owned();
     let mut found = false;
     loop {
         client.send_all(&[&format!("SCAN {cursor} COUNT 10000")]);
-        client.line();
-        client.line();
-        cursor = client.line();
-        let count: usize = client.line().trim_start_matches('*').parse().expect("a count");
+        client.read_line();
+        client.read_line();
+        cursor = client.read_line();
+        let count: usize = client.read_line().trim_start_matches('*').parse().expect("a count");
         for _ in 0..count {
-            client.line();
-            found |= client.line() == key;
+            client.read_line();
+            found |= client.read_line() == key;
         }
         if cursor == "0" {
             break;
@@ -270,22 +271,22 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
     }
     assert!(found, "walks ask owners");
     formed.nodes[1].node().shutdown.cancel();
-    client.call(&format!("GET {key}"), "$1\r\n4\r\n");
+    client.assert_reply(&format!("GET {key}"), "$1\r\n4\r\n");
 }
 
 #[test]
 fn replica_hides_expired_keys() {
-    let formed = Formed::start(2, with_acks);
-    let key = formed.key_with(0, 1);
+    let formed = FormedCluster::start(2, require_one_write_ack);
+    let key = formed.key_with_owner_and_replica(0, 1);
     let mut client = formed.connect(1);
-    client.call("CONFIG SET read-from replica", "+OK\r\n");
-    client.call(&format!("SET {key} 1 PX 30"), "+OK\r\n");
-    let mut redirecting = formed.connect_redirecting(1);
-    redirecting.call("READONLY", "+OK\r\n");
+    client.assert_reply("CONFIG SET read-from replica", "+OK\r\n");
+    client.assert_reply(&format!("SET {key} 1 PX 30"), "+OK\r\n");
+    let mut redirecting = formed.connect_to_redirect_port(1);
+    redirecting.assert_reply("READONLY", "+OK\r\n");
     let deadline = std::time::Instant::now() + std::time::Duration::from_millis(31);
     while std::time::Instant::now() < deadline {
         std::thread::yield_now();
     }
-    client.call(&format!("GET {key}"), "$-1\r\n");
-    redirecting.call(&format!("GET {key}"), "$-1\r\n");
+    client.assert_reply(&format!("GET {key}"), "$-1\r\n");
+    redirecting.assert_reply(&format!("GET {key}"), "$-1\r\n");
 }

@@ -2,44 +2,44 @@
 
 use rondache_protocol::slot::slot_of;
 
-use super::formed::Formed;
+use super::formed::FormedCluster;
 
 #[test]
 fn endless_script_on_the_only_worker_is_killed_through_another_node() {
-    let formed = Formed::start(2, |settings| (settings.threads, settings.busy_reply_ms) = (1, 10));
+    let formed = FormedCluster::start(2, |settings| (settings.threads, settings.busy_reply_ms) = (1, 10));
     formed
         .wait_until("no slot moves", |formed| formed.nodes.iter().all(|node| node.node().cluster_status().is_settled));
     let owner = formed.owner(slot_of(b"key")).expect("an owner");
     let [mut runner, mut neighbour, mut killer] = [owner, owner, 1 - owner].map(|at| formed.connect(at));
-    neighbour.call("PING", "+PONG|");
+    neighbour.assert_reply("PING", "+PONG|");
     runner.send(r#"EVAL "while true do end" 1 key"#);
-    assert!((0..100_000).any(|_| neighbour.ask("PING").starts_with("-BUSY")));
-    assert_eq!(killer.ask("SCRIPT KILL"), "+OK");
-    assert!(runner.line().starts_with("-ERR Script killed"));
-    assert!(killer.ask("SCRIPT KILL").starts_with("-NOTBUSY"));
+    assert!((0..100_000).any(|_| neighbour.query_line("PING").starts_with("-BUSY")));
+    assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
+    assert!(runner.read_line().starts_with("-ERR Script killed"));
+    assert!(killer.query_line("SCRIPT KILL").starts_with("-NOTBUSY"));
 }
 
 #[test]
 fn busy_error_does_not_overtake_a_reply_from_another_node() {
-    let formed = Formed::start(2, |settings| (settings.threads, settings.busy_reply_ms) = (1, 10));
+    let formed = FormedCluster::start(2, |settings| (settings.threads, settings.busy_reply_ms) = (1, 10));
     formed
         .wait_until("no slot moves", |formed| formed.nodes.iter().all(|node| node.node().cluster_status().is_settled));
-    let keys = [formed.key_with(0, 1), formed.key_with(1, 0)];
+    let keys = [formed.key_with_owner_and_replica(0, 1), formed.key_with_owner_and_replica(1, 0)];
     let keep_busy = |at: usize| {
         let [mut runner, mut killer] = [at, at].map(|at| formed.connect(at));
-        killer.call("PING", "+PONG|");
+        killer.assert_reply("PING", "+PONG|");
         runner.send(&format!(r#"EVAL "while true do end" 1 {}"#, keys[at]));
-        assert!((0..100_000).any(|_| killer.ask("PING").starts_with("-BUSY")));
+        assert!((0..100_000).any(|_| killer.query_line("PING").starts_with("-BUSY")));
         (runner, killer)
     };
     let mut reader = formed.connect(0);
-    reader.call("PING", "+PONG|");
+    reader.assert_reply("PING", "+PONG|");
     let (mut at_owner, _) = keep_busy(1);
     reader.send_all(&[&format!("GET {}", keys[1])]);
     let (mut at_entry, mut killer) = keep_busy(0);
     reader.send_all(&["ECHO second"]);
-    assert!(killer.ask("PING").starts_with("-BUSY"));
-    assert_eq!(killer.ask("SCRIPT KILL"), "+OK");
-    assert!(at_entry.line().contains("killed") && at_owner.line().contains("killed"));
+    assert!(killer.query_line("PING").starts_with("-BUSY"));
+    assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
+    assert!(at_entry.read_line().contains("killed") && at_owner.read_line().contains("killed"));
     reader.expect("$-1|$6|second|");
 }

@@ -4,10 +4,10 @@ use rondache_config::parameters::lookup as parameter;
 use rondache_protocol::slot::slot_of;
 use rondache_server::Settings;
 
-use super::{formed::Formed, support::Cluster};
+use super::{formed::FormedCluster, support::Cluster};
 
 /// Protects the keys of these tests. Waits are much longer than the tests.
-fn protect(settings: &mut Settings) {
+fn set_shield_rule(settings: &mut Settings) {
     let rules = parameter("shield-rules").expect("a setting");
     rules.set(settings, "key: WAIT 30s LEASE 60s JITTER 0").expect("valid rules");
     settings.cluster.request_deadline_ms = 60_000;
@@ -17,25 +17,25 @@ const NIL: &str = "$-1\r\n";
 
 #[test]
 fn one_client_of_the_cluster_loads_a_missing_key() {
-    let cluster = Cluster::start_with(2, protect);
-    let key = cluster.key_of(1, 0);
+    let cluster = Cluster::start_with(2, set_shield_rule);
+    let key = cluster.key_owned_by(1, 0);
     let (mut loads, mut waits, mut waits_at_owner) = (cluster.connect(0), cluster.connect(0), cluster.connect(1));
-    loads.call(&format!("GET {key}"), NIL);
+    loads.assert_reply(&format!("GET {key}"), NIL);
     waits.send_all(&[&format!("GET {key}")]);
     waits_at_owner.send_all(&[&format!("GET {key}")]);
     while cluster.nodes[1].node().blocked.len() < 2 {
         std::thread::yield_now();
     }
-    loads.call(&format!("SET {key} v EX 1000"), "+OK\r\n");
+    loads.assert_reply(&format!("SET {key} v EX 1000"), "+OK\r\n");
     waits.expect("$1\r\nv\r\n");
     waits_at_owner.expect("$1\r\nv\r\n");
 }
 
 #[test]
 fn further_byte_ends_a_wait_at_another_node() {
-    let cluster = Cluster::start_with(2, protect);
-    let key = cluster.key_of(1, 0);
-    cluster.connect(0).call(&format!("GET {key}"), NIL);
+    let cluster = Cluster::start_with(2, set_shield_rule);
+    let key = cluster.key_owned_by(1, 0);
+    cluster.connect(0).assert_reply(&format!("GET {key}"), NIL);
     let mut waits = cluster.connect(0);
     waits.send_all(&[&format!("GET {key}")]);
     cluster.wait_for_blocked(1);
@@ -45,9 +45,9 @@ fn further_byte_ends_a_wait_at_another_node() {
 
 #[test]
 fn reads_before_another_command_do_not_wait_at_another_node() {
-    let cluster = Cluster::start_with(2, protect);
-    let key = cluster.key_of(1, 0);
-    cluster.connect(0).call(&format!("GET {key}"), NIL);
+    let cluster = Cluster::start_with(2, set_shield_rule);
+    let key = cluster.key_owned_by(1, 0);
+    cluster.connect(0).assert_reply(&format!("GET {key}"), NIL);
     let get = format!("GET {key}");
     let mut client = cluster.connect(0);
     client.send_all(&[&get, &get, "PING"]);
@@ -55,7 +55,7 @@ fn reads_before_another_command_do_not_wait_at_another_node() {
 }
 
 /// Requests that read two keys, with their replies if both have the value `v`, and if both are missing.
-fn reads_of(first: &str, second: &str) -> [(Vec<String>, String, String); 3] {
+fn two_key_read_cases(first: &str, second: &str) -> [(Vec<String>, String, String); 3] {
     let (two, nils) = ("$1\r\nv\r\n".repeat(2), NIL.repeat(2));
     [
         (vec![format!("MGET {first} {second}")], format!("*2\r\n{two}"), format!("*2\r\n{nils}")),
@@ -65,34 +65,34 @@ fn reads_of(first: &str, second: &str) -> [(Vec<String>, String, String); 3] {
 }
 
 /// Calls `check` with two new keys, for each form of a read and for each way to place the keys.
-fn for_each_read(check: impl Fn(&Cluster, [&str; 2], &[&str], [&str; 2])) {
-    let (cluster, mut number) = (Cluster::start_with(3, protect), 0);
+fn for_each_two_key_read(check: impl Fn(&Cluster, [&str; 2], &[&str], [&str; 2])) {
+    let (cluster, mut number) = (Cluster::start_with(3, set_shield_rule), 0);
     for (owners, form) in
         [[0, 0], [0, 1], [1, 0], [1, 1], [1, 2]].into_iter().flat_map(|at| [(at, 0), (at, 1), (at, 2)])
     {
         number += 2;
-        let (first, second) = (cluster.key_of(owners[0], number), cluster.key_of(owners[1], number + 1));
-        let (lines, values, nils) = &reads_of(&first, &second)[form];
+        let (first, second) = (cluster.key_owned_by(owners[0], number), cluster.key_owned_by(owners[1], number + 1));
+        let (lines, values, nils) = &two_key_read_cases(&first, &second)[form];
         check(&cluster, [&first, &second], &Vec::from_iter(lines.iter().map(String::as_str)), [values, nils]);
     }
 }
 
 #[test]
 fn several_reads_wait_for_their_values_at_any_nodes() {
-    for_each_read(|cluster, [first, second], lines, [values, _]| {
+    for_each_two_key_read(|cluster, [first, second], lines, [values, _]| {
         let (mut loads, mut waits) = (cluster.connect(1), cluster.connect(0));
-        loads.call(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
+        loads.assert_reply(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
         waits.send_all(lines);
-        (0..20).for_each(|_| cluster.connect(0).call("PING", "+PONG\r\n"));
-        loads.call(&format!("MSET {first} v {second} v"), "+OK\r\n");
+        (0..20).for_each(|_| cluster.connect(0).assert_reply("PING", "+PONG\r\n"));
+        loads.assert_reply(&format!("MSET {first} v {second} v"), "+OK\r\n");
         waits.expect(values);
     });
 }
 
 #[test]
 fn reads_with_a_lease_among_them_do_not_wait() {
-    for_each_read(|cluster, [_, second], lines, [_, nils]| {
-        cluster.connect(1).call(&format!("GET {second}"), NIL);
+    for_each_two_key_read(|cluster, [_, second], lines, [_, nils]| {
+        cluster.connect(1).assert_reply(&format!("GET {second}"), NIL);
         let mut client = cluster.connect(0);
         client.send_all(lines);
         client.expect(nils);
@@ -101,11 +101,11 @@ fn reads_with_a_lease_among_them_do_not_wait() {
 
 #[test]
 fn further_byte_ends_the_wait_of_several_reads() {
-    for_each_read(|cluster, [first, second], lines, [_, nils]| {
-        cluster.connect(1).call(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
+    for_each_two_key_read(|cluster, [first, second], lines, [_, nils]| {
+        cluster.connect(1).assert_reply(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
         let mut waits = cluster.connect(0);
         waits.send_all(lines);
-        (0..20).for_each(|_| cluster.connect(0).call("PING", "+PONG\r\n"));
+        (0..20).for_each(|_| cluster.connect(0).assert_reply("PING", "+PONG\r\n"));
         waits.send_all(&["PING"]);
         waits.expect(&format!("{nils}+PONG\r\n"));
     });
@@ -113,32 +113,33 @@ fn further_byte_ends_the_wait_of_several_reads() {
 
 #[test]
 fn invalidation_is_on_all_owners_and_replicas_when_the_client_has_its_reply() {
-    let formed = Formed::start(3, protect);
+    let formed = FormedCluster::start(3, set_shield_rule);
     for (at, db) in [(0, 0), (1, 9), (2, 9), (0, 9)] {
         let mut client = formed.connect(at);
         let pairs = String::from_iter((0..3000).map(|number| format!(" gone:{number} v")));
-        client.call(&format!("SELECT {db}"), "+OK\r\n");
-        client.call(&format!("MSET kept v{pairs}"), "+OK\r\n");
-        client.call("INVALIDATE gone:", ":3000\r\n");
+        client.assert_reply(&format!("SELECT {db}"), "+OK\r\n");
+        client.assert_reply(&format!("MSET kept v{pairs}"), "+OK\r\n");
+        client.assert_reply("INVALIDATE gone:", ":3000\r\n");
         for key in (0..100).map(|number| format!("gone:{number}")).filter(|_| db == 0) {
-            let mut reader = formed.connect_redirecting(formed.replica(slot_of(key.as_bytes())).expect("a replica"));
-            reader.call("READONLY", "+OK\r\n");
-            reader.call(&format!("EXISTS {key}"), ":0\r\n");
+            let mut reader =
+                formed.connect_to_redirect_port(formed.replica(slot_of(key.as_bytes())).expect("a replica"));
+            reader.assert_reply("READONLY", "+OK\r\n");
+            reader.assert_reply(&format!("EXISTS {key}"), ":0\r\n");
         }
-        client.call("DBSIZE", ":1\r\n");
+        client.assert_reply("DBSIZE", ":1\r\n");
     }
 }
 
 #[test]
 fn holder_of_a_lease_is_known_at_another_node() {
-    let cluster = Cluster::start_with(2, protect);
-    let key = cluster.key_of(1, 0);
+    let cluster = Cluster::start_with(2, set_shield_rule);
+    let key = cluster.key_owned_by(1, 0);
     let (mut holder, mut other) = (cluster.connect(0), cluster.connect(0));
-    holder.call(&format!("GET {key}"), NIL);
-    holder.call(&format!("GET {key}"), NIL);
+    holder.assert_reply(&format!("GET {key}"), NIL);
+    holder.assert_reply(&format!("GET {key}"), NIL);
     other.send_all(&[&format!("GET {key}")]);
     cluster.wait_for_blocked(1);
-    holder.call(&format!("SET {key} v"), "+OK\r\n");
+    holder.assert_reply(&format!("SET {key} v"), "+OK\r\n");
     other.expect("$1\r\nv\r\n");
 }
 
@@ -147,57 +148,58 @@ fn stale_key_is_listed_and_deleted_through_another_node() {
     let cluster = Cluster::start_with(2, |settings| {
         parameter("shield-rules").expect("a setting").set(settings, "key: STALE 1h").expect("valid rules");
     });
-    let (key, mut client) = (cluster.key_of(1, 0), cluster.connect(0));
-    client.call(&format!("SET {key} old PX 1"), "+OK\r\n");
-    while client.text(&format!("GET {key}")) == "old" {}
-    client.call("KEYS *", &format!("*1\r\n${}\r\n{key}\r\n", key.len()));
+    let (key, mut client) = (cluster.key_owned_by(1, 0), cluster.connect(0));
+    client.assert_reply(&format!("SET {key} old PX 1"), "+OK\r\n");
+    while client.query_text(&format!("GET {key}")) == "old" {}
+    client.assert_reply("KEYS *", &format!("*1\r\n${}\r\n{key}\r\n", key.len()));
     for (command, reply) in [("EXISTS", ":1\r\n"), ("DEL", ":1\r\n"), ("EXISTS", ":0\r\n")] {
-        client.call(&format!("{command} {key}"), reply);
+        client.assert_reply(&format!("{command} {key}"), reply);
     }
 }
 
 #[test]
 fn wait_continues_at_the_next_owner_where_nobody_loads() {
-    let cluster = Cluster::start_with(2, protect);
+    let cluster = Cluster::start_with(2, set_shield_rule);
     for (from, to) in [(1, 0), (0, 1)] {
-        let key = cluster.key_of(from, 3);
-        cluster.connect(0).call(&format!("GET {key}"), NIL);
+        let key = cluster.key_owned_by(from, 3);
+        cluster.connect(0).assert_reply(&format!("GET {key}"), NIL);
         let mut waits = cluster.connect(0);
         waits.send_all(&[&format!("GET {key}")]);
         cluster.wait_for_blocked(from);
-        cluster.assign(slot_of(key.as_bytes()), to);
+        cluster.assign_slot(slot_of(key.as_bytes()), to);
         waits.expect(NIL);
     }
 }
 
 #[test]
 fn deletion_is_on_the_replica_when_the_client_has_its_reply() {
-    let formed = Formed::start(2, protect);
+    let formed = FormedCluster::start(2, set_shield_rule);
     for number in 0..40 {
         let key = format!("key:{number}");
         let mut client = formed.connect(number % 2);
-        client.call(&format!("SET {key} v"), "+OK\r\n");
-        client.call(&format!("DEL {key}"), ":1\r\n");
+        client.assert_reply(&format!("SET {key} v"), "+OK\r\n");
+        client.assert_reply(&format!("DEL {key}"), ":1\r\n");
         let replica = formed.replica(slot_of(key.as_bytes())).expect("the slot has a replica");
-        let mut reader = formed.connect_redirecting(replica);
-        reader.call("READONLY", "+OK\r\n");
-        reader.call(&format!("EXISTS {key}"), ":0\r\n");
+        let mut reader = formed.connect_to_redirect_port(replica);
+        reader.assert_reply("READONLY", "+OK\r\n");
+        reader.assert_reply(&format!("EXISTS {key}"), ":0\r\n");
     }
 }
 
 #[test]
 fn rules_belong_to_the_whole_cluster() {
-    let formed = Formed::start(2, |_| {});
-    formed.connect(0).call("SHIELD SET user: LOADS 20", "+OK\r\n");
+    let formed = FormedCluster::start(2, |_| {});
+    formed.connect(0).assert_reply("SHIELD SET user: LOADS 20", "+OK\r\n");
     formed.wait_until("the other node has the rule", |formed| {
-        formed.nodes[1].node().settings.load().shield.of(b"user:1").is_some()
+        formed.nodes[1].node().settings.load().shield.matching_rule(b"user:1").is_some()
     });
 }
 
 #[test]
 fn replica_replies_itself_that_a_key_without_a_rule_is_missing() {
-    let formed = Formed::start(2, protect);
-    let mut reader = formed.connect_redirecting(formed.replica(slot_of(b"other")).expect("the slot has a replica"));
-    reader.call("READONLY", "+OK\r\n");
-    reader.call("GET other", NIL);
+    let formed = FormedCluster::start(2, set_shield_rule);
+    let mut reader =
+        formed.connect_to_redirect_port(formed.replica(slot_of(b"other")).expect("the slot has a replica"));
+    reader.assert_reply("READONLY", "+OK\r\n");
+    reader.assert_reply("GET other", NIL);
 }

@@ -56,18 +56,18 @@ impl Cluster {
         for at in 0..count {
             for other in (0..count).filter(|other| *other != at) {
                 let index = cluster.routing(at).put_peer(cluster.peer(other, buses[other]));
-                assert_eq!(index, Some(cluster.index(at, other)));
+                assert_eq!(index, Some(cluster.peer_index(at, other)));
             }
             cluster.routing(at).set_clustered(true);
         }
         for slot in 0..SLOTS {
-            cluster.assign(slot, cluster.first_owner(slot));
+            cluster.assign_slot(slot, cluster.initial_owner(slot));
         }
         cluster
     }
 
     /// The owner of a slot at the start.
-    fn first_owner(&self, slot: u16) -> usize {
+    fn initial_owner(&self, slot: u16) -> usize {
         usize::from(slot) * self.nodes.len() / usize::from(SLOTS)
     }
 
@@ -82,26 +82,26 @@ impl Cluster {
     }
 
     /// The index under which a node knows another.
-    fn index(&self, at: usize, other: usize) -> PeerIndex {
+    fn peer_index(&self, at: usize, other: usize) -> PeerIndex {
         PeerIndex(if other < at { other } else { other - 1 } as u16)
     }
 
     /// Makes a node the owner of a slot, as all nodes see it.
-    pub(crate) fn assign(&self, slot: u16, owner: usize) {
+    pub(crate) fn assign_slot(&self, slot: u16, owner: usize) {
         for at in 0..self.nodes.len() {
-            self.tell(at, slot, owner);
+            self.set_owner_at_node(at, slot, owner);
         }
     }
 
     /// Sets the owner of a slot, as one node sees it.
-    pub(crate) fn tell(&self, at: usize, slot: u16, owner: usize) {
-        let route = if at == owner { Route::Mine } else { Route::Peer(self.index(at, owner)) };
-        self.set(at, slot, route);
+    pub(crate) fn set_owner_at_node(&self, at: usize, slot: u16, owner: usize) {
+        let route = if at == owner { Route::Mine } else { Route::Peer(self.peer_index(at, owner)) };
+        self.set_route(at, slot, route);
     }
 
     /// Sets a node's route of a slot.
-    pub(crate) fn set(&self, at: usize, slot: u16, route: Route) {
-        self.nodes[at].node().store.control(slot, |control| {
+    pub(crate) fn set_route(&self, at: usize, slot: u16, route: Route) {
+        self.nodes[at].node().store.with_slot_control(slot, |control| {
             if route == Route::Mine {
                 _ = control.unpark()
             } else {
@@ -109,7 +109,7 @@ impl Cluster {
             }
             self.routing(at).set(slot, route, false);
         });
-        self.routing(at).publish();
+        self.routing(at).notify_routes_changed();
     }
 
     /// Waits until a command is blocked at a node.
@@ -124,9 +124,9 @@ impl Cluster {
         Wire::connect(self.nodes[at].addr())
     }
 
-    /// A key in a slot that a node owns. Different numbers give different keys.
-    pub(crate) fn key_of(&self, owner: usize, number: usize) -> String {
-        let owns = |key: &String| self.first_owner(slot_of(key.as_bytes())) == owner;
+    /// A key in a slot that `owner` owned at the start. Different numbers give different keys.
+    pub(crate) fn key_owned_by(&self, owner: usize, number: usize) -> String {
+        let owns = |key: &String| self.initial_owner(slot_of(key.as_bytes())) == owner;
         (0..).map(|index| format!("key:{index}")).filter(owns).nth(number).expect("there are enough keys")
     }
 }

@@ -5,64 +5,64 @@ use rondache_test_kit::wire::Wire;
 use super::support::Cluster;
 
 /// A tracking client, and its invalidations.
-struct Tracker {
+struct TrackingClient {
     client: Wire,
     told: Vec<String>,
 }
 
-impl Tracker {
-    fn begin(mut client: Wire, options: &str) -> Self {
+impl TrackingClient {
+    fn enable_tracking(mut client: Wire, options: &str) -> Self {
         client.send_all(&["HELLO 3", &format!("CLIENT TRACKING ON {options}")]);
-        while client.line() != "+OK" {}
+        while client.read_line() != "+OK" {}
         Self { client, told: Vec::new() }
     }
 
     /// Reads the next reply's first line. Keeps messages that precede it.
-    fn reply(&mut self) -> String {
+    fn read_reply_line(&mut self) -> String {
         loop {
-            let line = self.client.line();
+            let line = self.client.read_line();
             if line != ">2" {
                 return line;
             }
-            self.message();
+            self.read_invalidation();
         }
     }
 
-    fn message(&mut self) {
-        assert_eq!((self.client.line(), self.client.line()), ("$10".to_owned(), "invalidate".to_owned()));
-        let keys: usize = self.client.line().trim_start_matches(['*', '_']).parse().unwrap_or(0);
+    fn read_invalidation(&mut self) {
+        assert_eq!((self.client.read_line(), self.client.read_line()), ("$10".to_owned(), "invalidate".to_owned()));
+        let keys: usize = self.client.read_line().trim_start_matches(['*', '_']).parse().unwrap_or(0);
         for _ in 0..keys {
-            self.client.line();
-            let key = self.client.line();
+            self.client.read_line();
+            let key = self.client.read_line();
             self.told.push(key);
         }
     }
 
     /// Reads messages until there is an invalidation of the key.
-    fn wait_for(&mut self, key: &str) {
+    fn wait_for_invalidation(&mut self, key: &str) {
         while !self.told.iter().any(|told| told == key) {
-            assert_eq!(self.client.line(), ">2");
-            self.message();
+            assert_eq!(self.client.read_line(), ">2");
+            self.read_invalidation();
         }
     }
 
     fn call(&mut self, line: &str, expected: &str) {
         self.client.send_all(&[line]);
-        assert_eq!(self.reply(), expected, "{line}");
+        assert_eq!(self.read_reply_line(), expected, "{line}");
     }
 
     fn get(&mut self, key: &str) {
         self.client.send_all(&[&format!("GET {key}")]);
-        if self.reply().starts_with('$') {
-            self.reply();
+        if self.read_reply_line().starts_with('$') {
+            self.read_reply_line();
         }
     }
 
     /// Waits until the other nodes send their changes to this one.
-    fn wait_until_it_hears(&mut self, other: &mut Wire, key: &str) {
+    fn wait_until_remote_invalidations_arrive(&mut self, other: &mut Wire, key: &str) {
         while !self.told.iter().any(|told| told == key) {
             self.get(key);
-            other.call(&format!("SET {key} 1"), "+OK\r\n");
+            other.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
             self.call("PING", "+PONG");
         }
         self.told.clear();
@@ -73,25 +73,25 @@ impl Tracker {
 fn noloop_excludes_own_changes_at_any_node() {
     for options in ["NOLOOP", "BCAST NOLOOP"] {
         let cluster = Cluster::start(2);
-        let mut tracker = Tracker::begin(cluster.connect(0), options);
+        let mut tracker = TrackingClient::enable_tracking(cluster.connect(0), options);
         let mut other = cluster.connect(1);
-        let [begun, key, last] = [0, 1, 2].map(|number| cluster.key_of(1, number));
-        tracker.wait_until_it_hears(&mut other, &begun);
+        let [begun, key, last] = [0, 1, 2].map(|number| cluster.key_owned_by(1, number));
+        tracker.wait_until_remote_invalidations_arrive(&mut other, &begun);
         tracker.get(&key);
         tracker.call(&format!("SET {key} 1"), "+OK");
         tracker.get(&key);
         tracker.client.send_all(&["MULTI", &format!("INCR {key}"), "EXEC"]);
-        assert_eq!([(); 4].map(|()| tracker.reply()), ["+OK", "+QUEUED", "*1", ":2"]);
+        assert_eq!([(); 4].map(|()| tracker.read_reply_line()), ["+OK", "+QUEUED", "*1", ":2"]);
         tracker.get(&key);
         tracker.call(&format!("DEL {key}"), ":1");
         // Use another key as a barrier: its invalidation arrives after all earlier ones.
         tracker.get(&last);
-        other.call(&format!("SET {last} 1"), "+OK\r\n");
-        tracker.wait_for(&last);
+        other.assert_reply(&format!("SET {last} 1"), "+OK\r\n");
+        tracker.wait_for_invalidation(&last);
         assert!(!tracker.told.contains(&key), "{options}: {:?}", tracker.told);
         tracker.get(&key);
-        other.call(&format!("SET {key} 2"), "+OK\r\n");
-        tracker.wait_for(&key);
+        other.assert_reply(&format!("SET {key} 2"), "+OK\r\n");
+        tracker.wait_for_invalidation(&key);
     }
 }
 
@@ -99,15 +99,15 @@ fn noloop_excludes_own_changes_at_any_node() {
 fn broadcast_mode_at_a_redirect_port_covers_that_node_only() {
     let cluster = Cluster::start(2);
     let redirecting = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
-    let mut trackers = [0, 1].map(|at| Tracker::begin(redirecting(at), "BCAST"));
-    let mut witness = Tracker::begin(cluster.connect(0), "BCAST");
+    let mut trackers = [0, 1].map(|at| TrackingClient::enable_tracking(redirecting(at), "BCAST"));
+    let mut witness = TrackingClient::enable_tracking(cluster.connect(0), "BCAST");
     let mut writer = cluster.connect(0);
-    let [ours, begun, theirs] = [(0, 0), (1, 0), (1, 1)].map(|(owner, number)| cluster.key_of(owner, number));
-    witness.wait_until_it_hears(&mut cluster.connect(1), &begun);
-    writer.call(&format!("SET {theirs} 1"), "+OK\r\n");
-    witness.wait_for(&theirs);
-    writer.call(&format!("SET {ours} 1"), "+OK\r\n");
-    trackers[0].wait_for(&ours);
+    let [ours, begun, theirs] = [(0, 0), (1, 0), (1, 1)].map(|(owner, number)| cluster.key_owned_by(owner, number));
+    witness.wait_until_remote_invalidations_arrive(&mut cluster.connect(1), &begun);
+    writer.assert_reply(&format!("SET {theirs} 1"), "+OK\r\n");
+    witness.wait_for_invalidation(&theirs);
+    writer.assert_reply(&format!("SET {ours} 1"), "+OK\r\n");
+    trackers[0].wait_for_invalidation(&ours);
     assert_eq!(trackers[0].told, [ours]);
-    trackers[1].wait_for(&theirs);
+    trackers[1].wait_for_invalidation(&theirs);
 }

@@ -11,7 +11,7 @@ fn a_transaction_runs_at_the_owner_of_its_slot() {
     for at in 0..2 {
         let mut client = cluster.connect(at);
         client.send_all(&["DEL {t}a {t}b", "MULTI", "INCR {t}a", "INCRBY {t}b 5", "GET {t}a", "EXEC", "GET {t}b"]);
-        client.line();
+        client.read_line();
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:1\r\n:5\r\n$1\r\n1\r\n$1\r\n5\r\n");
     }
 }
@@ -46,7 +46,7 @@ fn command_that_cannot_be_split_is_refused_in_a_transaction() {
     let mut client = cluster.connect(0);
     client.send_all(&["MULTI", "RENAME a b", "EXEC"]);
     client.expect("+OK\r\n");
-    assert!(client.line().starts_with("-CROSSSLOT "));
+    assert!(client.read_line().starts_with("-CROSSSLOT "));
     client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n");
 }
 
@@ -54,17 +54,18 @@ fn command_that_cannot_be_split_is_refused_in_a_transaction() {
 fn change_of_the_watched_key_aborts_a_transaction_over_several_slots() {
     let cluster = Cluster::start(2);
     for (at, owner) in [(0, 0), (0, 1)] {
-        let (watched, others) = (cluster.key_of(owner, 0), [cluster.key_of(0, 1), cluster.key_of(1, 1)]);
+        let (watched, others) =
+            (cluster.key_owned_by(owner, 0), [cluster.key_owned_by(0, 1), cluster.key_owned_by(1, 1)]);
         let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
         let sets = others.each_ref().map(|key| format!("SET {key} {owner}"));
         client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1]]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n");
-        other.call(&format!("SET {watched} 9"), "+OK\r\n");
-        client.call("EXEC", "*-1\r\n");
-        client.call(&format!("EXISTS {} {}", others[0], others[1]), ":0\r\n");
+        other.assert_reply(&format!("SET {watched} 9"), "+OK\r\n");
+        client.assert_reply("EXEC", "*-1\r\n");
+        client.assert_reply(&format!("EXISTS {} {}", others[0], others[1]), ":0\r\n");
         client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1], "EXEC"]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
-        other.call(&format!("SET {watched} 9"), "+OK\r\n");
+        other.assert_reply(&format!("SET {watched} 9"), "+OK\r\n");
         client.send_all(&["MULTI", &format!("DEL {} {}", others[0], others[1]), "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
     }
@@ -76,13 +77,13 @@ fn keys_in_several_slots_cannot_be_watched_together() {
     let mut client = cluster.connect(0);
     client.send_all(&["WATCH a", "WATCH b", "MULTI", "SET c 1", "EXEC"]);
     client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
-    assert!(client.line().starts_with("-CROSSSLOT "));
+    assert!(client.read_line().starts_with("-CROSSSLOT "));
 }
 
 #[test]
 fn select_in_a_transaction_applies_to_the_commands_after_it() {
     let cluster = Cluster::start(2);
-    let keys = [cluster.key_of(0, 0), cluster.key_of(1, 0)];
+    let keys = [cluster.key_owned_by(0, 0), cluster.key_owned_by(1, 0)];
     for keys in [&keys[..], &keys[1..]] {
         let mut client = cluster.connect(0);
         for key in keys {
@@ -105,8 +106,8 @@ fn change_of_a_watched_key_through_any_node_aborts_the_transaction() {
         let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
         client.send_all(&["SET {w}k 1", "WATCH {w}k", "MULTI", "SET {w}k 2"]);
         client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
-        other.call("SET {w}k 9", "+OK\r\n");
-        client.call("EXEC", "*-1\r\n");
+        other.assert_reply("SET {w}k 9", "+OK\r\n");
+        client.assert_reply("EXEC", "*-1\r\n");
         client.send_all(&["WATCH {w}k", "MULTI", "SET {w}k 3", "EXEC", "GET {w}k"]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n3\r\n");
     }
@@ -115,11 +116,11 @@ fn change_of_a_watched_key_through_any_node_aborts_the_transaction() {
 #[test]
 fn change_after_unwatch_does_not_abort_the_transaction() {
     let cluster = Cluster::start(2);
-    let key = cluster.key_of(1, 0);
+    let key = cluster.key_owned_by(1, 0);
     let (mut client, mut other) = (cluster.connect(0), cluster.connect(1));
     client.send_all(&[&format!("WATCH {key}"), "UNWATCH"]);
     client.expect("+OK\r\n+OK\r\n");
-    other.call(&format!("SET {key} 1"), "+OK\r\n");
+    other.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
     client.send_all(&["MULTI", &format!("INCR {key}"), "EXEC"]);
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
 }
@@ -127,34 +128,34 @@ fn change_after_unwatch_does_not_abort_the_transaction() {
 #[test]
 fn a_transaction_whose_watched_slot_has_moved_is_aborted() {
     let cluster = Cluster::start(2);
-    let key = cluster.key_of(1, 0);
+    let key = cluster.key_owned_by(1, 0);
     let mut client = cluster.connect(0);
     client.send_all(&[&format!("WATCH {key}"), "MULTI", &format!("SET {key} 1")]);
     client.expect("+OK\r\n+OK\r\n+QUEUED\r\n");
-    cluster.assign(rondache_protocol::slot::slot_of(key.as_bytes()), 0);
-    client.call("EXEC", "*-1\r\n");
+    cluster.assign_slot(rondache_protocol::slot::slot_of(key.as_bytes()), 0);
+    client.assert_reply("EXEC", "*-1\r\n");
 }
 
 #[test]
 fn commands_over_all_nodes_are_not_queued() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
-    client.call("MULTI", "+OK\r\n");
-    assert!(client.ask("FLUSHALL").starts_with("-ERR FLUSHALL is not allowed in a transaction"));
+    client.assert_reply("MULTI", "+OK\r\n");
+    assert!(client.query_line("FLUSHALL").starts_with("-ERR FLUSHALL is not allowed in a transaction"));
 }
 
 #[test]
 fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
     let cluster = Cluster::start(2);
-    let (watched, marker) = (cluster.key_of(1, 0), cluster.key_of(0, 0));
+    let (watched, marker) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
     let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(watched.as_bytes()));
     for (between, outcome) in [("EXISTS", "*1|+OK|"), ("DEL", "*-1|")] {
-        cluster.set(0, slot, Route::Parked);
+        cluster.set_route(0, slot, Route::Parked);
         client.send(&format!("WATCH {watched}|RPUSH {marker} sent"));
-        other.text(&format!("BLPOP {marker} 0"));
-        cluster.assign(slot, 0);
+        other.query_text(&format!("BLPOP {marker} 0"));
+        cluster.assign_slot(slot, 0);
         client.expect("+OK|:1|");
-        other.text(&format!("{between} {watched}"));
-        client.call(&format!("MULTI|SET {watched} 1|EXEC"), &format!("+OK|+QUEUED|{outcome}"));
+        other.query_text(&format!("{between} {watched}"));
+        client.assert_reply(&format!("MULTI|SET {watched} 1|EXEC"), &format!("+OK|+QUEUED|{outcome}"));
     }
 }

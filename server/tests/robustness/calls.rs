@@ -6,7 +6,7 @@ use rondache_protocol::{
 };
 use rondache_test_kit::wire::{Wire, text_of};
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// Commands that return more or less than one reply, or end the connection or the node, by design.
 const SKIPPED_COMMANDS: [&str; 11] = [
@@ -34,7 +34,7 @@ const SKIPPED_SUBCOMMANDS: [(&str, &str); 6] = [
 ];
 
 /// Creates keys of all types. Repeated, because random commands delete and rename them.
-const FILL: [&str; 17] = [
+const KEY_SETUP_COMMANDS: [&str; 17] = [
     "SELECT 0",
     "SHIELD SET s LOADS 1 WAIT 0",
     "SET s1 value",
@@ -60,11 +60,11 @@ const KEYS: [&str; 16] = [
 ];
 
 /// Values with a meaning for some command, and numbers that must not cause a proportional amount of work.
-const VALUES: &str = "0 1 -1 2 3 -2 7 10 85 100 180 16384 1.5 -0.0 9223372036854775807 -9223372036854775808 4294967296 \
+const INTERESTING_ARGUMENTS: &str = "0 1 -1 2 3 -2 7 10 85 100 180 16384 1.5 -0.0 9223372036854775807 -9223372036854775808 4294967296 \
     18446744073709551616 1e308 inf -inf nan (1 [a - + * a f nosort ~ = > $ 1-1 5-* m km i8 u63 i64 u64 #1";
 
 /// A random argument. The options come from the command's own syntax, so a new command needs no change here.
-fn word(spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<u8> {
+fn random_argument(spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<u8> {
     let words = spec.syntax.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
     let options = Vec::from_iter(words.filter(|word| word.starts_with(char::is_uppercase)));
     match rng.u8(..20) {
@@ -73,7 +73,7 @@ fn word(spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<u8> {
         2 => Vec::new(),
         3..=5 => KEYS[rng.usize(..KEYS.len())].into(),
         6..=11 if !options.is_empty() => options[rng.usize(..options.len())].into(),
-        _ => rng.choice(Vec::from_iter(VALUES.split(' '))).expect("a value").into(),
+        _ => rng.choice(Vec::from_iter(INTERESTING_ARGUMENTS.split(' '))).expect("a value").into(),
     }
 }
 
@@ -83,12 +83,12 @@ fn random_call(spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     if !spec.subcommands.is_empty() && rng.u8(..10) > 0 {
         let subcommand = &spec.subcommands[rng.usize(..spec.subcommands.len())];
         args.push(subcommand.name.into());
-        return with_arguments(args, subcommand, rng);
+        return append_random_arguments(args, subcommand, rng);
     }
-    with_arguments(args, spec, rng)
+    append_random_arguments(args, spec, rng)
 }
 
-fn with_arguments(mut args: Vec<Vec<u8>>, spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<Vec<u8>> {
+fn append_random_arguments(mut args: Vec<Vec<u8>>, spec: &CommandSpec, rng: &mut fastrand::Rng) -> Vec<Vec<u8>> {
     let least = usize::from(spec.arity.unsigned_abs());
     let argc = if spec.arity < 0 { least + rng.usize(..8) } else { least };
     let begins: Vec<usize> = spec
@@ -101,18 +101,22 @@ fn with_arguments(mut args: Vec<Vec<u8>>, spec: &CommandSpec, rng: &mut fastrand
         .collect();
     while args.len() < argc {
         let is_key = begins.contains(&args.len());
-        args.push(if is_key && rng.u8(..10) > 0 { KEYS[rng.usize(..KEYS.len())].into() } else { word(spec, rng) });
+        args.push(if is_key && rng.u8(..10) > 0 {
+            KEYS[rng.usize(..KEYS.len())].into()
+        } else {
+            random_argument(spec, rng)
+        });
     }
     args
 }
 
-fn is_apart(args: &[Vec<u8>]) -> bool {
+fn is_skipped_command(args: &[Vec<u8>]) -> bool {
     let is = |at: usize, name: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     SKIPPED_COMMANDS.iter().any(|name| is(0, name))
         || SKIPPED_SUBCOMMANDS.iter().any(|(name, sub)| is(0, name) && is(1, sub))
 }
 
-fn shown(args: &[Vec<u8>]) -> String {
+fn format_call(args: &[Vec<u8>]) -> String {
     args.iter().map(|arg| format!("\"{}\"", arg.escape_ascii())).collect::<Vec<_>>().join(" ")
 }
 
@@ -124,15 +128,15 @@ fn send_call(wire: &mut Wire, args: &[Vec<u8>], may_block: bool) {
         vec![wire.query(args)]
     };
     for reply in replies {
-        let reply = reply.unwrap_or_else(|| panic!("the connection was closed by {}", shown(args)));
-        assert!(!text_of(&reply).contains("internal error"), "{}", shown(args));
+        let reply = reply.unwrap_or_else(|| panic!("the connection was closed by {}", format_call(args)));
+        assert!(!text_of(&reply).contains("internal error"), "{}", format_call(args));
     }
 }
 
 /// Sends several calls as one transaction.
 fn send_transaction(wire: &mut Wire, calls: &[Vec<Vec<u8>>]) {
-    let shown = || calls.iter().map(|args| shown(args)).collect::<Vec<_>>().join(", ");
-    assert_eq!(wire.text("MULTI"), "OK");
+    let shown = || calls.iter().map(|args| format_call(args)).collect::<Vec<_>>().join(", ");
+    assert_eq!(wire.query_text("MULTI"), "OK");
     for args in calls {
         assert!(wire.query(args).is_some(), "the connection was closed by {}", shown());
     }
@@ -145,14 +149,14 @@ fn call_randomly(wire: &mut Wire, seed: u64, calls: usize) {
     let specs: Vec<&CommandSpec> = command::all().collect();
     for number in 0..calls {
         if number % 50 == 0 {
-            for line in FILL {
+            for line in KEY_SETUP_COMMANDS {
                 let words: Vec<&str> = line.split(' ').collect();
                 assert!(wire.query(&words).is_some(), "{line} closed the connection");
             }
         }
         let spec = specs[rng.usize(..specs.len())];
         let args = random_call(spec, &mut rng);
-        if !is_apart(&args) {
+        if !is_skipped_command(&args) {
             send_call(wire, &args, spec.flags.contains(Flags::BLOCKING));
         }
     }
@@ -160,12 +164,12 @@ fn call_randomly(wire: &mut Wire, seed: u64, calls: usize) {
 
 #[test]
 fn every_command_without_arguments_gets_a_reply() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     for spec in command::all().filter(|spec| spec.name != "shutdown" && spec.name != "quit") {
         let mut wire = victim.connect();
         let reply = wire.query(&[spec.name]).unwrap_or_else(|| panic!("{} closed the connection", spec.name));
         let reply = text_of(&reply);
-        if !spec.accepts(1) {
+        if !spec.accepts_arg_count(1) {
             let arity_error = format!("ERR wrong number of arguments for '{}' command", spec.name);
             assert_eq!(reply, arity_error);
         }
@@ -175,20 +179,20 @@ fn every_command_without_arguments_gets_a_reply() {
 
 #[test]
 fn every_subcommand_without_arguments_gets_a_reply() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let subcommands = command::all().flat_map(|spec| spec.subcommands.iter().map(move |sub| (spec, sub)));
     for (spec, subcommand) in subcommands {
         let args = [spec.name.as_bytes().to_vec(), subcommand.name.as_bytes().to_vec()];
-        if is_apart(&args) && subcommand.accepts(2) {
+        if is_skipped_command(&args) && subcommand.accepts_arg_count(2) {
             continue;
         }
         let mut wire = victim.connect();
-        let reply = wire.query(&args).unwrap_or_else(|| panic!("{} closed the connection", shown(&args)));
+        let reply = wire.query(&args).unwrap_or_else(|| panic!("{} closed the connection", format_call(&args)));
         let is_error = matches!(reply, Value::Error(_));
         let reply = text_of(&reply);
         let is_refused = is_error && (reply.contains("internal error") || reply.contains("unknown"));
-        assert!(!is_refused, "{}: {reply}", shown(&args));
-        if !subcommand.accepts(2) {
+        assert!(!is_refused, "{}: {reply}", format_call(&args));
+        if !subcommand.accepts_arg_count(2) {
             let name = format!("{}|{}", spec.name, subcommand.name);
             assert_eq!(reply, format!("ERR wrong number of arguments for '{name}' command"));
         }
@@ -200,7 +204,7 @@ fn every_subcommand_without_arguments_gets_a_reply() {
 fn every_command_with_random_arguments_gets_a_reply() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     call_randomly(&mut victim.connect(), seed, 30_000);
     call_randomly(&mut victim.connect_as_cluster_client(), seed, 10_000);
     assert!(victim.rss_bytes() < 512 << 20, "{} bytes", victim.rss_bytes());
@@ -210,7 +214,7 @@ fn every_command_with_random_arguments_gets_a_reply() {
 fn random_commands_of_several_clients_get_replies() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
-    let victim = Victim::start_with(&["--threads", "2"]);
+    let victim = NodeUnderTest::start_with(&["--threads", "2"]);
     std::thread::scope(|scope| {
         let victim = &victim;
         for client in 0..4 {
@@ -224,14 +228,14 @@ fn random_commands_in_a_transaction_get_replies() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
     // A call that cannot be queued fails the transaction, so most transactions have few calls.
     let ends_queue = ["multi", "exec", "discard", "reset", "hello", "auth"];
     let specs: Vec<&CommandSpec> = command::all().filter(|spec| !ends_queue.contains(&spec.name)).collect();
     for _ in 0..3000 {
         let calls = (0..rng.usize(1..4)).map(|_| random_call(specs[rng.usize(..specs.len())], &mut rng));
-        let calls: Vec<_> = calls.filter(|args| !is_apart(args)).collect();
+        let calls: Vec<_> = calls.filter(|args| !is_skipped_command(args)).collect();
         send_transaction(&mut wire, &calls);
     }
 }

@@ -1,11 +1,11 @@
 //! Random bytes, and valid pipelines with errors.
 
-use rondache_test_kit::wire::request;
+use rondache_test_kit::wire::encode_request;
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// Bytes with a meaning for the parser, which are rare in random data.
-const MEANINGFUL: [&[u8]; 16] = [
+const PROTOCOL_FRAGMENTS: [&[u8]; 16] = [
     b"*",
     b"$",
     b"\r\n",
@@ -28,7 +28,7 @@ fn garbage(rng: &mut fastrand::Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..rng.usize(1..60) {
         if rng.bool() {
-            bytes.extend_from_slice(MEANINGFUL[rng.usize(..MEANINGFUL.len())]);
+            bytes.extend_from_slice(PROTOCOL_FRAGMENTS[rng.usize(..PROTOCOL_FRAGMENTS.len())]);
         } else {
             bytes.extend((0..rng.usize(..20)).map(|_| rng.u8(..)));
         }
@@ -42,10 +42,10 @@ fn valid_pipeline(rng: &mut fastrand::Rng) -> Vec<u8> {
         let key = format!("k{}", rng.u8(..8));
         let value = "v".repeat(rng.usize(..200));
         match rng.u8(..5) {
-            0 => bytes.extend(request(&["SET", &key, &value])),
-            1 => bytes.extend(request(&["GET", &key])),
-            2 => bytes.extend(request(&["LPUSH", &key, &value, &value])),
-            3 => bytes.extend(request(&["HSET", &key, "field", &value])),
+            0 => bytes.extend(encode_request(&["SET", &key, &value])),
+            1 => bytes.extend(encode_request(&["GET", &key])),
+            2 => bytes.extend(encode_request(&["LPUSH", &key, &value, &value])),
+            3 => bytes.extend(encode_request(&["HSET", &key, "field", &value])),
             _ => bytes.extend(format!("SET {key} \"a\\x00b\" \r\n").into_bytes()),
         }
     }
@@ -60,7 +60,7 @@ fn mutate(bytes: &mut Vec<u8>, rng: &mut fastrand::Rng) {
             1 => bytes.truncate(at + 1),
             2 => bytes.insert(at, b'0' + rng.u8(..10)),
             3 => drop(bytes.remove(at)),
-            _ => drop(bytes.splice(at..at, MEANINGFUL[rng.usize(..MEANINGFUL.len())].iter().copied())),
+            _ => drop(bytes.splice(at..at, PROTOCOL_FRAGMENTS[rng.usize(..PROTOCOL_FRAGMENTS.len())].iter().copied())),
         }
         if bytes.is_empty() {
             bytes.push(b'*');
@@ -69,7 +69,7 @@ fn mutate(bytes: &mut Vec<u8>, rng: &mut fastrand::Rng) {
 }
 
 /// Sends bytes in pieces of random sizes, closes the sending side, and reads all replies.
-fn feed(victim: &Victim, bytes: &[u8], rng: &mut fastrand::Rng) {
+fn send_in_random_pieces(victim: &NodeUnderTest, bytes: &[u8], rng: &mut fastrand::Rng) {
     let mut wire = victim.connect();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -78,32 +78,32 @@ fn feed(victim: &Victim, bytes: &[u8], rng: &mut fastrand::Rng) {
         rest = others;
     }
     // The node may have closed the connection already.
-    let _ = wire.stream().shutdown(std::net::Shutdown::Write);
+    let _ = wire.clone_stream().shutdown(std::net::Shutdown::Write);
     let last = wire.last_reply();
     assert!(!last.contains("internal error"), "{:?}", bytes.escape_ascii().to_string());
 }
 
-fn feed_often(make: fn(&mut fastrand::Rng) -> Vec<u8>) {
+fn assert_node_survives_inputs(make: fn(&mut fastrand::Rng) -> Vec<u8>) {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut bystander = victim.connect();
     for _ in 0..500 {
         let bytes = make(&mut rng);
-        feed(&victim, &bytes, &mut rng);
-        assert_eq!(bystander.text("PING"), "PONG");
+        send_in_random_pieces(&victim, &bytes, &mut rng);
+        assert_eq!(bystander.query_text("PING"), "PONG");
     }
 }
 
 #[test]
 fn garbage_affects_only_its_own_connection() {
-    feed_often(garbage);
+    assert_node_survives_inputs(garbage);
 }
 
 #[test]
 fn pipeline_with_errors_affects_only_its_own_connection() {
-    feed_often(|rng| {
+    assert_node_survives_inputs(|rng| {
         let mut bytes = valid_pipeline(rng);
         mutate(&mut bytes, rng);
         bytes
@@ -112,7 +112,7 @@ fn pipeline_with_errors_affects_only_its_own_connection() {
 
 #[test]
 fn inline_requests_may_contain_any_byte_except_line_ends() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
     wire.send_bytes(b"SET k \"a\\x00\\\"\\r\\n\" \r\nSTRLEN k\r\n'GET' k\r\n\r\n  \r\nPI\0NG\r\nPING\r\n");
     let replies: Vec<_> =

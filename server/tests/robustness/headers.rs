@@ -1,15 +1,15 @@
 //! Headers that announce more data than arrives.
 
-use rondache_test_kit::wire::{request, text_of};
+use rondache_test_kit::wire::{encode_request, text_of};
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// The tolerance for a node's memory: buffers of a connection, and memory that the allocator keeps.
-const SLACK_BYTES: u64 = 32 << 20;
+const MEMORY_GROWTH_BYTES_MAX: u64 = 32 << 20;
 
 #[test]
 fn a_header_beyond_a_limit_is_refused_and_the_connection_closed() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     for (header, error) in [
         ("*2\r\n$3\r\nGET\r\n$629145600\r\n", "ERR Protocol error: invalid bulk length"),
         ("*2\r\n$3\r\nGET\r\n$-2\r\n", "ERR Protocol error: invalid bulk length"),
@@ -29,7 +29,7 @@ fn a_header_beyond_a_limit_is_refused_and_the_connection_closed() {
 
 #[test]
 fn a_line_that_never_ends_is_refused() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     for (first, error) in [("*1", "too big mbulk count string"), ("a", "too big inline request")] {
         let mut wire = victim.connect();
         wire.send_bytes(first.as_bytes());
@@ -40,7 +40,7 @@ fn a_line_that_never_ends_is_refused() {
 
 #[test]
 fn announced_length_allocates_no_memory() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     victim.assert_alive();
     let before = victim.rss_bytes();
     let mut wires: Vec<_> = (0..100).map(|_| victim.connect()).collect();
@@ -51,12 +51,12 @@ fn announced_length_allocates_no_memory() {
     }
     victim.assert_alive();
     let grown = victim.rss_bytes().saturating_sub(before);
-    assert!(grown < SLACK_BYTES, "grew by {grown} bytes");
+    assert!(grown < MEMORY_GROWTH_BYTES_MAX, "grew by {grown} bytes");
 }
 
 #[test]
 fn slowly_sent_request_with_a_million_arguments_is_executed() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
     let mut bytes = b"*1048576\r\n$6\r\nEXISTS\r\n".to_vec();
     for _ in 1..1_048_576 {
@@ -73,7 +73,7 @@ fn slowly_sent_request_with_a_million_arguments_is_executed() {
 
 #[test]
 fn a_client_that_has_not_authenticated_may_send_little() {
-    let victim = Victim::start_with(&["--threads", "1", "--requirepass", "secret"]);
+    let victim = NodeUnderTest::start_with(&["--threads", "1", "--requirepass", "secret"]);
     let mut wire = victim.connect();
     wire.send_bytes(b"*100\r\n");
     assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated multibulk length");
@@ -81,27 +81,27 @@ fn a_client_that_has_not_authenticated_may_send_little() {
     wire.send_bytes(b"*2\r\n$4\r\nAUTH\r\n$100000\r\n");
     assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");
     let mut wire = victim.connect();
-    assert_eq!(wire.text("GET k"), "NOAUTH Authentication required.");
-    assert!(wire.text("AUTH wrong").starts_with("WRONGPASS"));
-    assert_eq!(wire.text("AUTH secret"), "OK");
+    assert_eq!(wire.query_text("GET k"), "NOAUTH Authentication required.");
+    assert!(wire.query_text("AUTH wrong").starts_with("WRONGPASS"));
+    assert_eq!(wire.query_text("AUTH secret"), "OK");
     wire.query(&[&b"SET"[..], b"k", &vec![b'v'; 100_000]]).expect("a reply");
-    assert_eq!(wire.text("STRLEN k"), "100000");
+    assert_eq!(wire.query_text("STRLEN k"), "100000");
 }
 
 #[test]
 fn a_large_request_may_follow_authentication_in_the_same_packet() {
-    let victim = Victim::start_with(&["--requirepass", "secret"]);
+    let victim = NodeUnderTest::start_with(&["--requirepass", "secret"]);
     let value = "v".repeat(20_000);
     let mset = [vec!["MSET"], vec!["x"; 100]].concat();
-    for (large, expected) in [(request(&["ECHO", &value]), value.as_str()), (request(&mset), "OK")] {
+    for (large, expected) in [(encode_request(&["ECHO", &value]), value.as_str()), (encode_request(&mset), "OK")] {
         let mut wire = victim.connect();
-        wire.send_bytes(&[request(&["AUTH", "secret"]), request(&["PING"]), large].concat());
+        wire.send_bytes(&[encode_request(&["AUTH", "secret"]), encode_request(&["PING"]), large].concat());
         for expected in ["OK", "PONG", expected] {
             assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some(expected));
         }
     }
     // A wrong password does not raise the limit.
     let mut wire = victim.connect();
-    wire.send_bytes(&[request(&["AUTH", "wrong"]), request(&["ECHO", &value])].concat());
+    wire.send_bytes(&[encode_request(&["AUTH", "wrong"]), encode_request(&["ECHO", &value])].concat());
     assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");
 }

@@ -1,10 +1,10 @@
 //! Numbers out of range, for every argument that is a number.
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// Calls with `{n}` in place of an integer. The keys exist and have the right type, so that only the number can be
 /// wrong.
-const INTEGERS: [&str; 73] = [
+const INTEGER_CALL_TEMPLATES: [&str; 73] = [
     "SET s v EX {n}",
     "SET s v PX {n}",
     "SET s v EXAT {n}",
@@ -80,8 +80,8 @@ const INTEGERS: [&str; 73] = [
     "XGROUP CREATE x h {n} ENTRIESREAD {n}",
 ];
 
-/// As [`INTEGERS`], for floating-point numbers.
-const FLOATS: [&str; 12] = [
+/// As [`INTEGER_CALL_TEMPLATES`], for floating-point numbers.
+const FLOAT_CALL_TEMPLATES: [&str; 12] = [
     "INCRBYFLOAT n {n}",
     "HINCRBYFLOAT h n {n}",
     "ZADD z {n} m",
@@ -97,7 +97,7 @@ const FLOATS: [&str; 12] = [
 ];
 
 /// Numbers at the limits and beyond, and texts that are not numbers.
-const NUMBERS: [&str; 22] = [
+const EDGE_CASE_NUMBERS: [&str; 22] = [
     "9223372036854775807",
     "-9223372036854775808",
     "-9223372036854775807",
@@ -122,11 +122,11 @@ const NUMBERS: [&str; 22] = [
     "",
 ];
 
-fn call_all(calls: &[&str]) {
-    let victim = Victim::start();
+fn call_with_each_edge_case(calls: &[&str]) {
+    let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
-    for (call, number) in calls.iter().flat_map(|call| NUMBERS.iter().map(move |number| (call, number))) {
-        wire.text("SELECT 0");
+    for (call, number) in calls.iter().flat_map(|call| EDGE_CASE_NUMBERS.iter().map(move |number| (call, number))) {
+        wire.query_text("SELECT 0");
         for fill in [
             "DEL s n l set h z t x",
             "SET s v",
@@ -139,10 +139,10 @@ fn call_all(calls: &[&str]) {
             "XGROUP CREATE x g 0",
             "XREADGROUP GROUP g c STREAMS x >",
         ] {
-            wire.text(fill);
+            wire.query_text(fill);
         }
         // A blocking command returns at once in a transaction.
-        wire.text("MULTI");
+        wire.query_text("MULTI");
         let line = call.replace("{n}", number);
         let words: Vec<&str> = line.split(' ').collect();
         let queued = wire.query(&words);
@@ -154,19 +154,19 @@ fn call_all(calls: &[&str]) {
 
 #[test]
 fn an_integer_out_of_range_is_refused_or_clamped() {
-    call_all(&INTEGERS);
+    call_with_each_edge_case(&INTEGER_CALL_TEMPLATES);
 }
 
 #[test]
 fn a_float_out_of_range_is_refused_or_clamped() {
-    call_all(&FLOATS);
+    call_with_each_edge_case(&FLOAT_CALL_TEMPLATES);
 }
 
 #[test]
 fn error_names_the_valid_range_of_an_integer() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
-    wire.text("RPUSH l a");
+    wire.query_text("RPUSH l a");
     for (line, error) in [
         ("INCRBY n 9223372036854775808", "ERR value is not an integer or out of range"),
         ("SET k v EX 0", "ERR invalid expire time in 'set' command"),
@@ -182,6 +182,6 @@ fn error_names_the_valid_range_of_an_integer() {
         ("ZUNION 0 z", "ERR at least 1 input key is needed for 'zunion' command"),
         ("BLPOP l -1", "ERR timeout is negative"),
     ] {
-        assert_eq!(wire.text(line), error, "{line}");
+        assert_eq!(wire.query_text(line), error, "{line}");
     }
 }

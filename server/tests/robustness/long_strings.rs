@@ -4,26 +4,26 @@
 use std::collections::HashMap;
 
 use rondache_protocol::resp::value::Value;
-use rondache_test_kit::wire::{Wire, request, text_of};
+use rondache_test_kit::wire::{Wire, encode_request, text_of};
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 const ROUNDS: usize = 400;
 const KEYS: [&str; 4] = ["{t}a", "{t}b", "{t}c", "{t}d"];
 
 /// Lengths around those at which the storage format changes.
-const LENS: [usize; 18] = [
+const BOUNDARY_LENGTHS: [usize; 18] = [
     0, 10, 300, 500, 2_000, 10_000, 16_383, 16_384, 16_385, 20_000, 50_000, 65_500, 65_536, 100_000, 131_072, 131_075,
     300_001, 1_048_576,
 ];
 
-fn bytes(len: usize, rng: &mut fastrand::Rng) -> Vec<u8> {
+fn random_bytes(len: usize, rng: &mut fastrand::Rng) -> Vec<u8> {
     let begin = rng.u32(..);
     (0..len as u32).map(|at| (begin.wrapping_add(at).wrapping_mul(2_654_435_761) >> 24) as u8).collect()
 }
 
 /// Sends bytes in chunks. Some cuts are within a header or a line end.
-fn send_cut(wire: &mut Wire, mut bytes: &[u8], rng: &mut fastrand::Rng) {
+fn send_in_random_chunks(wire: &mut Wire, mut bytes: &[u8], rng: &mut fastrand::Rng) {
     while !bytes.is_empty() {
         let len = [1, 7, 30, 1_000, 70_000, 1 << 20][rng.usize(..6)].min(bytes.len());
         wire.send_bytes(&bytes[..len]);
@@ -31,7 +31,7 @@ fn send_cut(wire: &mut Wire, mut bytes: &[u8], rng: &mut fastrand::Rng) {
     }
 }
 
-fn bulk(wire: &mut Wire) -> Option<Vec<u8>> {
+fn read_bulk_reply(wire: &mut Wire) -> Option<Vec<u8>> {
     match wire.reply().expect("the node answers") {
         Value::Bulk(bytes) => Some(bytes.to_vec()),
         Value::Null => None,
@@ -40,8 +40,8 @@ fn bulk(wire: &mut Wire) -> Option<Vec<u8>> {
 }
 
 /// Some commands on `key`, and the value of the key after them.
-fn change(old: Option<&Vec<u8>>, key: &str, rng: &mut fastrand::Rng) -> (Vec<Vec<Vec<u8>>>, Vec<u8>) {
-    let value = bytes(LENS[rng.usize(..LENS.len())], rng);
+fn random_write_and_result(old: Option<&Vec<u8>>, key: &str, rng: &mut fastrand::Rng) -> (Vec<Vec<Vec<u8>>>, Vec<u8>) {
+    let value = random_bytes(BOUNDARY_LENGTHS[rng.usize(..BOUNDARY_LENGTHS.len())], rng);
     let command = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect::<Vec<_>>();
     let key = key.as_bytes();
     let whole = |commands| (commands, value.clone());
@@ -71,7 +71,7 @@ fn change(old: Option<&Vec<u8>>, key: &str, rng: &mut fastrand::Rng) -> (Vec<Vec
 
 #[test]
 fn strings_of_any_length_are_read_unchanged() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
@@ -79,26 +79,26 @@ fn strings_of_any_length_are_read_unchanged() {
     let mut held: HashMap<&str, Vec<u8>> = HashMap::new();
     for _ in 0..ROUNDS {
         let key = KEYS[rng.usize(..KEYS.len())];
-        let (commands, value) = change(held.get(key), key, &mut rng);
+        let (commands, value) = random_write_and_result(held.get(key), key, &mut rng);
         let len = value.len();
         held.insert(key, value);
         // Reads and writes in one pipeline: a long reply is sent after its value was replaced.
         let other = KEYS[rng.usize(..KEYS.len())];
-        let mut pipeline: Vec<u8> = commands.iter().flat_map(|words| request(words)).collect();
-        pipeline.extend(request(&["GET", other]));
-        pipeline.extend(request(&["SET", "{t}over", "short"]));
-        pipeline.extend(request(&["GETRANGE", key, "100", "-100"]));
-        pipeline.extend(request(&["STRLEN", key]));
-        pipeline.extend(request(&["MGET", key, "{t}over", other]));
-        send_cut(&mut wire, &pipeline, &mut rng);
+        let mut pipeline: Vec<u8> = commands.iter().flat_map(|words| encode_request(words)).collect();
+        pipeline.extend(encode_request(&["GET", other]));
+        pipeline.extend(encode_request(&["SET", "{t}over", "short"]));
+        pipeline.extend(encode_request(&["GETRANGE", key, "100", "-100"]));
+        pipeline.extend(encode_request(&["STRLEN", key]));
+        pipeline.extend(encode_request(&["MGET", key, "{t}over", other]));
+        send_in_random_chunks(&mut wire, &pipeline, &mut rng);
         for words in &commands {
             let reply = wire.reply().expect("the node answers");
             assert!(!matches!(reply, Value::Error(_)), "{}: {}", words[0].escape_ascii(), text_of(&reply));
         }
-        assert!(bulk(&mut wire).as_ref() == held.get(other), "GET {other}");
+        assert!(read_bulk_reply(&mut wire).as_ref() == held.get(other), "GET {other}");
         assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some("OK"));
         let part = held[key].get(100..(len + 1).saturating_sub(100)).unwrap_or_default();
-        assert!(bulk(&mut wire).as_deref() == Some(part), "GETRANGE {key}");
+        assert!(read_bulk_reply(&mut wire).as_deref() == Some(part), "GETRANGE {key}");
         assert_eq!(wire.reply().map(|reply| text_of(&reply)), Some(len.to_string()));
         let Some(Value::Array(values)) = wire.reply() else { panic!("MGET gives an array") };
         for (value, wanted) in values.iter().zip([held.get(key), Some(&b"short".to_vec()), held.get(other)]) {
@@ -110,16 +110,16 @@ fn strings_of_any_length_are_read_unchanged() {
 
 #[test]
 fn long_reply_is_complete_after_its_key_was_overwritten_or_deleted() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let (mut slow, mut writer) = (victim.connect(), victim.connect());
-    let value = bytes(8 << 20, &mut fastrand::Rng::with_seed(1));
+    let value = random_bytes(8 << 20, &mut fastrand::Rng::with_seed(1));
     for then in ["SET big x", "DEL big", "SETRANGE big 0 0123456789", "APPEND big x"] {
         writer.query(&["SET".as_bytes(), b"big", &value]).expect("a reply");
-        slow.send_bytes(&request(&["GET", "big"]));
+        slow.send_bytes(&encode_request(&["GET", "big"]));
         // The first byte has arrived. The rest waits for room in the socket.
         let mut begin = [0; 1];
-        slow.stream().peek(&mut begin).expect("the reply begins");
-        writer.text(then);
-        assert!(bulk(&mut slow).as_ref() == Some(&value), "after {then}");
+        slow.clone_stream().peek(&mut begin).expect("the reply begins");
+        writer.query_text(then);
+        assert!(read_bulk_reply(&mut slow).as_ref() == Some(&value), "after {then}");
     }
 }

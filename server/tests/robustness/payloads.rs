@@ -4,10 +4,10 @@ use rondache_protocol::resp::value::Value;
 use rondache_store::util::crc64;
 use rondache_test_kit::wire::{Wire, text_of};
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// Commands that create values of every encoding.
-const MAKERS: [&str; 10] = [
+const VALUE_SETUP_COMMANDS: [&str; 10] = [
     "SET text a-longer-text-a-longer-text-a-longer-text-a-longer-text",
     "SET number 12345",
     "RPUSH list a b c 1 2 3 70000",
@@ -20,22 +20,22 @@ const MAKERS: [&str; 10] = [
     "XADD stream 1-1 f v g 5",
 ];
 
-fn payloads(wire: &mut Wire) -> Vec<Vec<u8>> {
-    let keys = MAKERS.map(|line| {
-        wire.text(line);
+fn dump_sample_values(wire: &mut Wire) -> Vec<Vec<u8>> {
+    let keys = VALUE_SETUP_COMMANDS.map(|line| {
+        wire.query_text(line);
         line.split(' ').nth(1).unwrap_or_default()
     });
-    wire.text("HEXPIRE volatile 1000 FIELDS 1 f");
+    wire.query_text("HEXPIRE volatile 1000 FIELDS 1 f");
     for line in [
         "XADD stream 2-1 f 70000 g text",
         "XADD stream 3-0 other 1",
         "XGROUP CREATE stream group 0",
         "XREADGROUP GROUP group consumer COUNT 2 STREAMS stream >",
     ] {
-        wire.text(line);
+        wire.query_text(line);
     }
     for number in 0..600 {
-        wire.text(&format!("ZADD large {number} member:{number}"));
+        wire.query_text(&format!("ZADD large {number} member:{number}"));
     }
     let keys = keys.into_iter().chain(["large"]);
     keys.map(|key| match wire.query(&["DUMP", key]) {
@@ -45,8 +45,8 @@ fn payloads(wire: &mut Wire) -> Vec<Vec<u8>> {
     .collect()
 }
 
-/// Appends a valid checksum to a changed payload, so that it passes the first check.
-fn sign(payload: &mut Vec<u8>) {
+/// Replaces the checksum of a changed payload with a valid one, so that RESTORE goes on to decode it.
+fn recompute_checksum(payload: &mut Vec<u8>) {
     let body_len = payload.len().saturating_sub(8);
     payload.truncate(body_len);
     let checksum = crc64::checksum(payload);
@@ -72,14 +72,14 @@ fn damaged_payload_is_refused_or_gives_a_valid_value() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
-    let victim = Victim::start_with(&["--threads", "1", "--enable-debug-command", "local"]);
+    let victim = NodeUnderTest::start_with(&["--threads", "1", "--enable-debug-command", "local"]);
     let mut wire = victim.connect();
-    let payloads = payloads(&mut wire);
+    let payloads = dump_sample_values(&mut wire);
     let before = victim.rss_bytes();
     for _ in 0..5_000 {
         let mut payload = payloads[rng.usize(..payloads.len())].clone();
         mutate(&mut payload, &mut rng);
-        sign(&mut payload);
+        recompute_checksum(&mut payload);
         let restore: [&[u8]; 5] = [b"RESTORE", b"restored", b"0", &payload, b"REPLACE"];
         let Some(reply) = wire.query(&restore) else { panic!("closed by {}", payload.escape_ascii()) };
         if text_of(&reply) != "OK" {

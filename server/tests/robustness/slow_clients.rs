@@ -2,28 +2,28 @@
 
 use std::{io::Write, time::Duration};
 
-use rondache_test_kit::wire::{Wire, request, text_of};
+use rondache_test_kit::wire::{Wire, encode_request, text_of};
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// The most memory that a node may use for a client that does not read, in all buffers between the two.
 const UNREAD_BYTES_MAX: u64 = 64 << 20;
 
 #[test]
 fn client_that_never_reads_uses_bounded_memory() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut working = victim.connect();
     working.query(&["SET".as_bytes(), b"big", &vec![b'v'; 1 << 20]]).expect("a reply");
     let before = victim.rss_bytes();
     let mut silent: Vec<_> = (0..4).map(|_| victim.connect()).collect();
     // Half a gigabyte of replies for each silent client.
-    let pipeline = request(&["GET", "big"]).repeat(500);
+    let pipeline = encode_request(&["GET", "big"]).repeat(500);
     for wire in &mut silent {
         wire.send_bytes(&pipeline);
     }
     let mut grown_max = 0;
     for _ in 0..2_000 {
-        assert!(working.text("INCR n").parse::<u64>().is_ok(), "another client works on");
+        assert!(working.query_text("INCR n").parse::<u64>().is_ok(), "another client works on");
         grown_max = grown_max.max(victim.rss_bytes().saturating_sub(before));
     }
     assert!(grown_max < UNREAD_BYTES_MAX, "grew by {grown_max} bytes");
@@ -36,10 +36,10 @@ fn client_that_never_reads_uses_bounded_memory() {
 
 #[test]
 fn incomplete_requests_use_little_memory() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let before = victim.rss_bytes();
     let mut wires: Vec<_> = (0..300).map(|_| victim.connect()).collect();
-    let whole = request(&["SET", "key", "value"]);
+    let whole = encode_request(&["SET", "key", "value"]);
     for (number, wire) in wires.iter_mut().enumerate() {
         wire.send_bytes(&whole[..number % whole.len()]);
     }
@@ -56,14 +56,14 @@ fn incomplete_requests_use_little_memory() {
 #[test]
 fn endless_pipeline_does_not_block_other_clients() {
     const REQUESTS: usize = 200_000;
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut endless = victim.connect();
     let mut bystander = victim.connect();
     let before = victim.rss_bytes();
-    let mut stream = endless.stream();
+    let mut stream = endless.clone_stream();
     let writer = std::thread::spawn(move || {
-        let good = request(&["SET", "k", "v"]);
-        let bad = [request(&["NONSENSE", "a"]), request(&["GET"]), request(&["LPUSH", "k", "v"])];
+        let good = encode_request(&["SET", "k", "v"]);
+        let bad = [encode_request(&["NONSENSE", "a"]), encode_request(&["GET"]), encode_request(&["LPUSH", "k", "v"])];
         for number in 0..REQUESTS / 100 {
             let mut block = good.repeat(99);
             block.extend_from_slice(&bad[number % bad.len()]);
@@ -74,7 +74,7 @@ fn endless_pipeline_does_not_block_other_clients() {
         let reply = text_of(&endless.reply().expect("the connection stays"));
         assert_eq!(number % 100 == 0, reply != "OK", "{reply}");
         if number % 1000 == 0 {
-            assert_eq!(bystander.text("PING"), "PONG");
+            assert_eq!(bystander.query_text("PING"), "PONG");
         }
     }
     writer.join().expect("all was sent");
@@ -84,7 +84,7 @@ fn endless_pipeline_does_not_block_other_clients() {
 
 #[test]
 fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut silent = victim.connect();
     silent.query(&["SUBSCRIBE", "c"]);
     let mut publisher = victim.connect();
@@ -105,22 +105,22 @@ fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
 
 #[test]
 fn one_busy_worker_does_not_stop_new_connections() {
-    let victim = Victim::start_with(&["--threads", "2", "--enable-debug-command", "local"]);
+    let victim = NodeUnderTest::start_with(&["--threads", "2", "--enable-debug-command", "local"]);
     let mut busy = victim.connect();
-    busy.send_bytes(&request(&["DEBUG", "SLEEP", "10"]));
+    busy.send_bytes(&encode_request(&["DEBUG", "SLEEP", "10"]));
     // The busy worker may get a few connections before it is known to be busy. They have to wait for it.
     let mut waiting = Vec::new();
     for _ in 0..100 {
         let mut wire = victim.connect();
-        wire.send_bytes(&request(&["PING"]));
-        wire.stream().set_read_timeout(Some(Duration::from_millis(50))).expect("a socket option");
-        if wire.stream().peek(&mut [0]).is_err() {
+        wire.send_bytes(&encode_request(&["PING"]));
+        wire.clone_stream().set_read_timeout(Some(Duration::from_millis(50))).expect("a socket option");
+        if wire.clone_stream().peek(&mut [0]).is_err() {
             waiting.push(wire);
         }
     }
     let has_no_reply = |wire: &Wire| {
-        wire.stream().set_nonblocking(true).expect("a socket option");
-        wire.stream().peek(&mut [0]).is_err()
+        wire.clone_stream().set_nonblocking(true).expect("a socket option");
+        wire.clone_stream().peek(&mut [0]).is_err()
     };
     waiting.retain(has_no_reply);
     assert!(has_no_reply(&busy), "the worker is busy no more");

@@ -4,12 +4,12 @@ use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 /// A node that must survive. When the value is dropped, the node must still reply, and its log must not contain a
 /// panic.
-pub(crate) struct Victim {
+pub(crate) struct NodeUnderTest {
     node: NodeProcess,
     password: Option<String>,
 }
 
-impl Victim {
+impl NodeUnderTest {
     /// Starts a node with one worker, so that all connections share a thread.
     pub(crate) fn start() -> Self {
         Self::start_with(&["--threads", "1"])
@@ -17,19 +17,19 @@ impl Victim {
 
     /// Starts a node with these arguments.
     pub(crate) fn start_with(args: &[&str]) -> Self {
-        let node = NodeProcess::alone(args);
+        let node = NodeProcess::start_standalone(args);
         let password = args.iter().position(|&arg| arg == "--requirepass").map(|at| args[at + 1].to_owned());
         Self { node, password }
     }
 
     /// A new connection.
     pub(crate) fn connect(&self) -> Wire {
-        self.node.wire()
+        self.node.connect_raw()
     }
 
     /// A new connection to the redirect port.
     pub(crate) fn connect_as_cluster_client(&self) -> Wire {
-        Wire::connect(self.node.listening("redirect-listen"))
+        Wire::connect(self.node.configured_addr("redirect-listen"))
     }
 
     /// The resident memory of the process, in bytes.
@@ -43,12 +43,12 @@ impl Victim {
     pub(crate) fn assert_alive(&self) {
         let mut wire = self.connect();
         if let Some(password) = &self.password {
-            assert_eq!(wire.text(&format!("AUTH {password}")), "OK");
+            assert_eq!(wire.query_text(&format!("AUTH {password}")), "OK");
         }
-        assert_eq!(wire.text("PING"), "PONG");
+        assert_eq!(wire.query_text("PING"), "PONG");
     }
 
-    fn panics(&self) -> String {
+    fn logged_panics(&self) -> String {
         let text = self.node.log();
         let lines: Vec<&str> = text.lines().collect();
         let is_panic = |line: &&str| line.contains("panicked at");
@@ -58,9 +58,9 @@ impl Victim {
     }
 }
 
-impl Drop for Victim {
+impl Drop for NodeUnderTest {
     fn drop(&mut self) {
-        let panics = self.panics();
+        let panics = self.logged_panics();
         if std::thread::panicking() {
             eprintln!("the node's panics: {panics}");
         } else {

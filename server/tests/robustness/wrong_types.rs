@@ -1,9 +1,9 @@
 //! Commands on keys of another type.
 
-use super::victim::Victim;
+use super::victim::NodeUnderTest;
 
 /// For each type: how to create a key, and calls that work on no other type. `{k}` is the key.
-const FAMILIES: [(&str, &str, &[&str]); 6] = [
+const COMMANDS_BY_TYPE: [(&str, &str, &[&str]); 6] = [
     (
         "string",
         "SET {k} v",
@@ -182,33 +182,34 @@ const FAMILIES: [(&str, &str, &[&str]); 6] = [
 ];
 
 /// Commands for sorted sets that also accept plain sets.
-const FOR_SETS_TOO: [&str; 6] =
+const ZSET_COMMANDS_ACCEPTING_SETS: [&str; 6] =
     ["ZUNION 1 {k}", "ZINTER 1 {k}", "ZDIFF 1 {k}", "ZINTERCARD 1 {k}", "ZUNIONSTORE to 1 {k}", "ZDIFFSTORE to 1 {k}"];
 
 #[test]
 fn a_command_on_a_key_of_another_type_is_refused_and_changes_nothing() {
-    let victim = Victim::start();
+    let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
-    for (kind, make, _) in FAMILIES {
-        wire.text(&make.replace("{k}", kind));
+    for (kind, make, _) in COMMANDS_BY_TYPE {
+        wire.query_text(&make.replace("{k}", kind));
     }
-    for (kind, _, calls) in FAMILIES {
-        let others = FAMILIES.iter().map(|(other, ..)| *other).filter(|&other| other != kind);
+    for (kind, _, calls) in COMMANDS_BY_TYPE {
+        let others = COMMANDS_BY_TYPE.iter().map(|(other, ..)| *other).filter(|&other| other != kind);
         for (other, call) in others.flat_map(|other| calls.iter().map(move |call| (other, call))) {
             let line = call.replace("{k}", other);
-            let reply = wire.text(&line);
+            let reply = wire.query_text(&line);
             // For a string that is not a HyperLogLog, the type is right but the content is wrong. So only the code is
             // compared.
             assert!(reply.starts_with("WRONGTYPE "), "{line}: {reply}");
         }
     }
-    for line in
-        FOR_SETS_TOO.iter().flat_map(|call| ["string", "list", "hash", "stream"].map(|kind| call.replace("{k}", kind)))
+    for line in ZSET_COMMANDS_ACCEPTING_SETS
+        .iter()
+        .flat_map(|call| ["string", "list", "hash", "stream"].map(|kind| call.replace("{k}", kind)))
     {
-        assert!(wire.text(&line).starts_with("WRONGTYPE "), "{line}");
+        assert!(wire.query_text(&line).starts_with("WRONGTYPE "), "{line}");
     }
-    for (kind, ..) in FAMILIES {
-        assert_eq!(wire.text(&format!("TYPE {kind}")), kind);
+    for (kind, ..) in COMMANDS_BY_TYPE {
+        assert_eq!(wire.query_text(&format!("TYPE {kind}")), kind);
     }
-    assert_eq!(wire.text("EXISTS to"), "0");
+    assert_eq!(wire.query_text("EXISTS to"), "0");
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::error::{BenchError, Result};
 use crate::load::distribution::Distribution;
 use crate::load::keys::KeyFormat;
-use crate::net::encode::{push_bulk, push_header};
+use crate::net::encode::{push_array_header, push_bulk};
 use crate::net::{Client, Reply};
 use crate::output::progress;
 use crate::proc::Server;
@@ -17,11 +17,11 @@ const KEY_SIZE: usize = 16;
 /// The fleet acts in steps of this length.
 const TICK: Duration = Duration::from_millis(5);
 /// Requests that are sent before their replies are read, so that neither side's buffers fill up.
-const BATCH: usize = 500;
+const PIPELINE_DEPTH: usize = 500;
 
 /// The measurements of a fleet.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Played {
+pub(super) struct FleetStats {
     /// Requests that reached the origin in each second.
     pub(super) origin_per_second: Vec<u64>,
     pub(super) longest_queue: u64,
@@ -33,9 +33,9 @@ pub(super) struct Played {
     pub(super) late_ns_max: u64,
 }
 
-impl Played {
+impl FleetStats {
     /// Points for a plot: the middle of each second, and its count.
-    pub(super) fn points(&self) -> Vec<(f64, f64)> {
+    pub(super) fn origin_load_points(&self) -> Vec<(f64, f64)> {
         self.origin_per_second.iter().enumerate().map(|(second, &count)| (second as f64 + 0.5, count as f64)).collect()
     }
 }
@@ -50,7 +50,7 @@ pub(super) struct Fleet<'a> {
     rng: fastrand::Rng,
     value: Vec<u8>,
     origin: Origin,
-    played: Played,
+    played: FleetStats,
     requests: Vec<u8>,
 }
 
@@ -64,13 +64,13 @@ impl<'a> Fleet<'a> {
             rng: fastrand::Rng::with_seed(args.seed),
             value: vec![b'v'; args.value_size],
             origin: Origin::new(args.origin_latency_ms * 1_000_000, args.origin_concurrency as usize),
-            played: Played::default(),
+            played: FleetStats::default(),
             requests: Vec::new(),
         })
     }
 
     /// Fills the keys, then reads for the whole duration.
-    pub(super) fn play(mut self, server: &Server) -> Result<Played> {
+    pub(super) fn run(mut self, server: &Server) -> Result<FleetStats> {
         let mut client = server.client()?;
         let all: Vec<u64> = (0..self.args.keys).collect();
         self.store(&mut client, &all)?;
@@ -101,13 +101,13 @@ impl<'a> Fleet<'a> {
     fn tick(&mut self, client: &mut Client, start: Instant, due: Duration) -> Result<()> {
         let now_ns = start.elapsed().as_nanos() as u64;
         let origin = &mut self.origin;
-        let answered: Vec<u64> = std::iter::from_fn(|| origin.answer(now_ns)).collect();
+        let answered: Vec<u64> = std::iter::from_fn(|| origin.pop_completed(now_ns)).collect();
         self.store(client, &answered)?;
         // Differences of running totals, so that no fraction of a read is lost.
         let total_at = |time: Duration| (time.as_secs_f64() * self.args.rate as f64) as usize;
         let reads = total_at(due + TICK) - total_at(due);
         let keys: Vec<u64> = (0..reads).map(|_| self.distribution.draw(&mut self.rng)).collect();
-        for batch in keys.chunks(BATCH) {
+        for batch in keys.chunks(PIPELINE_DEPTH) {
             self.read(client, start, batch)?;
         }
         Ok(())
@@ -136,17 +136,17 @@ impl<'a> Fleet<'a> {
             *count += missed.len() as u64;
         }
         for key in missed {
-            self.origin.ask(key, now.as_nanos() as u64);
+            self.origin.enqueue_request(key, now.as_nanos() as u64);
         }
         Ok(())
     }
 
     fn store(&mut self, client: &mut Client, keys: &[u64]) -> Result<()> {
-        for batch in keys.chunks(BATCH) {
+        for batch in keys.chunks(PIPELINE_DEPTH) {
             self.requests.clear();
             for &key in batch {
                 let ttl_ms = self.draw_ttl_ms().to_string();
-                push_header(&mut self.requests, 5);
+                push_array_header(&mut self.requests, 5);
                 push_bulk(&mut self.requests, b"SET");
                 self.keys.push(key, &mut self.requests);
                 push_bulk(&mut self.requests, &self.value);

@@ -16,10 +16,10 @@ use clap::Args;
 use crate::error::{Context, Result};
 use crate::load::distribution::DistributionKind;
 use crate::output::svg::{Plot, Series};
-use crate::output::{self, Cell, Format, Table, note};
+use crate::output::{self, Cell, Format, Table, print_note};
 use crate::proc::server::Dialect;
 use crate::proc::{Server, ServerSpec};
-use fleet::{Fleet, Played};
+use fleet::{Fleet, FleetStats};
 
 use super::run::parse_seconds;
 use super::servers::ServerArgs;
@@ -72,7 +72,7 @@ pub struct AvalancheArgs {
 /// # Errors
 /// Servers that do not start, the connection's errors, or an SVG that cannot be written.
 pub fn run(args: &AvalancheArgs) -> Result<()> {
-    let placement = args.servers.placement()?;
+    let placement = args.servers.core_placement()?;
     let mut summary = Table::new(
         format!("origin load: {} keys, TTL {} s, {} reads/s", args.keys, args.ttl.as_secs_f64(), args.rate),
         &[
@@ -89,26 +89,26 @@ pub fn run(args: &AvalancheArgs) -> Result<()> {
         ],
     );
     let mut series = Vec::new();
-    let servers = args.servers.choose()?;
+    let servers = args.servers.selected_servers()?;
     for spec in &servers {
         for &jitter_percent in &args.jitter {
-            note(&format!("{}: jitter {jitter_percent} % for {:.0} s", spec.name, args.duration().as_secs_f64()));
+            print_note(&format!("{}: jitter {jitter_percent} % for {:.0} s", spec.name, args.duration().as_secs_f64()));
             let by_server = spec.dialect == Dialect::Rondache;
             let server = Server::start(&with_jitter(spec, jitter_percent), &placement)?;
             let client_jitter = if by_server { 0 } else { jitter_percent };
-            let played = Fleet::new(args, client_jitter)?.play(&server)?;
-            summary.row(summary_row(&spec.name, jitter_percent, by_server, &played));
+            let played = Fleet::new(args, client_jitter)?.run(&server)?;
+            summary.push_row(summary_row(&spec.name, jitter_percent, by_server, &played));
             let prefix = if servers.len() > 1 { format!("{}, ", spec.name) } else { String::new() };
             let label = match jitter_percent {
                 0 => format!("{prefix}no jitter"),
                 percent => format!("{prefix}TTL jitter {percent} %"),
             };
-            series.push(Series { label, points: played.points() });
+            series.push(Series { label, points: played.origin_load_points() });
         }
     }
-    let timeline = timeline(&series);
+    let timeline = timeline_table(&series);
     std::fs::write(&args.svg, plot(args, series).to_svg()).context(|| format!("writing {}", args.svg.display()))?;
-    note(&format!("plot: {}", args.svg.display()));
+    print_note(&format!("plot: {}", args.svg.display()));
     output::print(&[summary, timeline], args.output)
 }
 
@@ -118,8 +118,8 @@ impl AvalancheArgs {
     }
 }
 
-/// This project's server gets the jitter as a setting, for any size of values and for short demonstrations. Other
-/// servers have no such setting: there the fleet's clients add the jitter.
+/// Configures a Rondache server to add the jitter, even to small values and short TTLs. Other servers have no such
+/// setting, so the fleet's clients add the jitter for them.
 fn with_jitter(spec: &ServerSpec, percent: u32) -> ServerSpec {
     match spec.dialect {
         Dialect::Rondache => {
@@ -132,7 +132,7 @@ fn with_jitter(spec: &ServerSpec, percent: u32) -> ServerSpec {
     }
 }
 
-fn summary_row(name: &str, jitter_percent: u32, by_server: bool, played: &Played) -> Vec<Cell> {
+fn summary_row(name: &str, jitter_percent: u32, by_server: bool, played: &FleetStats) -> Vec<Cell> {
     let seconds = played.origin_per_second.len().max(1) as f64;
     vec![
         name.into(),
@@ -148,7 +148,7 @@ fn summary_row(name: &str, jitter_percent: u32, by_server: bool, played: &Played
     ]
 }
 
-fn timeline(series: &[Series]) -> Table {
+fn timeline_table(series: &[Series]) -> Table {
     let mut columns = vec!["second"];
     columns.extend(series.iter().map(|series| series.label.as_str()));
     let mut table = Table::new("origin requests in each second", &columns);
@@ -159,7 +159,7 @@ fn timeline(series: &[Series]) -> Table {
             None => Cell::Empty,
         });
         let cells = std::iter::once(Cell::from(second as u64)).chain(values).collect();
-        table.row(cells);
+        table.push_row(cells);
     }
     table
 }

@@ -30,7 +30,7 @@ impl Origin {
     }
 
     /// A request for `key` arrives.
-    pub(super) fn ask(&mut self, key: u64, now_ns: u64) {
+    pub(super) fn enqueue_request(&mut self, key: u64, now_ns: u64) {
         let free_ns = self.free_at.pop_front().unwrap_or(now_ns);
         let done_ns = free_ns.max(now_ns) + self.latency_ns;
         self.free_at.push_back(done_ns);
@@ -41,7 +41,7 @@ impl Origin {
     }
 
     /// The next key whose value is ready at `now_ns`.
-    pub(super) fn answer(&mut self, now_ns: u64) -> Option<u64> {
+    pub(super) fn pop_completed(&mut self, now_ns: u64) -> Option<u64> {
         let &(done_ns, key) = self.pending.front()?;
         (done_ns <= now_ns).then(|| {
             self.pending.pop_front();
@@ -68,10 +68,11 @@ mod tests {
     fn requests_beyond_the_limit_queue() {
         let mut origin = Origin::new(10, 2);
         for key in 0..5 {
-            origin.ask(key, 0);
+            origin.enqueue_request(key, 0);
         }
-        assert_eq!(origin.answer(9), None);
-        let done = |origin: &mut Origin, now_ns| std::iter::from_fn(|| origin.answer(now_ns)).collect::<Vec<_>>();
+        assert_eq!(origin.pop_completed(9), None);
+        let done =
+            |origin: &mut Origin, now_ns| std::iter::from_fn(|| origin.pop_completed(now_ns)).collect::<Vec<_>>();
         assert_eq!(done(&mut origin, 10), [0, 1]);
         assert_eq!(done(&mut origin, 20), [2, 3]);
         assert_eq!(done(&mut origin, 30), [4]);
@@ -82,9 +83,9 @@ mod tests {
     #[test]
     fn idle_origin_takes_only_its_latency() {
         let mut origin = Origin::new(10, 2);
-        origin.ask(1, 100);
-        assert_eq!(origin.answer(109), None);
-        assert_eq!(origin.answer(110), Some(1));
+        origin.enqueue_request(1, 100);
+        assert_eq!(origin.pop_completed(109), None);
+        assert_eq!(origin.pop_completed(110), Some(1));
         assert_eq!(origin.longest_wait_ns(), 10);
     }
 }

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use rondache_client::{Client, ClientBuilder};
 
-use super::failed;
+use super::client_error;
 use crate::error::Result;
-use crate::proc::affinity::Placement;
+use crate::proc::affinity::CorePlacement;
 use crate::proc::server::free_address;
 use crate::proc::{Server, ServerSpec, guard, usage};
 
 const NODES: usize = 3;
 /// How long the nodes may take to form a cluster.
 const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_CHECKS_MAX: u32 = 60;
 
 /// Nodes on this machine. They end when the value is dropped.
@@ -24,7 +24,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes. Waits until all own slots and no slot is moving.
+    /// Starts the nodes. Waits until every node owns slots and is idle.
     pub(super) fn start(program: &Path) -> Result<Self> {
         let mut cluster = Self { servers: Vec::new() };
         let first_bus = free_address()?;
@@ -36,27 +36,27 @@ impl Cluster {
                 arguments.extend(["--join".to_owned(), format!("{}@{}", first.addr, first_bus.port())]);
             }
             let spec = ServerSpec::new(&format!("node {number}"), program.to_owned(), arguments);
-            cluster.servers.push(Server::start(&spec, &Placement::unpinned())?);
+            cluster.servers.push(Server::start(&spec, &CorePlacement::unpinned())?);
         }
-        super::block_on(1, cluster.wait_together())?;
+        super::block_on(1, cluster.wait_until_formed())?;
         for server in &cluster.servers {
             usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
         }
         Ok(cluster)
     }
 
-    async fn wait_together(&self) -> Result<()> {
+    async fn wait_until_formed(&self) -> Result<()> {
         let began = Instant::now();
-        let builder = self.builder().refresh_interval(LOOK_EVERY);
-        let client = builder.build().await.map_err(|error| failed("cluster", error))?;
+        let builder = self.client_builder().refresh_interval(POLL_INTERVAL);
+        let client = builder.build().await.map_err(|error| client_error("cluster", error))?;
         while client.nodes().len() < NODES {
             if began.elapsed() > CLUSTER_FORM_TIMEOUT {
-                return Err(failed(
+                return Err(client_error(
                     "cluster",
                     format!("after {CLUSTER_FORM_TIMEOUT:?} only {:?} own slots", client.nodes()),
                 ));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         client.close().await;
         Ok(())
@@ -68,14 +68,14 @@ impl Cluster {
     }
 
     /// A builder of this project's client for the cluster.
-    pub(super) fn builder(&self) -> ClientBuilder {
+    pub(super) fn client_builder(&self) -> ClientBuilder {
         Client::builder().seeds(self.seeds())
     }
 
     /// Kills the first of the seed nodes.
     pub(super) fn kill_first(&self) {
         if let Some(server) = self.servers.first() {
-            guard::end(server.pid);
+            guard::kill(server.pid);
         }
     }
 }

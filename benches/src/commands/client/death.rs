@@ -1,4 +1,4 @@
-//! Kills a node while tasks call, and reports errors and delays.
+//! Kills a node while client tasks send requests, and reports their errors and delays.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,16 +8,16 @@ use rondache_client::Client;
 use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
-use super::{ClientArgs, failed};
+use super::{ClientArgs, client_error};
 use crate::error::Result;
 use crate::output::{Cell, Table};
 
-const BEFORE: Duration = Duration::from_secs(2);
-const AFTER: Duration = Duration::from_secs(5);
+const TIME_BEFORE_KILL: Duration = Duration::from_secs(2);
+const TIME_AFTER_KILL: Duration = Duration::from_secs(5);
 
 /// The measurements of the tasks.
 #[derive(Default)]
-struct Seen {
+struct CallStats {
     calls: u64,
     errors: u64,
     slowest: Duration,
@@ -29,8 +29,8 @@ pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
     let mut table = Table::new(&title, &["round", "calls", "errors", "slowest ms", "the first error"]);
     for round in 0..u64::from(args.rounds) {
         let cluster = Cluster::start(&args.rondache)?;
-        let seen = super::block_on(args.threads, watch(args, &cluster))?;
-        table.row(vec![
+        let seen = super::block_on(args.threads, kill_node_under_load(args, &cluster))?;
+        table.push_row(vec![
             (round + 1).into(),
             seen.calls.into(),
             seen.errors.into(),
@@ -41,21 +41,21 @@ pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
     Ok(table)
 }
 
-async fn watch(args: &ClientArgs, cluster: &Cluster) -> Result<Seen> {
-    let client = cluster.builder().build().await.map_err(|error| failed("rondache", error))?;
+async fn kill_node_under_load(args: &ClientArgs, cluster: &Cluster) -> Result<CallStats> {
+    let client = cluster.client_builder().build().await.map_err(|error| client_error("rondache", error))?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for seed in 0..args.tasks {
         let rng = fastrand::Rng::with_seed(u64::from(seed));
-        tasks.spawn(call_until(client.clone(), rng, args.keys, stop.clone()));
+        tasks.spawn(call_until_stopped(client.clone(), rng, args.keys, stop.clone()));
     }
-    tokio::time::sleep(BEFORE).await;
+    tokio::time::sleep(TIME_BEFORE_KILL).await;
     cluster.kill_first();
-    tokio::time::sleep(AFTER).await;
+    tokio::time::sleep(TIME_AFTER_KILL).await;
     stop.store(true, Ordering::Relaxed);
-    let mut all = Seen::default();
+    let mut all = CallStats::default();
     while let Some(seen) = tasks.join_next().await {
-        let seen = seen.map_err(|error| failed("rondache", error))?;
+        let seen = seen.map_err(|error| client_error("rondache", error))?;
         all.calls += seen.calls;
         all.errors += seen.errors;
         all.slowest = all.slowest.max(seen.slowest);
@@ -65,8 +65,8 @@ async fn watch(args: &ClientArgs, cluster: &Cluster) -> Result<Seen> {
 }
 
 /// GET and SET: both are idempotent, so the client may repeat them.
-async fn call_until(client: Client, mut rng: fastrand::Rng, keys: u64, stop: Arc<AtomicBool>) -> Seen {
-    let mut seen = Seen::default();
+async fn call_until_stopped(client: Client, mut rng: fastrand::Rng, keys: u64, stop: Arc<AtomicBool>) -> CallStats {
+    let mut seen = CallStats::default();
     while !stop.load(Ordering::Relaxed) {
         let key = format!("key:{:012}", rng.u64(..keys));
         let began = Instant::now();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::ValueEnum;
 
-use super::failed;
+use super::client_error;
 use crate::error::Result;
 
 /// A client that is measured.
@@ -27,14 +27,14 @@ impl Contender {
 
 /// A connected client.
 #[derive(Clone)]
-pub(super) enum Driver {
+pub(super) enum ConnectedClient {
     Rondache(rondache_client::Client),
     Redis(Box<redis::cluster_async::ClusterConnection>),
 }
 
-impl Driver {
+impl ConnectedClient {
     pub(super) async fn connect(contender: Contender, seeds: &[String]) -> Result<Self> {
-        let wrong = |error: &dyn std::fmt::Display| failed(contender.name(), error);
+        let wrong = |error: &dyn std::fmt::Display| client_error(contender.name(), error);
         let own = rondache_client::Client::builder().seeds(seeds).build().await.map_err(|error| wrong(&error))?;
         // redis-rs is a cluster client, which starts at the redirect ports.
         let seeds = own.nodes();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rondache_client::cache::{self, BoxError, Cache};
 
 use super::cluster::Cluster;
-use super::{ClientArgs, failed};
+use super::{ClientArgs, client_error};
 use crate::error::Result;
 use crate::output::{Cell, Table};
 use crate::stats::median;
@@ -17,21 +17,25 @@ const KEYS: u64 = 10_000;
 const ROUNDS: u64 = 200;
 const TTL: Duration = Duration::from_secs(3600);
 
-/// The value of every key.
-static VERSION: AtomicU64 = AtomicU64::new(0);
+/// The value that the loader returns for every key.
+static ORIGIN_VALUE: AtomicU64 = AtomicU64::new(0);
 
 pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
     let cluster = Cluster::start(&args.rondache)?;
-    super::block_on(1, async { compare(&cluster).await.map_err(|error| failed("table", error)) })
+    super::block_on(1, async { compare_with_moka(&cluster).await.map_err(|error| client_error("table", error)) })
 }
 
-async fn process(cluster: &Cluster) -> std::result::Result<cache::Table<u64, u64>, BoxError> {
-    let cache = Cache::new(cluster.builder().build().await?);
-    Ok(cache.table("user", TTL).local(2 * KEYS).loader(|_| async { Ok(VERSION.load(Relaxed)) }))
+async fn table_with_new_client(cluster: &Cluster) -> std::result::Result<cache::Table<u64, u64>, BoxError> {
+    let cache = Cache::new(cluster.client_builder().build().await?);
+    Ok(cache.table("user", TTL).local(2 * KEYS).loader(|_| async { Ok(ORIGIN_VALUE.load(Relaxed)) }))
 }
 
-async fn compare(cluster: &Cluster) -> std::result::Result<Table, BoxError> {
-    let (users, elsewhere, moka) = (process(cluster).await?, process(cluster).await?, moka::sync::Cache::new(2 * KEYS));
+async fn compare_with_moka(cluster: &Cluster) -> std::result::Result<Table, BoxError> {
+    let (users, elsewhere, moka) = (
+        table_with_new_client(cluster).await?,
+        table_with_new_client(cluster).await?,
+        moka::sync::Cache::new(2 * KEYS),
+    );
     let mut keys: Vec<u64> = (0..KEYS).collect();
     keys.iter().for_each(|key| moka.insert(*key, 0u64));
     let (mut ours_ns, mut moka_ns, mut delays_us) = (Vec::new(), Vec::new(), Vec::new());
@@ -47,7 +51,7 @@ async fn compare(cluster: &Cluster) -> std::result::Result<Table, BoxError> {
         }
         ours_ns.push(began.elapsed().as_nanos() as f64 / KEYS as f64);
 
-        VERSION.store(version, Relaxed);
+        ORIGIN_VALUE.store(version, Relaxed);
         elsewhere.invalidate(&0).await?;
         let began = Instant::now();
         while users.get(&0).await? != version {
@@ -62,7 +66,7 @@ async fn compare(cluster: &Cluster) -> std::result::Result<Table, BoxError> {
         ("ratio", median(&ours_ns) / median(&moka_ns), 2),
         ("from an invalidation elsewhere until the new value is loaded, µs", median(&delays_us), 0),
     ] {
-        table.row(vec![what.into(), Cell::Number(figure, digits)]);
+        table.push_row(vec![what.into(), Cell::Number(figure, digits)]);
     }
     Ok(table)
 }

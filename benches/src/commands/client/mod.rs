@@ -93,6 +93,6 @@ fn block_on<T>(threads: usize, work: impl Future<Output = Result<T>>) -> Result<
 }
 
 /// Converts a client's error to a `BenchError`.
-fn failed(client: &str, error: impl std::fmt::Display) -> BenchError {
+fn client_error(client: &str, error: impl std::fmt::Display) -> BenchError {
     BenchError::Server { name: client.to_owned(), reason: error.to_string() }
 }

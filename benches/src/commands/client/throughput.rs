@@ -6,10 +6,10 @@ use clap::ValueEnum;
 
 use super::cluster::Cluster;
 use super::drivers::Contender;
-use super::worker::Turn;
-use super::{ClientArgs, failed};
+use super::worker::TurnResult;
+use super::{ClientArgs, client_error};
 use crate::error::{Context, Result};
-use crate::output::{Cell, Table, note};
+use crate::output::{Cell, Table, print_note};
 use crate::stats::median;
 
 /// The results of a client's turns.
@@ -30,15 +30,15 @@ pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
         for step in 0..contenders.len() {
             // Rotate the order in each round, so that no client always runs first.
             let at = (step + round as usize) % contenders.len();
-            samples[at].add(&turn(args, &cluster, contenders[at])?, args.requests);
+            samples[at].add(&run_worker_process(args, &cluster, contenders[at])?, args.requests);
         }
-        note(&format!("round {} of {}", round + 1, args.rounds));
+        print_note(&format!("round {} of {}", round + 1, args.rounds));
     }
-    Ok(table(args, contenders, &samples))
+    Ok(results_table(args, contenders, &samples))
 }
 
 impl Samples {
-    fn add(&mut self, turn: &Turn, requests: u64) {
+    fn add(&mut self, turn: &TurnResult, requests: u64) {
         let requests = requests as f64;
         self.throughput.push(requests / (turn.elapsed_ns as f64 / 1e9));
         self.cpu_us.push(turn.cpu_ns as f64 / 1e3 / requests);
@@ -49,7 +49,7 @@ impl Samples {
 }
 
 /// Runs one client's turn in a process of its own.
-fn turn(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<Turn> {
+fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<TurnResult> {
     let program = std::env::current_exe().context(|| "finding this program".into())?;
     let figures = [
         ("--tasks", args.tasks.to_string()),
@@ -63,14 +63,14 @@ fn turn(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<Tu
     let mut command = Command::new(program);
     command.arg("client-worker").args(figures.iter().flat_map(|(name, value)| [*name, value.as_str()]));
     let done = command.output().context(|| "running a client".into())?;
-    let wrong = || failed(contender.name(), String::from_utf8_lossy(&done.stderr).trim());
+    let wrong = || client_error(contender.name(), String::from_utf8_lossy(&done.stderr).trim());
     if !done.status.success() {
         return Err(wrong());
     }
-    Turn::parse(&String::from_utf8_lossy(&done.stdout)).ok_or_else(wrong)
+    TurnResult::parse(&String::from_utf8_lossy(&done.stdout)).ok_or_else(wrong)
 }
 
-fn table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples]) -> Table {
+fn results_table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples]) -> Table {
     let title = format!(
         "GET and SET in equal parts from {} tasks, {} B values, three nodes; medians of {} rounds",
         args.tasks, args.value_size, args.rounds
@@ -94,7 +94,7 @@ fn table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples]) -> Ta
             true => Cell::Empty,
             false => Cell::Number(ours / theirs, 2),
         };
-        table.row(vec![
+        table.push_row(vec![
             contender.name().into(),
             Cell::Number(throughput(at), 0),
             Cell::Number(cpu(at), 2),

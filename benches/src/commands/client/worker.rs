@@ -9,8 +9,8 @@ use clap::Args;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
-use super::drivers::{Contender, Driver};
-use super::{block_on, failed};
+use super::drivers::{ConnectedClient, Contender};
+use super::{block_on, client_error};
 use crate::error::Result;
 use crate::proc::usage;
 
@@ -41,7 +41,7 @@ pub struct WorkerArgs {
 }
 
 /// The results of a turn.
-pub(super) struct Turn {
+pub(super) struct TurnResult {
     pub(super) errors: u64,
     pub(super) elapsed_ns: u64,
     pub(super) cpu_ns: u64,
@@ -54,12 +54,12 @@ pub(super) struct Turn {
 /// # Errors
 /// The client cannot connect.
 pub fn run(args: &WorkerArgs) -> Result<()> {
-    let turn = block_on(args.threads, turn(args))?;
+    let turn = block_on(args.threads, measure_turn(args))?;
     let line = [turn.errors, turn.elapsed_ns, turn.cpu_ns, turn.p50_ns, turn.p99_ns].map(|figure| figure.to_string());
-    crate::output::line(&line.join(" "))
+    crate::output::print_line(&line.join(" "))
 }
 
-impl Turn {
+impl TurnResult {
     /// Reads what [`run`] printed.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let figures: Vec<u64> = text.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
@@ -68,15 +68,15 @@ impl Turn {
     }
 }
 
-async fn turn(args: &WorkerArgs) -> Result<Turn> {
-    let driver = Driver::connect(args.contender, &args.nodes).await?;
+async fn measure_turn(args: &WorkerArgs) -> Result<TurnResult> {
+    let driver = ConnectedClient::connect(args.contender, &args.nodes).await?;
     // Opens connections to all nodes and warms up memory before anything is measured.
-    work(&driver, args, args.requests / 20 + 1).await?;
+    run_request_tasks(&driver, args, args.requests / 20 + 1).await?;
     let pid = std::process::id();
     let (cpu_before, began) = (usage::cpu_ns(pid)?, Instant::now());
-    let (errors, latencies) = work(&driver, args, args.requests).await?;
+    let (errors, latencies) = run_request_tasks(&driver, args, args.requests).await?;
     let (elapsed, cpu_after) = (began.elapsed(), usage::cpu_ns(pid)?);
-    Ok(Turn {
+    Ok(TurnResult {
         errors,
         elapsed_ns: elapsed.as_nanos() as u64,
         cpu_ns: cpu_after.saturating_sub(cpu_before),
@@ -86,25 +86,29 @@ async fn turn(args: &WorkerArgs) -> Result<Turn> {
 }
 
 /// Lets all tasks together make `requests` requests. Returns the number of errors and the latencies.
-async fn work(driver: &Driver, args: &WorkerArgs, requests: u64) -> Result<(u64, Histogram<u64>)> {
+async fn run_request_tasks(
+    driver: &ConnectedClient,
+    args: &WorkerArgs,
+    requests: u64,
+) -> Result<(u64, Histogram<u64>)> {
     let left = Arc::new(AtomicU64::new(requests));
     let value = Bytes::from(vec![b'v'; args.value_size]);
     let mut tasks = JoinSet::new();
     for seed in 0..args.tasks {
         let (driver, value) = (driver.clone(), value.clone());
-        tasks.spawn(task(driver, left.clone(), fastrand::Rng::with_seed(u64::from(seed)), args.keys, value));
+        tasks.spawn(send_requests(driver, left.clone(), fastrand::Rng::with_seed(u64::from(seed)), args.keys, value));
     }
     let (mut errors, mut latencies) = (0, new_histogram()?);
     while let Some(done) = tasks.join_next().await {
-        let (failures, seen) = done.map_err(|error| failed(args.contender.name(), error))??;
+        let (failures, seen) = done.map_err(|error| client_error(args.contender.name(), error))??;
         errors += failures;
-        latencies.add(seen).map_err(|error| failed("histogram", error))?;
+        latencies.add(seen).map_err(|error| client_error("histogram", error))?;
     }
     Ok((errors, latencies))
 }
 
-async fn task(
-    mut driver: Driver,
+async fn send_requests(
+    mut driver: ConnectedClient,
     left: Arc<AtomicU64>,
     mut rng: fastrand::Rng,
     keys: u64,
@@ -123,17 +127,17 @@ async fn task(
 }
 
 fn new_histogram() -> Result<Histogram<u64>> {
-    Histogram::new_with_bounds(100, 60_000_000_000, 3).map_err(|error| failed("histogram", error))
+    Histogram::new_with_bounds(100, 60_000_000_000, 3).map_err(|error| client_error("histogram", error))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Turn;
+    use super::TurnResult;
 
     #[test]
     fn turn_parses_only_five_figures() {
-        assert_eq!(Turn::parse("0 10 20 30 40\n").map(|turn| (turn.cpu_ns, turn.p99_ns)), Some((20, 40)));
-        assert!(Turn::parse("0 10 20 30").is_none());
-        assert!(Turn::parse("error").is_none());
+        assert_eq!(TurnResult::parse("0 10 20 30 40\n").map(|turn| (turn.cpu_ns, turn.p99_ns)), Some((20, 40)));
+        assert!(TurnResult::parse("0 10 20 30").is_none());
+        assert!(TurnResult::parse("error").is_none());
     }
 }

@@ -7,11 +7,11 @@ use crate::load::generator::Generator;
 use crate::load::operation::{Mix, Operation};
 use crate::load::outcome::Outcome;
 use crate::load::prepare;
-use crate::load::schedule::Stop;
-use crate::output::{note, progress};
+use crate::load::schedule::StopCondition;
+use crate::output::{print_note, progress};
 use crate::proc::{Server, usage};
 
-use super::Setting;
+use super::CompareSetup;
 use super::cell::Cell;
 use super::values::ValueResult;
 
@@ -55,7 +55,7 @@ pub(crate) struct Results {
 }
 
 /// Measures one run of `plan` on a running server.
-pub(crate) fn sample(server: &Server, plan: &LoadPlan, generator: &mut Generator) -> Result<(Sample, Outcome)> {
+pub(crate) fn measure_sample(server: &Server, plan: &LoadPlan, generator: &mut Generator) -> Result<(Sample, Outcome)> {
     usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
     let cpu_before_ns = server.cpu_ns()?;
     let outcome = Engine::run(plan, generator, |_| ())?;
@@ -71,12 +71,12 @@ pub(crate) fn sample(server: &Server, plan: &LoadPlan, generator: &mut Generator
 }
 
 /// The plan of a closed loop against a server.
-pub(crate) fn plan(setting: &Setting<'_>, server: &Server, pipeline: u64, requests: u64) -> LoadPlan {
+pub(crate) fn closed_loop_plan(setting: &CompareSetup<'_>, server: &Server, pipeline: u64, requests: u64) -> LoadPlan {
     LoadPlan {
         addr: server.addr,
         connections: setting.args.connections,
         pipeline,
-        stop: Stop::Requests(requests),
+        stop: StopCondition::Requests(requests),
         rate: None,
         resp3: false,
     }
@@ -84,7 +84,7 @@ pub(crate) fn plan(setting: &Setting<'_>, server: &Server, pipeline: u64, reques
 
 /// Measures all load cells on all servers. The servers start once, filled with the whole keyspace. A cell that fails is
 /// reported and left out, so that one missing command does not cost all the other figures. Returns how many failed.
-pub(crate) fn loads(setting: &Setting<'_>, cells: &[Cell], results: &mut Results) -> Result<usize> {
+pub(crate) fn measure_load_cells(setting: &CompareSetup<'_>, cells: &[Cell], results: &mut Results) -> Result<usize> {
     let loads: Vec<&Cell> = cells.iter().filter(|cell| matches!(cell, Cell::Load { .. })).collect();
     if loads.is_empty() {
         return Ok(0);
@@ -93,18 +93,18 @@ pub(crate) fn loads(setting: &Setting<'_>, cells: &[Cell], results: &mut Results
     let mut servers = Vec::new();
     for spec in &setting.servers {
         let server = Server::start(spec, &setting.placement)?;
-        let config = setting.args.data.generator(Mix::only(Operation::Set), DistributionKind::Uniform, None);
-        prepare::fill(&plan(setting, &server, 64, config.keys), &config, |_| ())?;
+        let config = setting.args.data.generator_config(Mix::only(Operation::Set), DistributionKind::Uniform, None);
+        prepare::fill(&closed_loop_plan(setting, &server, 64, config.keys), &config, |_| ())?;
         servers.push(server);
     }
     let bar =
         progress::bar("compare", Some(loads.len() as u64 * u64::from(setting.args.rounds) * servers.len() as u64));
     for cell in loads {
         bar.set_prefix(cell.to_string());
-        match rounds(setting, cell, &servers, || bar.inc(1)) {
+        match measure_rounds(setting, cell, &servers, || bar.inc(1)) {
             Ok(measured) => results.loads.extend(measured),
             Err(error) => {
-                note(&format!("{cell}: {error}"));
+                print_note(&format!("{cell}: {error}"));
                 failed += 1;
             }
         }
@@ -113,7 +113,12 @@ pub(crate) fn loads(setting: &Setting<'_>, cells: &[Cell], results: &mut Results
     Ok(failed)
 }
 
-fn rounds(setting: &Setting<'_>, cell: &Cell, servers: &[Server], on_turn: impl Fn()) -> Result<Vec<LoadResult>> {
+fn measure_rounds(
+    setting: &CompareSetup<'_>,
+    cell: &Cell,
+    servers: &[Server],
+    on_turn: impl Fn(),
+) -> Result<Vec<LoadResult>> {
     let Cell::Load { operation, pipeline, connections } = cell else {
         return Err(BenchError::Usage(format!("{cell} is no load")));
     };
@@ -134,14 +139,14 @@ fn rounds(setting: &Setting<'_>, cell: &Cell, servers: &[Server], on_turn: impl 
         }
         for at in order {
             let server = &servers[at];
-            let mut config = setting.args.data.generator(Mix::only(*operation), DistributionKind::Uniform, None);
+            let mut config = setting.args.data.generator_config(Mix::only(*operation), DistributionKind::Uniform, None);
             config.seed = config.seed.wrapping_add(u64::from(round));
-            prepare::collections(&mut server.client()?, &config.mix, &config)?;
-            let mut plan = plan(setting, server, *pipeline, requests);
+            prepare::reset_collections(&mut server.client()?, &config.mix, &config)?;
+            let mut plan = closed_loop_plan(setting, server, *pipeline, requests);
             plan.connections = connections.unwrap_or(plan.connections);
-            let (sample, outcome) = sample(server, &plan, &mut Generator::new(&config)?)?;
+            let (sample, outcome) = measure_sample(server, &plan, &mut Generator::new(&config)?)?;
             if outcome.error_count() > 0 {
-                note(&format!("{cell} on {}: errors: {}", server.spec.name, outcome.errors_text()));
+                print_note(&format!("{cell} on {}: errors: {}", server.spec.name, outcome.errors_text()));
                 results[at].errors = outcome.errors_text();
             }
             results[at].samples.push(sample);

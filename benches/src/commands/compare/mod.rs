@@ -12,9 +12,9 @@ mod values;
 use clap::Args;
 
 use crate::error::{BenchError, Result};
-use crate::output::{self, Format, note};
+use crate::output::{self, Format, print_note};
 use crate::proc::ServerSpec;
-use crate::proc::affinity::Placement;
+use crate::proc::affinity::CorePlacement;
 use cell::Cell;
 use measure::Results;
 
@@ -53,10 +53,10 @@ pub struct CompareArgs {
 }
 
 /// Settings that every measurement of a comparison needs.
-struct Setting<'a> {
+struct CompareSetup<'a> {
     args: &'a CompareArgs,
     servers: Vec<ServerSpec>,
-    placement: Placement,
+    placement: CorePlacement,
 }
 
 /// Runs the subcommand.
@@ -64,9 +64,10 @@ struct Setting<'a> {
 /// # Errors
 /// A server that does not start, a load that fails, or cells that make no sense.
 pub fn run(args: &CompareArgs) -> Result<()> {
-    let setting = Setting { servers: args.servers.choose()?, placement: args.servers.placement()?, args };
+    let setting =
+        CompareSetup { servers: args.servers.selected_servers()?, placement: args.servers.core_placement()?, args };
     let cells = if args.cells.is_empty() { args.suite.cells() } else { args.cells.clone() };
-    note(&format!(
+    print_note(&format!(
         "servers {} on cores {:?}, generator on cores {:?}, {} rounds",
         setting.servers.iter().map(|spec| spec.name.as_str()).collect::<Vec<_>>().join(", "),
         setting.placement.server,
@@ -74,7 +75,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
         args.rounds
     ));
     let mut results = Results::default();
-    let mut failed = measure::loads(&setting, &cells, &mut results)?;
+    let mut failed = measure::measure_load_cells(&setting, &cells, &mut results)?;
     for cell in &cells {
         let measured = match cell {
             Cell::Memory { with_ttl } => memory::measure(&setting, *with_ttl, &mut results),
@@ -82,7 +83,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
             Cell::Load { .. } => Ok(()),
         };
         if let Err(error) = measured {
-            note(&format!("{cell}: {error}"));
+            print_note(&format!("{cell}: {error}"));
             failed += 1;
         }
     }

@@ -10,10 +10,10 @@ use super::{CompareArgs, values};
 pub(crate) fn tables(results: &Results, baseline: &str, args: &CompareArgs) -> Vec<Table> {
     let mut tables = Vec::new();
     if !results.loads.is_empty() {
-        tables.push(loads(results, baseline, args));
+        tables.push(load_table(results, baseline, args));
     }
     if !results.memory.is_empty() {
-        tables.push(memory(&results.memory, baseline));
+        tables.push(memory_table(&results.memory, baseline));
     }
     if !results.values.is_empty() {
         tables.push(values::table(&results.values, baseline, args));
@@ -32,7 +32,7 @@ fn ratio(value: f64, base: Option<f64>) -> Shown {
     }
 }
 
-fn loads(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
+fn load_table(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
     let title = format!(
         "load, medians of {} rounds: {} keys of {} B, values of {} B, {} connections; ratios against {baseline}",
         args.rounds, args.data.keys, args.data.key_size, args.data.value_size, args.connections
@@ -57,7 +57,7 @@ fn loads(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
     );
     for result in &results.loads {
         let base = results.loads.iter().find(|other| other.cell == result.cell && other.server == baseline);
-        table.row(load_row(result, base));
+        table.push_row(load_row(result, base));
     }
     table
 }
@@ -86,7 +86,7 @@ fn load_row(result: &LoadResult, base: Option<&LoadResult>) -> Vec<Shown> {
     ]
 }
 
-fn memory(results: &[MemoryResult], baseline: &str) -> Table {
+fn memory_table(results: &[MemoryResult], baseline: &str) -> Table {
     let mut table = Table::new(
         format!("memory, bytes per key; ratios against {baseline}"),
         &["cell", "server", "RSS", "RSS ×", "used_memory", "used ×"],
@@ -96,7 +96,7 @@ fn memory(results: &[MemoryResult], baseline: &str) -> Table {
     for result in results {
         let base = results.iter().find(|other| other.cell == result.cell && other.server == baseline);
         let (rss, used) = (median(&result.rss), used_of(result));
-        table.row(vec![
+        table.push_row(vec![
             result.cell.clone().into(),
             result.server.clone().into(),
             Shown::Number(rss, 1),
@@ -112,7 +112,7 @@ fn memory(results: &[MemoryResult], baseline: &str) -> Table {
 mod tests {
     use super::*;
 
-    fn result(server: &str, cpu_ns_per_request: f64, errors: &str) -> LoadResult {
+    fn load_result(server: &str, cpu_ns_per_request: f64, errors: &str) -> LoadResult {
         let sample = Sample { throughput: 1.0, cpu_ns_per_request, p50_us: 1.0, p99_us: 1.0, p999_us: 1.0 };
         LoadResult {
             cell: "get:1".to_owned(),
@@ -124,13 +124,13 @@ mod tests {
 
     #[test]
     fn ratios_are_relative_to_the_baseline() {
-        let row = load_row(&result("a", 500.0, ""), Some(&result("b", 1000.0, "")));
+        let row = load_row(&load_result("a", 500.0, ""), Some(&load_result("b", 1000.0, "")));
         assert_eq!(row[5], Shown::Number(0.5, 2));
     }
 
     #[test]
     fn server_that_returns_errors_gets_no_ratio() {
-        let row = load_row(&result("a", 500.0, "ERR × 3"), Some(&result("b", 1000.0, "")));
+        let row = load_row(&load_result("a", 500.0, "ERR × 3"), Some(&load_result("b", 1000.0, "")));
         assert_eq!(row[5], Shown::Empty);
         assert_eq!(row[12], "ERR × 3".into());
     }

@@ -10,9 +10,9 @@ use crate::output::{Cell as Shown, Table};
 use crate::proc::Server;
 use crate::stats::median;
 
-use super::measure::{Results, plan, sample};
-use super::memory::settled;
-use super::{CompareArgs, Setting};
+use super::measure::{Results, closed_loop_plan, measure_sample};
+use super::memory::wait_for_stable_memory;
+use super::{CompareArgs, CompareSetup};
 
 /// Bytes of values that each server is filled with, so that a process's own size does not blur the memory per key.
 const DATA_BYTES: u64 = 256 << 20;
@@ -42,17 +42,17 @@ pub(crate) struct ValueResult {
 }
 
 /// Measures a value size: every server is started afresh and filled, and then they take turns.
-pub(crate) fn measure(setting: &Setting<'_>, size: usize, results: &mut Results) -> Result<()> {
+pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Results) -> Result<()> {
     let keys = (DATA_BYTES / size as u64).clamp(KEYS_MIN, KEYS_MAX);
     let connections = (IN_FLIGHT_BYTES_MAX / size).clamp(1, setting.args.connections);
     let requests = setting.args.requests.unwrap_or((ROUND_BYTES / size as u64).clamp(REQUESTS_MIN, REQUESTS_MAX));
     let config = |operation| GeneratorConfig {
         keys,
         value_size: SizeRange { min: size, max: size },
-        ..setting.args.data.generator(Mix::only(operation), DistributionKind::Uniform, None)
+        ..setting.args.data.generator_config(Mix::only(operation), DistributionKind::Uniform, None)
     };
     let plan = |server: &Server, requests| {
-        let mut plan = plan(setting, server, 1, requests);
+        let mut plan = closed_loop_plan(setting, server, 1, requests);
         plan.connections = connections;
         plan
     };
@@ -61,9 +61,9 @@ pub(crate) fn measure(setting: &Setting<'_>, size: usize, results: &mut Results)
     for spec in &setting.servers {
         let server = Server::start(spec, &setting.placement)?;
         let mut client = server.client()?;
-        let (before, _) = settled(&server, &mut client)?;
+        let (before, _) = wait_for_stable_memory(&server, &mut client)?;
         prepare::fill(&plan(&server, keys), &config(Operation::Set), |_| ())?;
-        let (after, _) = settled(&server, &mut client)?;
+        let (after, _) = wait_for_stable_memory(&server, &mut client)?;
         found.push(ValueResult {
             size,
             server: spec.name.clone(),
@@ -82,7 +82,7 @@ pub(crate) fn measure(setting: &Setting<'_>, size: usize, results: &mut Results)
                 let mut config = config(operation);
                 config.seed = config.seed.wrapping_add(u64::from(round));
                 let (sample, outcome) =
-                    sample(&servers[at], &plan(&servers[at], requests), &mut Generator::new(&config)?)?;
+                    measure_sample(&servers[at], &plan(&servers[at], requests), &mut Generator::new(&config)?)?;
                 if outcome.error_count() + outcome.nulls > 0 {
                     let reply = format!("{} nulls {}", outcome.nulls, outcome.errors_text());
                     return Err(BenchError::Refused { command: format!("{operation} on {}", found[at].server), reply });
@@ -136,7 +136,7 @@ pub(crate) fn table(results: &[ValueResult], baseline: &str, args: &CompareArgs)
                 _ => Shown::Empty,
             }));
         }
-        table.row(row);
+        table.push_row(row);
     }
     table
 }
@@ -147,7 +147,7 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: CompareArgs,
     }
@@ -161,7 +161,7 @@ mod tests {
             cpu_ns: [vec![set_ns], vec![get_ns]],
         };
         let results = [result("rondache", 110.0, 500.0, 300.0), result("valkey", 150.0, 1000.0, 1000.0)];
-        let line = Line::parse_from(["compare"]);
+        let line = TestCli::parse_from(["compare"]);
         let csv = table(&results, "valkey", &line.args).to_csv();
         assert!(csv.ends_with(",84,1.500,1.100,1.00,0.50,1.00,0.30\n"), "{csv}");
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
-use super::{ShieldArgs, failed};
+use super::{ShieldArgs, server_error};
 use crate::error::{Context, Result};
 use crate::proc::guard;
 
@@ -32,7 +32,7 @@ pub(super) enum Language {
 
 /// The application's work.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Plan {
+pub(super) struct ApplicationPlan {
     pub(super) keys: u32,
     pub(super) ttl_s: u32,
     /// The number of writers. Each writes ten times a second.
@@ -68,7 +68,7 @@ pub(super) struct Application {
 
 impl Application {
     /// Starts the script, and waits until it has its connections.
-    pub(super) fn start(args: &ShieldArgs, plan: Plan, ports: &[u16]) -> Result<Self> {
+    pub(super) fn start(args: &ShieldArgs, plan: ApplicationPlan, ports: &[u16]) -> Result<Self> {
         let plan = serde_json::json!({
             "ports": ports, "keys": plan.keys, "ttl_s": plan.ttl_s, "held_ms": QUERY_MS / 2,
             "readers": READERS, "read_interval_ms": f64::from(1000 * READERS) / f64::from(args.rate),
@@ -84,7 +84,8 @@ impl Application {
         let mut command = Command::new(program);
         command.args([flag, script, &plan.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().context(|| format!("starting {program}"))?;
-        let (input, output) = child.stdin.take().zip(child.stdout.take()).ok_or_else(|| failed(program, "no pipes"))?;
+        let (input, output) =
+            child.stdin.take().zip(child.stdout.take()).ok_or_else(|| server_error(program, "no pipes"))?;
         let (pid, output) = (guard::register(child), BufReader::new(output));
         let mut application = Self { pid, input, output, began: Instant::now(), is_writing: true, samples: Vec::new() };
         application.sample()?;
@@ -94,7 +95,7 @@ impl Application {
     }
 
     /// The time since the application was ready.
-    pub(super) fn now_s(&self) -> f64 {
+    pub(super) fn elapsed_s(&self) -> f64 {
         self.began.elapsed().as_secs_f64()
     }
 
@@ -106,19 +107,19 @@ impl Application {
         writeln!(self.input, "{}", if self.is_writing { "write" } else { "pause" })
             .and_then(|()| self.output.read_line(&mut line))
             .context(|| "reading the application's counters".into())?;
-        let counts: serde_json::Value =
-            serde_json::from_str(&line).map_err(|_| failed("application", "it has ended: see its message above"))?;
+        let counts: serde_json::Value = serde_json::from_str(&line)
+            .map_err(|_| server_error("application", "it has ended: see its message above"))?;
         let [hits, held, loads, errors, writes, queue, writers] =
             ["hits", "held", "loads", "errors", "writes", "queue", "writers"]
                 .map(|name| counts[name].as_u64().unwrap_or(0));
-        let sample = Sample { at_s: self.now_s(), hits, held, loads, errors, writes, queue, writers };
+        let sample = Sample { at_s: self.elapsed_s(), hits, held, loads, errors, writes, queue, writers };
         self.samples.push(sample);
         Ok(sample)
     }
 
     /// Takes samples for some time, and returns them.
-    pub(super) fn watch(&mut self, seconds: f64) -> Result<&[Sample]> {
-        let (first, until_s) = (self.samples.len(), self.now_s() + seconds);
+    pub(super) fn sample_for(&mut self, seconds: f64) -> Result<&[Sample]> {
+        let (first, until_s) = (self.samples.len(), self.elapsed_s() + seconds);
         while self.sample()?.at_s < until_s {}
         Ok(&self.samples[first..])
     }
@@ -126,7 +127,7 @@ impl Application {
 
 impl Drop for Application {
     fn drop(&mut self) {
-        guard::end(self.pid);
+        guard::kill(self.pid);
     }
 }
 
@@ -141,14 +142,14 @@ pub(super) fn create_rows(count: u32) -> Result<()> {
 }
 
 /// The version of each row, a line for each.
-pub(super) fn versions() -> Result<String> {
+pub(super) fn row_versions() -> Result<String> {
     psql("SELECT version FROM rondache_bench ORDER BY id")
 }
 
 fn psql(statements: &str) -> Result<String> {
     let output = Command::new("psql").args(["-XAtc", statements]).output().context(|| "starting psql".into())?;
     if !output.status.success() {
-        return Err(failed("PostgreSQL", &String::from_utf8_lossy(&output.stderr)));
+        return Err(server_error("PostgreSQL", &String::from_utf8_lossy(&output.stderr)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -3,46 +3,46 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::application::Plan;
-use super::failed;
+use super::application::ApplicationPlan;
+use super::server_error;
 use crate::error::Result;
 use crate::net::{Client, Value};
-use crate::proc::affinity::Placement;
+use crate::proc::affinity::CorePlacement;
 use crate::proc::server::{Dialect, free_address};
 use crate::proc::{Server, ServerSpec, guard};
 
 const NODES: usize = 3;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// `LEASE` while loads are short.
+/// The shield's lease time, as long as loads from the origin are short.
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 
 /// The servers. They end when the value is dropped.
-pub(super) struct Cache {
+pub(super) struct CacheServers {
     servers: Vec<Server>,
-    /// The number of calls of [`Cache::disturb`].
+    /// The number of calls of [`CacheServers::stop_or_restart_last_node`].
     disturbances: u32,
 }
 
-impl Cache {
+impl CacheServers {
     /// Starts the servers. `options` are those of the rule.
     pub(super) fn start(spec: &ServerSpec, options: &str) -> Result<Self> {
         let mut cache = Self { servers: Vec::new(), disturbances: 0 };
         if spec.dialect != Dialect::Rondache {
-            cache.servers.push(Server::start(spec, &Placement::unpinned())?);
+            cache.servers.push(Server::start(spec, &CorePlacement::unpinned())?);
             return Ok(cache);
         }
         let spec = spec.with_arguments(&["--shield-rules".to_owned(), format!("page: {options}")]);
         let bus = free_address()?;
         let first = spec.with_arguments(&[format!("--bus-listen={bus}"), "--new-cluster".to_owned()]);
-        cache.servers.push(Server::start(&first, &Placement::unpinned())?);
+        cache.servers.push(Server::start(&first, &CorePlacement::unpinned())?);
         let joining = spec.with_arguments(&[format!("--join={}@{}", cache.servers[0].addr, bus.port())]);
         for _ in 1..NODES {
-            cache.servers.push(Server::start(&joining, &Placement::unpinned())?);
+            cache.servers.push(Server::start(&joining, &CorePlacement::unpinned())?);
         }
         let began = Instant::now();
         while !cache.is_settled()? {
             if began.elapsed() > SETTLE_TIMEOUT {
-                return Err(failed(&spec.name, "the nodes do not form a cluster"));
+                return Err(server_error(&spec.name, "the nodes do not form a cluster"));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -70,14 +70,14 @@ impl Cache {
     }
 
     /// Stores version 0 of all pages at once.
-    pub(super) fn fill(&self, plan: Plan) -> Result<()> {
+    pub(super) fn fill(&self, plan: ApplicationPlan) -> Result<()> {
         let mut client = self.client()?;
         let requests: Vec<String> = (0..plan.keys).map(|id| format!("SET page:{id} 0 EX {}\r\n", plan.ttl_s)).collect();
         requests.chunks(1000).try_for_each(|some| client.pipeline(some.concat().as_bytes(), some.len(), |_| {}))
     }
 
     /// Counts the pages whose cached value differs from its line in `versions`.
-    pub(super) fn count_wrong(&self, versions: &str) -> Result<u64> {
+    pub(super) fn count_stale_pages(&self, versions: &str) -> Result<u64> {
         let (mut client, mut wrong) = (self.client()?, 0);
         for (id, version) in versions.lines().enumerate() {
             // Use GETRANGE, because GET may return nil for a value that is due.
@@ -92,20 +92,20 @@ impl Cache {
         let ended: Vec<(ServerSpec, SocketAddr)> =
             self.servers.drain(..).map(|server| (server.spec.clone(), server.addr)).collect();
         for (spec, addr) in ended {
-            self.servers.push(Server::start_at(&spec, &Placement::unpinned(), addr)?);
+            self.servers.push(Server::start_at(&spec, &CorePlacement::unpinned(), addr)?);
         }
         Ok(())
     }
 
     /// Makes the last node die, join, leave and join, in turns. A single server is left alone.
-    pub(super) fn disturb(&mut self) -> Result<()> {
+    pub(super) fn stop_or_restart_last_node(&mut self) -> Result<()> {
         let [_, .., last] = self.servers.as_mut_slice() else { return Ok(()) };
         match self.disturbances % 4 {
-            0 => guard::end(last.pid),
-            2 => guard::ask_to_end(last.pid),
+            0 => guard::kill(last.pid),
+            2 => guard::send_sigterm(last.pid),
             _ => {
-                guard::end(last.pid);
-                *last = Server::start_at(&last.spec, &Placement::unpinned(), last.addr)?;
+                guard::kill(last.pid);
+                *last = Server::start_at(&last.spec, &CorePlacement::unpinned(), last.addr)?;
             }
         }
         self.disturbances += 1;

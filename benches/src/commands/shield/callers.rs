@@ -15,13 +15,13 @@ pub(super) const CALLERS: usize = 100;
 const PROCESSES: usize = 4;
 const TTL_S: u64 = 600;
 
-type Rows = Table<String, Option<String>>;
-pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
-pub(super) type Fallible<T> = Result<T, Failure>;
+type CachedRows = Table<String, Option<String>>;
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Fallible<T> = Result<T, BoxError>;
 
 /// How the callers reach the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Kind {
+pub(super) enum ClientKind {
     /// GET, with a connection for each caller
     Own,
     /// GET, with the connection that was free last
@@ -42,7 +42,8 @@ pub(super) enum Kind {
     Rust,
 }
 
-/// One row. A value is the row's version and the number of its load, so that no two loads have the same bytes.
+/// A simulated origin with one row. A value is the row's version and the number of its load, so no two loads return the
+/// same bytes.
 #[derive(Default)]
 pub(super) struct Origin {
     pub(super) load_time: Duration,
@@ -65,14 +66,14 @@ impl Origin {
 
 /// The callers of one cell.
 pub(super) struct Callers {
-    kind: Kind,
+    kind: ClientKind,
     /// A key without a TTL, which is read together with the cell's key.
     other_key: String,
     connections: Vec<MultiplexedConnection>,
     /// The indexes of a pool's free connections.
     free: Mutex<Vec<usize>>,
     /// Each process creates its table with its first call.
-    caches: Vec<(Cache, OnceLock<Rows>)>,
+    caches: Vec<(Cache, OnceLock<CachedRows>)>,
 }
 
 pub(super) async fn connect(addr: SocketAddr) -> Fallible<MultiplexedConnection> {
@@ -82,12 +83,16 @@ pub(super) async fn connect(addr: SocketAddr) -> Fallible<MultiplexedConnection>
 }
 
 impl Callers {
-    pub(super) async fn connect(kind: Kind, addrs: &[SocketAddr], other_key: String) -> Fallible<Self> {
-        let count = if matches!(kind, Kind::Shared | Kind::Recipe | Kind::Rust) { PROCESSES } else { CALLERS };
+    pub(super) async fn connect(kind: ClientKind, addrs: &[SocketAddr], other_key: String) -> Fallible<Self> {
+        let count = if matches!(kind, ClientKind::Shared | ClientKind::Recipe | ClientKind::Rust) {
+            PROCESSES
+        } else {
+            CALLERS
+        };
         let (mut connections, mut caches) = (Vec::new(), Vec::new());
         for addr in addrs.iter().cycle().take(count) {
             connections.push(connect(*addr).await?);
-            if kind == Kind::Rust {
+            if kind == ClientKind::Rust {
                 let client = rondache_client::Client::builder().seeds([addr.to_string()]).build().await?;
                 caches.push((Cache::builder().read_timeout(Duration::from_secs(1)).build(client), OnceLock::new()));
             }
@@ -99,7 +104,7 @@ impl Callers {
     /// Runs requests on a connection of the caller.
     async fn query<T: redis::FromRedisValue>(&self, caller: usize, requests: &redis::Pipeline) -> Fallible<T> {
         let free = || self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        let pooled = if self.kind == Kind::Pool { free().pop() } else { None };
+        let pooled = if self.kind == ClientKind::Pool { free().pop() } else { None };
         let mut connection = self.connections[pooled.unwrap_or(caller % self.connections.len())].clone();
         let reply = requests.query_async(&mut connection).await;
         free().extend(pooled);
@@ -107,11 +112,11 @@ impl Callers {
     }
 
     /// Returns the value of a key from the cache, or from the origin.
-    pub(super) async fn remember(&self, caller: usize, key: &str, origin: &Arc<Origin>) -> Fallible<Option<String>> {
+    pub(super) async fn get_or_load(&self, caller: usize, key: &str, origin: &Arc<Origin>) -> Fallible<Option<String>> {
         let mut read = pipe();
         match self.kind {
-            Kind::Recipe => return self.follow_recipe(caller, key, origin).await,
-            Kind::Rust => {
+            ClientKind::Recipe => return self.get_with_fetch_and_fill(caller, key, origin).await,
+            ClientKind::Rust => {
                 let ((cache, table), origin) = (&self.caches[caller % PROCESSES], origin.clone());
                 let (name, id) = key.rsplit_once(':').ok_or("a key without a prefix")?;
                 let load = move |_| {
@@ -123,14 +128,14 @@ impl Callers {
                     .get(id)
                     .await?);
             }
-            Kind::Own | Kind::Pool | Kind::Shared => read.get(key),
-            Kind::Mget => read.cmd("MGET").arg(key).arg(&self.other_key),
-            Kind::Pipeline => read.get(key).get(&self.other_key).ignore(),
-            Kind::Getex => read.cmd("GETEX").arg(key),
-            Kind::Hash => read.hget(key, "value"),
+            ClientKind::Own | ClientKind::Pool | ClientKind::Shared => read.get(key),
+            ClientKind::Mget => read.cmd("MGET").arg(key).arg(&self.other_key),
+            ClientKind::Pipeline => read.get(key).get(&self.other_key).ignore(),
+            ClientKind::Getex => read.cmd("GETEX").arg(key),
+            ClientKind::Hash => read.hget(key, "value"),
         };
         let cached = match self.kind {
-            Kind::Mget => self.query::<((Option<String>, String),)>(caller, &read).await?.0.0,
+            ClientKind::Mget => self.query::<((Option<String>, String),)>(caller, &read).await?.0.0,
             _ => self.query::<(Option<String>,)>(caller, &read).await?.0,
         };
         if cached.is_some() {
@@ -144,13 +149,15 @@ impl Callers {
     pub(super) async fn store(&self, caller: usize, key: &str, value: &String) -> Fallible<()> {
         match self.kind {
             // Delete instead: only a table's loader can write its values.
-            Kind::Rust => self.query(caller, pipe().del(key)).await,
-            Kind::Hash => self.query(caller, pipe().hset(key, "value", value).cmd("EXPIRE").arg(key).arg(TTL_S)).await,
+            ClientKind::Rust => self.query(caller, pipe().del(key)).await,
+            ClientKind::Hash => {
+                self.query(caller, pipe().hset(key, "value", value).cmd("EXPIRE").arg(key).arg(TTL_S)).await
+            }
             _ => self.query(caller, pipe().set_ex(key, value, TTL_S)).await,
         }
     }
 
-    async fn follow_recipe(&self, caller: usize, key: &str, origin: &Origin) -> Fallible<Option<String>> {
+    async fn get_with_fetch_and_fill(&self, caller: usize, key: &str, origin: &Origin) -> Fallible<Option<String>> {
         for pause_ms in (0..150).map(|round: u32| (5 << round.min(6)).min(200)) {
             let fetch = pipe().cmd("FETCH").arg(key).arg("WAIT").arg(0).clone();
             let ((old, token, ms),): ((Option<String>, Option<String>, i64),) = self.query(caller, &fetch).await?;

@@ -2,25 +2,25 @@
 
 use std::time::{Duration, Instant};
 
-use super::cache::Cache;
-use super::failed;
+use super::cache::CacheServers;
+use super::server_error;
 use crate::error::Result;
 use crate::net::Client;
-use crate::output::{Cell, Table, note};
+use crate::output::{Cell, Table, print_note};
 use crate::proc::ServerSpec;
 
 /// One key in this many has the prefix.
-const SHARE: u64 = 100;
+const INVALIDATED_ONE_IN: u64 = 100;
 const KEYS_PER_REQUEST: u64 = 1000;
-const IDLE: Duration = Duration::from_secs(5);
+const BASELINE_DURATION: Duration = Duration::from_secs(5);
 
 /// Fills three nodes, and reads through one of them before, while and after another runs the command.
 pub(super) fn measure(spec: &ServerSpec, keys: u64) -> Result<Table> {
-    let cache = Cache::start(spec, "")?;
+    let cache = CacheServers::start(spec, "")?;
     let mut client = cache.client()?;
-    note(&format!("Storing {keys} keys"));
+    print_note(&format!("Storing {keys} keys"));
     for first in (0..keys).step_by(KEYS_PER_REQUEST as usize) {
-        let pair = |id: u64| format!(" {}:{id} v", if id.is_multiple_of(SHARE) { "gone" } else { "kept" });
+        let pair = |id: u64| format!(" {}:{id} v", if id.is_multiple_of(INVALIDATED_ONE_IN) { "gone" } else { "kept" });
         let request = format!("MSET{}\r\n", String::from_iter((first..keys.min(first + KEYS_PER_REQUEST)).map(pair)));
         client.pipeline(request.as_bytes(), 1, |_| {})?;
     }
@@ -30,18 +30,18 @@ pub(super) fn measure(spec: &ServerSpec, keys: u64) -> Result<Table> {
         let (mut other, began) = (Client::connect(([127, 0, 0, 1], cache.ports()[1]).into())?, Instant::now());
         let invalidation = request.map(|request| std::thread::spawn(move || other.call_ok(&request)));
         let mut times_us = Vec::new();
-        while invalidation.as_ref().map_or(began.elapsed() < IDLE, |thread| !thread.is_finished()) {
+        while invalidation.as_ref().map_or(began.elapsed() < BASELINE_DURATION, |thread| !thread.is_finished()) {
             let (key, asked) = (format!("kept:{}", fastrand::u64(..keys)), Instant::now());
             client.call_ok(&["GET", &key])?;
             times_us.push(asked.elapsed().as_micros() as u64);
         }
-        let reply =
-            invalidation.map(|thread| thread.join().map_err(|_| failed("the generator", "a thread has panicked"))?);
+        let reply = invalidation
+            .map(|thread| thread.join().map_err(|_| server_error("the generator", "a thread has panicked"))?);
         let deleted = reply.transpose()?.map(|reply| reply.to_text()).unwrap_or_default();
         times_us.sort_unstable();
         let percentile = |percent: usize| times_us.get(times_us.len() * percent / 100).copied().unwrap_or(0).into();
         let seconds = Cell::Number(began.elapsed().as_secs_f64(), 1);
-        table.row(vec![phase.into(), seconds, deleted.into(), percentile(50), percentile(99)]);
+        table.push_row(vec![phase.into(), seconds, deleted.into(), percentile(50), percentile(99)]);
     }
     Ok(table)
 }

@@ -15,20 +15,20 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::cache::Cache;
-use super::callers::{CALLERS, Callers, Fallible, Kind, Origin, connect};
-use super::failed;
+use super::cache::CacheServers;
+use super::callers::{CALLERS, Callers, ClientKind, Fallible, Origin, connect};
+use super::server_error;
 use crate::error::{Context, Result};
-use crate::output::{Table, note};
+use crate::output::{Table, print_note};
 use crate::proc::ServerSpec;
 use crate::proc::server::Dialect;
 
-const WAVE: Duration = Duration::from_millis(500);
+const READ_WAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The writers change the row before this many loads, and once more during each.
 const WRITE_ROUNDS: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Event {
+enum KeyEvent {
     Cold,
     Deleted,
     Expired,
@@ -41,15 +41,15 @@ enum Event {
 
 #[derive(Clone, Copy)]
 struct Cell {
-    kind: Kind,
-    event: Event,
+    kind: ClientKind,
+    event: KeyEvent,
     load_time: Duration,
     is_shielded: bool,
 }
 
 /// What the callers and the origin of a cell have seen.
 #[derive(Default)]
-struct Seen {
+struct CellStats {
     loads: u64,
     /// Requests that ended with an error.
     failures: u64,
@@ -68,42 +68,42 @@ pub(super) fn compare(servers: &[ServerSpec], loads_ms: &[u64]) -> Result<Vec<Ta
     for load_ms in loads_ms {
         let mut results = Vec::new();
         for spec in servers {
-            note(&format!("Loads of {load_ms} ms: {}", spec.name));
-            let cache = Cache::start(spec, "")?;
+            print_note(&format!("Loads of {load_ms} ms: {}", spec.name));
+            let cache = CacheServers::start(spec, "")?;
             let addrs = cache.ports().into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect();
-            let cells = run_all(addrs, Duration::from_millis(*load_ms), spec.dialect == Dialect::Rondache);
-            results.push(runtime.block_on(cells).map_err(|error| failed(&spec.name, &error.to_string()))?);
+            let cells = run_all_cells(addrs, Duration::from_millis(*load_ms), spec.dialect == Dialect::Rondache);
+            results.push(runtime.block_on(cells).map_err(|error| server_error(&spec.name, &error.to_string()))?);
         }
         let names: Vec<&str> = servers.iter().map(|spec| spec.name.as_str()).collect();
-        tables.push(table(format!("Loads of {load_ms} ms: loads behind {}", names.join(" / ")), &results));
+        tables.push(results_table(format!("Loads of {load_ms} ms: loads behind {}", names.join(" / ")), &results));
     }
     Ok(tables)
 }
 
-fn name(value: &impl ValueEnum) -> String {
+fn variant_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().unwrap_or_default().get_name().to_owned()
 }
 
-fn table(title: String, results: &[Vec<Seen>]) -> Table {
-    let events = Event::value_variants();
-    let columns: Vec<String> = ["client".to_owned()].into_iter().chain(events.iter().map(name)).collect();
+fn results_table(title: String, results: &[Vec<CellStats>]) -> Table {
+    let events = KeyEvent::value_variants();
+    let columns: Vec<String> = ["client".to_owned()].into_iter().chain(events.iter().map(variant_name)).collect();
     let mut table = Table::new(title, &Vec::from_iter(columns.iter().map(String::as_str)));
-    for (row, kind) in Kind::value_variants().iter().enumerate() {
+    for (row, kind) in ClientKind::value_variants().iter().enumerate() {
         let cells = events.iter().enumerate().map(|(column, event)| {
             let of_servers = results.iter().map(|cells| cells[row * events.len() + column].describe(*event));
             Vec::from_iter(of_servers).join(" / ").into()
         });
-        table.row([name(kind).into()].into_iter().chain(cells).collect());
+        table.push_row([variant_name(kind).into()].into_iter().chain(cells).collect());
     }
     table
 }
 
-impl Seen {
-    fn describe(&self, event: Event) -> String {
+impl CellStats {
+    fn describe(&self, event: KeyEvent) -> String {
         let remarks = [
             self.is_wrong.then(|| " wrong".to_owned()),
             (self.failures > 0).then(|| format!(" ({} fail)", self.failures)),
-            (event == Event::Absent && self.delay.as_millis() > 50)
+            (event == KeyEvent::Absent && self.delay.as_millis() > 50)
                 .then(|| format!(" (+{} ms)", self.delay.as_millis())),
         ];
         self.loads.to_string() + &String::from_iter(remarks.into_iter().flatten())
@@ -111,22 +111,22 @@ impl Seen {
 }
 
 /// Returns the results row by row.
-async fn run_all(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool) -> Fallible<Vec<Seen>> {
+async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool) -> Fallible<Vec<CellStats>> {
     let (mut prepared, mut control) = (Vec::new(), connect(addrs[0]).await?);
-    for kind in Kind::value_variants() {
-        for event in Event::value_variants() {
+    for kind in ClientKind::value_variants() {
+        for event in KeyEvent::value_variants() {
             let prefix = format!("cell{}:", prepared.len());
             if is_shielded {
-                let stale = if *event == Event::OriginDown { "5m" } else { "0" };
+                let stale = if *event == KeyEvent::OriginDown { "5m" } else { "0" };
                 cmd("SHIELD").arg(&["SET", &prefix, "WAIT", "800ms", "STALE", stale]).exec_async(&mut control).await?;
             }
-            let kind = if *kind == Kind::Recipe && !is_shielded { Kind::Shared } else { *kind };
+            let kind = if *kind == ClientKind::Recipe && !is_shielded { ClientKind::Shared } else { *kind };
             let callers = Arc::new(Callers::connect(kind, &addrs, format!("{prefix}other")).await?);
             prepared.push((Cell { kind, event: *event, load_time, is_shielded }, prefix + "key", callers));
         }
     }
     // Stagger the cells, so that their waves of reads do not coincide.
-    let (began, step) = (Instant::now() + WAVE, WAVE / prepared.len() as u32);
+    let (began, step) = (Instant::now() + READ_WAVE_INTERVAL, READ_WAVE_INTERVAL / prepared.len() as u32);
     let spawn = |(nth, (cell, key, callers)): (u32, (Cell, _, _))| {
         tokio::spawn(cell.run(key, callers, control.clone(), began + step * nth))
     };
@@ -139,14 +139,14 @@ async fn run_all(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool)
 
 impl Cell {
     /// The interval between two deletions by the writers: a whole number of waves, long enough for a load to finish.
-    fn round(self) -> Duration {
-        WAVE * (self.load_time.div_duration_f64(WAVE) as u32 + 2)
+    fn write_round_duration(self) -> Duration {
+        READ_WAVE_INTERVAL * (self.load_time.div_duration_f64(READ_WAVE_INTERVAL) as u32 + 2)
     }
 
     /// How long the callers read.
     fn duration(self) -> Duration {
         let lease = (2 * self.load_time).max(Duration::from_secs(3));
-        self.round() * WRITE_ROUNDS + 3 * lease + 4 * WAVE
+        self.write_round_duration() * WRITE_ROUNDS + 3 * lease + 4 * READ_WAVE_INTERVAL
     }
 
     async fn run(
@@ -155,31 +155,31 @@ impl Cell {
         callers: Arc<Callers>,
         control: MultiplexedConnection,
         at: Instant,
-    ) -> Fallible<Seen> {
+    ) -> Fallible<CellStats> {
         let origin = Arc::new(Origin { load_time: self.load_time, ..Origin::default() });
         sleep_until(at).await;
-        origin.is_absent.store(self.event == Event::Absent, Relaxed);
+        origin.is_absent.store(self.event == KeyEvent::Absent, Relaxed);
         // Warm up with one load, unless the event needs a cold or absent key.
-        if !matches!(self.event, Event::Cold | Event::Absent) {
-            callers.remember(0, &key, &origin).await?;
+        if !matches!(self.event, KeyEvent::Cold | KeyEvent::Absent) {
+            callers.get_or_load(0, &key, &origin).await?;
             origin.loads.store(0, Relaxed);
         }
-        let began = at + self.round() + Duration::from_secs(3);
+        let began = at + self.write_round_duration() + Duration::from_secs(3);
         let mut tasks = JoinSet::new();
         for caller in 0..CALLERS {
-            tasks.spawn(self.call(caller, key.clone(), callers.clone(), origin.clone(), began));
+            tasks.spawn(self.run_caller(caller, key.clone(), callers.clone(), origin.clone(), began));
         }
-        self.happen(&key, &callers, &origin, control, began).await?;
-        let mut all = Seen::default();
+        self.trigger_event(&key, &callers, &origin, control, began).await?;
+        let mut all = CellStats::default();
         for seen in tasks.join_all().await {
             all.failures += seen.failures;
             all.delay = all.delay.max(seen.delay);
             all.is_wrong |= seen.is_wrong;
         }
-        Ok(Seen { loads: origin.loads.load(Relaxed), ..all })
+        Ok(CellStats { loads: origin.loads.load(Relaxed), ..all })
     }
 
-    async fn happen(
+    async fn trigger_event(
         self,
         key: &str,
         callers: &Callers,
@@ -189,21 +189,21 @@ impl Cell {
     ) -> Fallible<()> {
         let before = Duration::from_millis(50);
         sleep_until(began - before).await;
-        origin.is_down.store(self.event == Event::OriginDown, Relaxed);
+        origin.is_down.store(self.event == KeyEvent::OriginDown, Relaxed);
         match self.event {
-            Event::Cold | Event::Absent => {}
-            Event::Deleted => cmd("DEL").arg(key).exec_async(&mut control).await?,
-            Event::Expired => cmd("PEXPIRE").arg(key).arg(10_000).exec_async(&mut control).await?,
-            Event::OriginDown => cmd("PEXPIRE").arg(key).arg(1).exec_async(&mut control).await?,
-            Event::WritersDel | Event::WritersSet => {
+            KeyEvent::Cold | KeyEvent::Absent => {}
+            KeyEvent::Deleted => cmd("DEL").arg(key).exec_async(&mut control).await?,
+            KeyEvent::Expired => cmd("PEXPIRE").arg(key).arg(10_000).exec_async(&mut control).await?,
+            KeyEvent::OriginDown => cmd("PEXPIRE").arg(key).arg(1).exec_async(&mut control).await?,
+            KeyEvent::WritersDel | KeyEvent::WritersSet => {
                 for round in 0..WRITE_ROUNDS {
-                    sleep_until(began + self.round() * round - before).await;
+                    sleep_until(began + self.write_round_duration() * round - before).await;
                     origin.version.fetch_add(1, Relaxed);
                     cmd("DEL").arg(key).exec_async(&mut control).await?;
                     sleep(before + self.load_time / 2).await;
                     let version = origin.version.fetch_add(1, Relaxed) + 1;
                     match self.event {
-                        Event::WritersSet => callers.store(0, key, &format!("{version} written")).await?,
+                        KeyEvent::WritersSet => callers.store(0, key, &format!("{version} written")).await?,
                         _ => cmd("DEL").arg(key).exec_async(&mut control).await?,
                     }
                 }
@@ -212,31 +212,31 @@ impl Cell {
         Ok(())
     }
 
-    async fn call(
+    async fn run_caller(
         self,
         caller: usize,
         key: String,
         callers: Arc<Callers>,
         origin: Arc<Origin>,
         began: Instant,
-    ) -> Seen {
-        let (mut seen, end) = (Seen::default(), began + self.duration());
-        for wave in (0..).map(|nth| began + WAVE * nth).take_while(|wave| *wave < end) {
-            if wave + WAVE / 2 < Instant::now() {
+    ) -> CellStats {
+        let (mut seen, end) = (CellStats::default(), began + self.duration());
+        for wave in (0..).map(|nth| began + READ_WAVE_INTERVAL * nth).take_while(|wave| *wave < end) {
+            if wave + READ_WAVE_INTERVAL / 2 < Instant::now() {
                 continue;
             }
             sleep_until(wave).await;
             let asked = Instant::now();
-            match callers.remember(caller, &key, &origin).await {
-                Ok(Some(value)) if wave + 4 * WAVE >= end => {
+            match callers.get_or_load(caller, &key, &origin).await {
+                Ok(Some(value)) if wave + 4 * READ_WAVE_INTERVAL >= end => {
                     seen.is_wrong |= !value.starts_with(&format!("{} ", origin.version.load(Relaxed)));
                 }
                 Ok(_) => {}
                 Err(_) => seen.failures += 1,
             }
             // The recipe and the Rust client wait for a load without a connection.
-            let holds_connection = !matches!(self.kind, Kind::Recipe | Kind::Rust);
-            if self.is_shielded && holds_connection && wave >= began + 2 * WAVE {
+            let holds_connection = !matches!(self.kind, ClientKind::Recipe | ClientKind::Rust);
+            if self.is_shielded && holds_connection && wave >= began + 2 * READ_WAVE_INTERVAL {
                 seen.delay = seen.delay.max(asked.elapsed().saturating_sub(self.load_time));
             }
         }

@@ -14,12 +14,12 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum, value_parser};
 
-use self::application::{Application, Language, ORIGIN_CONNECTIONS, Plan, QUERY_MS, Sample};
-use self::cache::{Cache, LEASE};
+use self::application::{Application, ApplicationPlan, Language, ORIGIN_CONNECTIONS, QUERY_MS, Sample};
+use self::cache::{CacheServers, LEASE};
 use super::servers::ServerArgs;
 use crate::error::{BenchError, Context, Result};
 use crate::output::svg::{Plot, Series};
-use crate::output::{self, Cell, Format, Table, note};
+use crate::output::{self, Cell, Format, Table, print_note};
 use crate::proc::ServerSpec;
 use crate::proc::server::Dialect;
 
@@ -43,7 +43,8 @@ pub struct ShieldArgs {
     /// Client objects that the readers share: each is a connection in Node.js, and a pool in Python
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=200))]
     connections: u32,
-    /// How long `together` and `writers` run. `together` has this TTL, and 250 keys for each second of it
+    /// How long `measure_mass_expiry` and `writers` run. `measure_mass_expiry` has this TTL, and 250 keys for each
+    /// second of it
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u32).range(10..=3600))]
     seconds: u32,
     /// The times that a load takes in `matrix`
@@ -93,7 +94,7 @@ struct Outcome {
 /// # Errors
 /// When a server, PostgreSQL or the application fails.
 pub fn run(args: &ShieldArgs) -> Result<()> {
-    let servers = args.servers.choose()?;
+    let servers = args.servers.selected_servers()?;
     let scenarios = if args.scenarios.is_empty() { Scenario::value_variants() } else { &args.scenarios };
     let mut tables = Vec::new();
     for scenario in scenarios {
@@ -115,7 +116,7 @@ impl Scenario {
     fn compare(self, args: &ShieldArgs, servers: &[ServerSpec]) -> Result<Table> {
         let described = self.to_possible_value().unwrap_or_default();
         let title = described.get_help().map(ToString::to_string).unwrap_or_default();
-        let rule = args.rule.clone().unwrap_or_else(|| self.rule(args));
+        let rule = args.rule.clone().unwrap_or_else(|| self.shield_rule_options(args));
         let subtitle = format!(
             "{} reads/s; PostgreSQL with {ORIGIN_CONNECTIONS} connections, {QUERY_MS} ms a query; SHIELD SET page: {rule}",
             args.rate
@@ -123,8 +124,8 @@ impl Scenario {
         let mut plot = Plot { title, subtitle, x_label: "seconds".into(), y_label: String::new(), series: Vec::new() };
         let (mut columns, mut rows) = (Vec::new(), Vec::new());
         for spec in servers {
-            note(&format!("{}: {}", plot.title, spec.name));
-            let Outcome { figures, y_label, points } = self.measure(args, Cache::start(spec, &rule)?)?;
+            print_note(&format!("{}: {}", plot.title, spec.name));
+            let Outcome { figures, y_label, points } = self.measure(args, CacheServers::start(spec, &rule)?)?;
             let cells;
             (columns, cells) = [("server", spec.name.as_str().into())].into_iter().chain(figures).unzip();
             rows.push(cells);
@@ -138,11 +139,11 @@ impl Scenario {
                 .context(|| format!("writing {}", path.display()))?;
         }
         let mut table = Table::new(plot.title, &columns);
-        rows.into_iter().for_each(|cells| table.row(cells));
+        rows.into_iter().for_each(|cells| table.push_row(cells));
         Ok(table)
     }
 
-    fn rule(self, args: &ShieldArgs) -> String {
+    fn shield_rule_options(self, args: &ShieldArgs) -> String {
         match self {
             Self::Together => format!("JITTER 100 EARLY {}s LOADS 18 WAIT 800ms", args.seconds / 5),
             Self::Restart => "LOADS 20 WAIT 2s".to_owned(),
@@ -150,12 +151,12 @@ impl Scenario {
         }
     }
 
-    fn measure(self, args: &ShieldArgs, mut cache: Cache) -> Result<Outcome> {
+    fn measure(self, args: &ShieldArgs, mut cache: CacheServers) -> Result<Outcome> {
         let plan = match self {
-            Self::Together => Plan { keys: 250 * args.seconds, ttl_s: args.seconds, writers: 0 },
-            Self::Restart => Plan { keys: 5000, ttl_s: DAY_S, writers: 0 },
-            Self::Writers => Plan { keys: 200, ttl_s: DAY_S, writers: 10 },
-            _ => Plan { keys: 1, ttl_s: DAY_S, writers: 0 },
+            Self::Together => ApplicationPlan { keys: 250 * args.seconds, ttl_s: args.seconds, writers: 0 },
+            Self::Restart => ApplicationPlan { keys: 5000, ttl_s: DAY_S, writers: 0 },
+            Self::Writers => ApplicationPlan { keys: 200, ttl_s: DAY_S, writers: 10 },
+            _ => ApplicationPlan { keys: 1, ttl_s: DAY_S, writers: 0 },
         };
         application::create_rows(plan.keys)?;
         cache.fill(plan)?;
@@ -167,14 +168,14 @@ impl Scenario {
         }
         let mut application = Application::start(args, plan, &ports)?;
         let mut outcome = match self {
-            Self::Expiry => hot_key(&cache, &mut application, &["EXPIRE", "page:0", "2"]),
-            Self::Deletion => hot_key(&cache, &mut application, &["DEL", "page:0"]),
-            Self::Together => together(&mut application, plan),
-            Self::Restart => restart(&mut cache, &mut application, plan),
-            _ => writers(&mut cache, &mut application, args.seconds),
+            Self::Expiry => measure_hot_key(&cache, &mut application, &["EXPIRE", "page:0", "2"]),
+            Self::Deletion => measure_hot_key(&cache, &mut application, &["DEL", "page:0"]),
+            Self::Together => measure_mass_expiry(&mut application, plan),
+            Self::Restart => measure_cold_restart(&mut cache, &mut application, plan),
+            _ => measure_concurrent_writes(&mut cache, &mut application, args.seconds),
         }?;
         let reads = sum(&application.samples, |sample| sample.hits + sample.loads);
-        outcome.figures.push(("reads/s", Cell::Number(reads as f64 / application.now_s(), 0)));
+        outcome.figures.push(("reads/s", Cell::Number(reads as f64 / application.elapsed_s(), 0)));
         outcome.figures.push(("errors", sum(&application.samples, |sample| sample.errors).into()));
         Ok(outcome)
     }
@@ -189,33 +190,33 @@ fn longest_queue(samples: &[Sample]) -> (&'static str, Cell) {
 }
 
 /// An outcome whose plot shows the origin's queue.
-fn with_queue(figures: Vec<(&'static str, Cell)>, application: &Application) -> Outcome {
+fn outcome_with_queue_plot(figures: Vec<(&'static str, Cell)>, application: &Application) -> Outcome {
     let points = application.samples.iter().map(|sample| (sample.at_s, sample.queue as f64)).collect();
     Outcome { figures, y_label: "queries that run or wait", points }
 }
 
-fn hot_key(cache: &Cache, application: &mut Application, event: &[&str]) -> Result<Outcome> {
-    application.watch(2.0)?;
+fn measure_hot_key(cache: &CacheServers, application: &mut Application, event: &[&str]) -> Result<Outcome> {
+    application.sample_for(2.0)?;
     cache.client()?.call_ok(event)?;
-    let samples = application.watch(6.0)?;
+    let samples = application.sample_for(6.0)?;
     let figures = vec![
         ("loads", sum(samples, |sample| sample.loads).into()),
         longest_queue(samples),
         ("hits over 25 ms", sum(samples, |sample| sample.held).into()),
         ("TTL at the end", cache.client()?.call_ok(&["TTL", "page:0"])?.to_text().into()),
     ];
-    Ok(with_queue(figures, application))
+    Ok(outcome_with_queue_plot(figures, application))
 }
 
 /// Runs until all keys have reached the end of their first TTL, and half as long again.
-fn together(application: &mut Application, plan: Plan) -> Result<Outcome> {
+fn measure_mass_expiry(application: &mut Application, plan: ApplicationPlan) -> Result<Outcome> {
     let mut points = Vec::new();
-    while application.now_s() < 1.5 * f64::from(plan.ttl_s) {
-        let began_s = application.now_s();
-        let loads = sum(application.watch(0.95)?, |sample| sample.loads);
-        points.push((began_s, loads as f64 / (application.now_s() - began_s)));
+    while application.elapsed_s() < 1.5 * f64::from(plan.ttl_s) {
+        let began_s = application.elapsed_s();
+        let loads = sum(application.sample_for(0.95)?, |sample| sample.loads);
+        points.push((began_s, loads as f64 / (application.elapsed_s() - began_s)));
     }
-    let average = sum(&application.samples, |sample| sample.loads) as f64 / application.now_s();
+    let average = sum(&application.samples, |sample| sample.loads) as f64 / application.elapsed_s();
     let peak = points.iter().map(|point| point.1).fold(0.0, f64::max);
     let figures = vec![
         ("keys", u64::from(plan.keys).into()),
@@ -227,11 +228,15 @@ fn together(application: &mut Application, plan: Plan) -> Result<Outcome> {
     Ok(Outcome { figures, y_label: "queries per second", points })
 }
 
-fn restart(cache: &mut Cache, application: &mut Application, plan: Plan) -> Result<Outcome> {
-    application.watch(2.0)?;
+fn measure_cold_restart(
+    cache: &mut CacheServers,
+    application: &mut Application,
+    plan: ApplicationPlan,
+) -> Result<Outcome> {
+    application.sample_for(2.0)?;
     cache.restart()?;
-    let began_s = application.now_s();
-    let samples = application.watch(25.0)?;
+    let began_s = application.elapsed_s();
+    let samples = application.sample_for(25.0)?;
     let is_cold = |some: &&[Sample]| sum(some, |sample| sample.hits) <= 9 * sum(some, |sample| sample.loads);
     let warm_s = samples.windows(5).rfind(is_cold).map_or(0.0, |some| some[2].at_s - began_s);
     let origin_s = 0.9 * f64::from(plan.keys * QUERY_MS) / f64::from(1000 * ORIGIN_CONNECTIONS);
@@ -241,29 +246,29 @@ fn restart(cache: &mut Cache, application: &mut Application, plan: Plan) -> Resu
         ("90 % hits after s", Cell::Number(warm_s, 1)),
         ("the origin needs s", Cell::Number(origin_s, 1)),
     ];
-    Ok(with_queue(figures, application))
+    Ok(outcome_with_queue_plot(figures, application))
 }
 
 /// In each round the writers work, a node dies, joins or leaves, and the writers pause. Three `LEASE`s later the
 /// cache is compared with the database. The readers never pause.
-fn writers(cache: &mut Cache, application: &mut Application, seconds: u32) -> Result<Outcome> {
+fn measure_concurrent_writes(cache: &mut CacheServers, application: &mut Application, seconds: u32) -> Result<Outcome> {
     let (mut wrong, mut rounds, mut points) = (0, 0, vec![(0.0, 0.0)]);
-    while application.now_s() < f64::from(seconds) {
+    while application.elapsed_s() < f64::from(seconds) {
         application.is_writing = true;
-        application.watch(8.0)?;
-        cache.disturb()?;
-        application.watch(2.0 * fastrand::f64())?;
+        application.sample_for(8.0)?;
+        cache.stop_or_restart_last_node()?;
+        application.sample_for(2.0 * fastrand::f64())?;
         application.is_writing = false;
-        let until_s = application.now_s() + 30.0;
+        let until_s = application.elapsed_s() + 30.0;
         while application.sample()?.writers > 0 {
-            if application.now_s() > until_s {
-                return Err(failed("application", "a write has no end"));
+            if application.elapsed_s() > until_s {
+                return Err(server_error("application", "a write has no end"));
             }
         }
-        application.watch(3.0 * LEASE.as_secs_f64())?;
-        wrong += cache.count_wrong(&application::versions()?)?;
+        application.sample_for(3.0 * LEASE.as_secs_f64())?;
+        wrong += cache.count_stale_pages(&application::row_versions()?)?;
         rounds += 1;
-        points.push((application.now_s(), wrong as f64));
+        points.push((application.elapsed_s(), wrong as f64));
     }
     let figures = vec![
         ("rounds", Cell::from(rounds)),
@@ -274,6 +279,6 @@ fn writers(cache: &mut Cache, application: &mut Application, seconds: u32) -> Re
     Ok(Outcome { figures, y_label: "wrong values 9 s after the last write, summed", points })
 }
 
-fn failed(name: &str, reason: &str) -> BenchError {
+fn server_error(name: &str, reason: &str) -> BenchError {
     BenchError::Server { name: name.to_owned(), reason: reason.trim().to_owned() }
 }

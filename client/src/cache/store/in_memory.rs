@@ -10,11 +10,11 @@ use super::reply::{Fetched, Token};
 
 pub(crate) struct InMemory {
     began: Instant,
-    keys: Mutex<HashMap<Bytes, Key>>,
+    keys: Mutex<HashMap<Bytes, KeyState>>,
 }
 
 #[derive(Default)]
-struct Key {
+struct KeyState {
     value: Option<Bytes>,
     until_ms: u64,
     /// The lease tokens issued since the last write, each with its time of issue.
@@ -48,7 +48,8 @@ impl InMemory {
     pub(super) fn fill(&self, name: &Bytes, token: &Token, value: Bytes, ttl_ms: u64) -> bool {
         let mut keys = self.keys.lock();
         let key = keys.get_mut(name).filter(|key| key.leases.iter().any(|(given, _)| given == token));
-        key.map(|key| *key = Key { value: Some(value), until_ms: self.now_ms() + ttl_ms, leases: Vec::new() }).is_some()
+        key.map(|key| *key = KeyState { value: Some(value), until_ms: self.now_ms() + ttl_ms, leases: Vec::new() })
+            .is_some()
     }
 
     pub(super) fn release(&self, name: &Bytes, token: &Token) {

@@ -17,14 +17,14 @@ use bytes::Bytes;
 
 pub(super) use self::{
     in_memory::InMemory,
-    remote::Remote,
+    remote::RemoteStore,
     reply::{Failure, Fetched, Token},
-    tracking::{Listener, Listeners, Tracked},
+    tracking::{InvalidationListener, Listeners, TrackingGuarantee},
 };
 use crate::ClientError;
 
 pub(super) enum Store {
-    Remote(Remote),
+    Remote(RemoteStore),
     InMemory(InMemory),
 }
 
@@ -37,12 +37,12 @@ impl Store {
         }
     }
 
-    /// Reads a key. If it returns [`Tracked`], `listeners` will learn of the key's next change.
+    /// Reads a key. If it returns [`TrackingGuarantee`], `listeners` will learn of the key's next change.
     pub(super) async fn get(
         &self,
         name: &Bytes,
         listeners: Option<&Arc<Listeners>>,
-    ) -> Result<(Option<Bytes>, Option<Tracked>), Failure> {
+    ) -> Result<(Option<Bytes>, Option<TrackingGuarantee>), Failure> {
         match self {
             Self::Remote(remote) => remote.get(name, listeners).await,
             Self::InMemory(map) => Ok((map.get(name), None)),

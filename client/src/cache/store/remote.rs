@@ -9,9 +9,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     reply::{Failure, Fetched, Token},
-    tracking::{Listeners, Tracked, Tracker},
+    tracking::{Listeners, Tracker, TrackingGuarantee},
 };
-use crate::{Client, ClientError, Cmd, request::Purpose, topology::Link};
+use crate::{Client, ClientError, Cmd, request::Purpose, topology::NodeLink};
 
 /// The shortest time between two warnings about refused commands.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ struct OpenBreaker {
     probe: AbortOnDropHandle<()>,
 }
 
-pub(crate) struct Remote {
+pub(crate) struct RemoteStore {
     client: Client,
     timeout: Duration,
     breakers: RwLock<Vec<OpenBreaker>>,
@@ -31,13 +31,13 @@ pub(crate) struct Remote {
     warned_at: Mutex<Option<Instant>>,
 }
 
-fn command(name: &str, key: &[u8], purpose: Purpose) -> Cmd {
+fn key_command(name: &str, key: &[u8], purpose: Purpose) -> Cmd {
     let mut cmd = Cmd::new(name).arg(key);
     cmd.purpose = purpose;
     cmd
 }
 
-impl Remote {
+impl RemoteStore {
     pub(crate) fn new(client: Client, timeout: Duration) -> Self {
         Self { client, timeout, breakers: RwLock::default(), tracker: Tracker::default(), warned_at: Mutex::default() }
     }
@@ -46,12 +46,13 @@ impl Remote {
         &self,
         name: &Bytes,
         listeners: Option<&Arc<Listeners>>,
-    ) -> Result<(Option<Bytes>, Option<Tracked>), Failure> {
-        self.guarded(name, async {
-            let get = command("GET", name, Purpose::Table);
+    ) -> Result<(Option<Bytes>, Option<TrackingGuarantee>), Failure> {
+        self.run_with_breaker(name, async {
+            let get = key_command("GET", name, Purpose::Table);
             if let Some(listeners) = listeners
                 && let Some(owner) = self.owner(name)
-                && let Some((value, tracked)) = self.tracker.read(&self.client.inner, &owner, listeners, &get).await
+                && let Some((value, tracked)) =
+                    self.tracker.tracked_get(&self.client.inner, &owner, listeners, &get).await
             {
                 return Ok((value, Some(tracked)));
             }
@@ -61,14 +62,14 @@ impl Remote {
     }
 
     pub(super) async fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Result<Fetched, Failure> {
-        let fetch = command("FETCH", name, Purpose::Table).arg("WAIT").arg(0).flag("RENEW", renews);
-        self.guarded(name, async {
+        let fetch = key_command("FETCH", name, Purpose::Table).arg("WAIT").arg(0).flag("RENEW", renews);
+        self.run_with_breaker(name, async {
             match self.client.query::<(_, Option<Bytes>, i64)>(fetch.arg("LEASE").arg(lease.as_millis() as u64)).await {
                 Ok((value, token, ms)) => {
                     Ok(Fetched { value, ttl_ms: ms.try_into().ok(), token: token.map(Token::Lease) })
                 }
                 Err(ClientError::Server(error)) if error.text().contains("unknown command") => {
-                    let value: Option<Bytes> = self.client.query(command("GET", name, Purpose::Table)).await?;
+                    let value: Option<Bytes> = self.client.query(key_command("GET", name, Purpose::Table)).await?;
                     Ok(Fetched { token: (renews || value.is_none()).then_some(Token::Unchecked), value, ttl_ms: None })
                 }
                 Err(error) => Err(error),
@@ -79,51 +80,51 @@ impl Remote {
 
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: &[u8], ttl_ms: u64) -> Result<bool, Failure> {
         let fill = match token {
-            Token::Lease(token) => command("FILL", name, Purpose::Table).arg(token),
+            Token::Lease(token) => key_command("FILL", name, Purpose::Table).arg(token),
             // A delayed SET could bring an old value back, so it follows the stricter retry rules of application
             // writes.
-            Token::Unchecked => command("SET", name, Purpose::Application),
+            Token::Unchecked => key_command("SET", name, Purpose::Application),
         };
-        self.guarded(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await
+        self.run_with_breaker(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await
     }
 
     pub(super) async fn release(&self, name: &Bytes, token: &Token, is_unstorable: bool) {
         if let Token::Lease(token) = token {
-            let release = command("RELEASE", name, Purpose::Table)
+            let release = key_command("RELEASE", name, Purpose::Table)
                 .arg(token)
                 .flag("ABSENT", is_unstorable)
                 .flag("1", is_unstorable);
-            let _ = self.guarded(name, self.client.cmd(release)).await;
+            let _ = self.run_with_breaker(name, self.client.cmd(release)).await;
         }
     }
 
     pub(super) async fn delete(&self, name: &Bytes) -> Result<(), ClientError> {
-        match self.client.query::<i64>(command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
+        match self.client.query::<i64>(key_command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
             Ok(1) => Ok(()),
             Err(error) if !matches!(error.code(), Some("ERR" | "NOPERM")) => Err(error),
             // Fall back to DEL: Valkey, Redis and nodes of version 0.1 do not support `RELEASE … ALL`.
-            _ => self.client.cmd(command("DEL", name, Purpose::Invalidation)).await.map(drop),
+            _ => self.client.cmd(key_command("DEL", name, Purpose::Invalidation)).await.map(drop),
         }
     }
 
-    fn owner(&self, name: &[u8]) -> Option<Arc<Link>> {
+    fn owner(&self, name: &[u8]) -> Option<Arc<NodeLink>> {
         let inner = &self.client.inner;
         inner.with_topology(|topology| topology.owner(inner.database().slot_of(name)).cloned())
     }
 
-    fn is_open(&self, breakers: &[OpenBreaker], name: &[u8]) -> bool {
+    fn is_breaker_open(&self, breakers: &[OpenBreaker], name: &[u8]) -> bool {
         breakers
             .iter()
             .any(|open| !open.probe.is_finished() && open.owner == self.owner(name).map(|owner| owner.name()))
     }
 
     /// Runs a request within the timeout, unless the breaker of the key's owner is open.
-    async fn guarded<T>(
+    async fn run_with_breaker<T>(
         &self,
         name: &Bytes,
         request: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, Failure> {
-        if self.is_open(&self.breakers.read(), name) {
+        if self.is_breaker_open(&self.breakers.read(), name) {
             return Err(Failure::Unreachable);
         }
         match timeout(self.timeout, request).await {
@@ -145,7 +146,7 @@ impl Remote {
     fn open_breaker(&self, name: &Bytes) {
         let mut breakers = self.breakers.write();
         breakers.retain(|open| !open.probe.is_finished());
-        if self.is_open(&breakers, name) {
+        if self.is_breaker_open(&breakers, name) {
             return;
         }
         let owner = self.owner(name).map(|owner| owner.name());
@@ -154,7 +155,7 @@ impl Remote {
             "a node does not reply in time: its keys are loaded without it until it does"
         );
         let (client, limit) = (self.client.clone(), self.timeout.min(self.client.deadline));
-        let probe = command("EXISTS", name, Purpose::Table);
+        let probe = key_command("EXISTS", name, Purpose::Table);
         let probe = tokio::spawn(async move {
             loop {
                 let began = Instant::now();

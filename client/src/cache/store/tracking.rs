@@ -27,7 +27,7 @@ use crate::{
     config::{LinkConfig, observer::ConnectionObserver},
     conn::{Conn, Failure, FailureKind, Outcome, Payload, Refusal},
     inner::Inner,
-    topology::{Link, Topology},
+    topology::{NodeLink, Topology},
 };
 
 const STALENESS_MAX: Duration = Duration::from_secs(1);
@@ -35,30 +35,30 @@ const STALENESS_MAX: Duration = Duration::from_secs(1);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A table as a receiver of invalidations. It gets the keys of all tables, and picks its own by their prefix.
-pub(crate) trait Listener: Send + Sync {
+pub(crate) trait InvalidationListener: Send + Sync {
     /// Called when the stored value has changed.
-    fn changed(&self, name: &[u8]);
+    fn on_stored_value_changed(&self, name: &[u8]);
     /// Called when this process invalidates the key, because the origin has changed.
-    fn invalidated(&self, name: &[u8]);
+    fn on_local_invalidation(&self, name: &[u8]);
 }
 
 #[derive(Default)]
-pub(crate) struct Listeners(RwLock<Vec<Weak<dyn Listener>>>);
+pub(crate) struct Listeners(RwLock<Vec<Weak<dyn InvalidationListener>>>);
 
 impl Listeners {
-    pub(crate) fn add(&self, listener: Weak<dyn Listener>) {
+    pub(crate) fn add(&self, listener: Weak<dyn InvalidationListener>) {
         let mut listeners = self.0.write();
         listeners.retain(|listener| listener.strong_count() > 0);
         listeners.push(listener);
     }
 
-    pub(crate) fn each(&self, notify: impl Fn(&dyn Listener)) {
+    pub(crate) fn for_each(&self, notify: impl Fn(&dyn InvalidationListener)) {
         self.0.read().iter().filter_map(Weak::upgrade).for_each(|listener| notify(&*listener));
     }
 }
 
 /// The state of the invalidation messages from one owner.
-struct Reports {
+struct InvalidationStream {
     listeners: Arc<Listeners>,
     began: Instant,
     /// Incremented whenever invalidations may have been missed. This invalidates all local values from the owner
@@ -69,51 +69,52 @@ struct Reports {
 }
 
 /// The owner's promise to report the change of a value.
-pub(crate) struct Tracked {
-    reports: Arc<Reports>,
+pub(crate) struct TrackingGuarantee {
+    reports: Arc<InvalidationStream>,
     gaps: u64,
 }
 
-impl Tracked {
+impl TrackingGuarantee {
     #[inline]
-    pub(crate) fn holds(&self, now: Instant) -> bool {
-        let Reports { began, gaps, complete_ms, .. } = &*self.reports;
+    pub(crate) fn is_valid_at(&self, now: Instant) -> bool {
+        let InvalidationStream { began, gaps, complete_ms, .. } = &*self.reports;
         now - *began < Duration::from_millis(complete_ms.load(SeqCst)) + STALENESS_MAX && gaps.load(SeqCst) == self.gaps
     }
 }
 
-impl Reports {
-    fn note_gap(&self) {
+impl InvalidationStream {
+    fn record_missed_invalidations(&self) {
         self.gaps.fetch_add(1, SeqCst);
     }
 }
 
-impl ConnectionObserver for Reports {
-    fn greeting(&self) -> Vec<Cmd> {
+impl ConnectionObserver for InvalidationStream {
+    fn setup_commands(&self) -> Vec<Cmd> {
         vec![Cmd::new("CLIENT").arg("TRACKING").arg("ON")]
     }
 
-    fn pushed(&self, kind: &[u8], message: &[Value]) {
+    fn on_push_message(&self, kind: &[u8], message: &[Value]) {
         match (kind, message.first()) {
             (b"invalidate", Some(Value::Array(names))) => {
-                self.listeners
-                    .each(|table| names.iter().filter_map(Value::as_bytes).for_each(|name| table.changed(name)));
+                self.listeners.for_each(|table| {
+                    names.iter().filter_map(Value::as_bytes).for_each(|name| table.on_stored_value_changed(name))
+                });
             }
-            (b"invalidate", _) => self.note_gap(),
+            (b"invalidate", _) => self.record_missed_invalidations(),
             _ => {}
         }
     }
 
-    fn disconnected(&self) {
-        self.note_gap();
+    fn on_disconnect(&self) {
+        self.record_missed_invalidations();
     }
 }
 
 /// The tracking connection to one owner.
 struct TrackingConn {
-    owner: Arc<Link>,
+    owner: Arc<NodeLink>,
     conn: Conn,
-    reports: Arc<Reports>,
+    reports: Arc<InvalidationStream>,
 }
 
 impl TrackingConn {
@@ -129,7 +130,7 @@ impl TrackingConn {
     }
 
     /// Sends periodic PINGs. Ends when the owner loses a slot, because it may no longer report that slot's changes.
-    async fn watch(self: Arc<Self>, inner: Arc<Inner>, mut before: Arc<Topology>) {
+    async fn ping_until_owner_changes(self: Arc<Self>, inner: Arc<Inner>, mut before: Arc<Topology>) {
         let owns =
             |topology: &Topology, slot| topology.owner(slot).is_some_and(|owner| Arc::ptr_eq(owner, &self.owner));
         while !inner.is_closed() {
@@ -158,18 +159,18 @@ pub(super) struct Tracker {
 
 impl Tracker {
     /// Sends a GET to the owner. Returns `None` if that fails, or if the node is no longer the owner.
-    pub(super) async fn read(
+    pub(super) async fn tracked_get(
         &self,
         inner: &Arc<Inner>,
-        owner: &Arc<Link>,
+        owner: &Arc<NodeLink>,
         listeners: &Arc<Listeners>,
         get: &Cmd,
-    ) -> Option<(Option<Bytes>, Tracked)> {
-        if !inner.is_ready() || !owner.breaker.is_surely_closed() {
+    ) -> Option<(Option<Bytes>, TrackingGuarantee)> {
+        if !inner.is_ready() || !owner.breaker.is_closed_relaxed() {
             return None;
         }
-        let feed = self.feed(inner, owner, listeners);
-        let tracked = Tracked { reports: Arc::clone(&feed.reports), gaps: feed.reports.gaps.load(SeqCst) };
+        let feed = self.connection_to(inner, owner, listeners);
+        let tracked = TrackingGuarantee { reports: Arc::clone(&feed.reports), gaps: feed.reports.gaps.load(SeqCst) };
         match feed.request(get).await {
             Ok(Outcome::One(Value::Bulk(value))) => return Some((Some(value), tracked)),
             Ok(Outcome::One(Value::Null)) => return Some((None, tracked)),
@@ -183,13 +184,18 @@ impl Tracker {
         None
     }
 
-    fn feed(&self, inner: &Arc<Inner>, owner: &Arc<Link>, listeners: &Arc<Listeners>) -> Arc<TrackingConn> {
+    fn connection_to(
+        &self,
+        inner: &Arc<Inner>,
+        owner: &Arc<NodeLink>,
+        listeners: &Arc<Listeners>,
+    ) -> Arc<TrackingConn> {
         let mut feeds = self.feeds.lock();
         feeds.retain(|(_, watcher)| !watcher.is_finished());
         if let Some((feed, _)) = feeds.iter().find(|(feed, _)| Arc::ptr_eq(&feed.owner, owner)) {
             return Arc::clone(feed);
         }
-        let reports = Arc::new(Reports {
+        let reports = Arc::new(InvalidationStream {
             listeners: Arc::clone(listeners),
             began: Instant::now(),
             gaps: 0.into(),
@@ -199,7 +205,7 @@ impl Tracker {
         config.observers.push(reports.clone());
         let conn = Conn::new(owner.addr.clone(), Arc::new(config), Arc::clone(&inner.runtime));
         let feed = Arc::new(TrackingConn { owner: Arc::clone(owner), conn, reports });
-        let watcher = tokio::spawn(Arc::clone(&feed).watch(Arc::clone(inner), inner.topology()));
+        let watcher = tokio::spawn(Arc::clone(&feed).ping_until_owner_changes(Arc::clone(inner), inner.topology()));
         feeds.push((Arc::clone(&feed), AbortOnDropHandle::new(watcher)));
         feed
     }

@@ -50,7 +50,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// Whether the request was sent, but no reply arrived in time.
-    pub(crate) fn is_silence(&self) -> bool {
+    pub(crate) fn is_timeout_after_send(&self) -> bool {
         self.sent && matches!(self.kind, FailureKind::Timeout)
     }
 }
@@ -99,8 +99,8 @@ pub(crate) struct QueueLimits {
 
 /// A request whose replies have not all arrived.
 #[derive(Debug)]
-struct Pending {
-    /// The slot that the caller waits on, or [`NOBODY`].
+struct PendingRequest {
+    /// The slot that the caller waits on, or `NO_WAITER` if the reply is to be dropped.
     slot: u32,
     replies_left: u32,
     /// The node may have executed the request once this many bytes were written, counted from the start of the
@@ -111,10 +111,10 @@ struct Pending {
     merged: Option<Arc<[u8]>>,
 }
 
-const NOBODY: u32 = u32::MAX;
+const NO_WAITER: u32 = u32::MAX;
 
 #[derive(Debug)]
-enum Slot {
+enum ReplySlot {
     Vacant,
     Waiting {
         /// The number of the request. It determines the request's index in `in_flight`.
@@ -139,10 +139,10 @@ pub(crate) struct Queue {
     taken_len: usize,
     /// The number of bytes that were added to `out` since the connection started.
     enqueued_bytes: u64,
-    in_flight: VecDeque<Pending>,
+    in_flight: VecDeque<PendingRequest>,
     /// The number of the first request in `in_flight`.
     first_number: u64,
-    slots: Vec<Slot>,
+    slots: Vec<ReplySlot>,
     vacant: Vec<u32>,
     /// No request in `in_flight` has an earlier deadline.
     earliest: Option<Instant>,
@@ -189,30 +189,30 @@ impl Queue {
         waker: &Waker,
         encode: impl FnOnce(&mut Vec<u8>) -> usize,
     ) -> Result<(u32, Option<Waker>), Refusal> {
-        self.admit()?;
+        self.check_can_enqueue()?;
         let number = self.first_number + self.in_flight.len() as u64;
         let gathered = (commands != 1).then(|| Vec::with_capacity(commands.min(1024) as usize));
-        let waiting = Slot::Waiting { number, waker: waker.clone(), gathered };
-        let slot = self.place(waiting);
+        let waiting = ReplySlot::Waiting { number, waker: waker.clone(), gathered };
+        let slot = self.allocate_slot(waiting);
         self.append(slot, commands, deadline, encode);
-        Ok((slot, self.wake_driver()))
+        Ok((slot, self.mark_driver_awake()))
     }
 
     /// As [`Queue::enqueue`], for one GET that may share its reply with equal ones.
     #[inline]
-    pub(crate) fn enqueue_read(
+    pub(crate) fn enqueue_mergeable_get(
         &mut self,
         deadline: Instant,
         waker: &Waker,
         encode: impl FnOnce(&mut Vec<u8>) -> usize,
     ) -> Result<(u32, Option<Waker>), Refusal> {
         let (before, at) = (self.mergeable_at, self.out.len());
-        self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last(before, at))
+        self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last_if_duplicate(before, at))
     }
 
     /// Merges the last request, which begins at `at`, with the previous one at `before` if they are equal. The
     /// duplicate is removed from the output.
-    fn merge_last(&mut self, before: Option<usize>, at: usize) {
+    fn merge_last_if_duplicate(&mut self, before: Option<usize>, at: usize) {
         let Some(before) = before.filter(|&before| self.out.get(before..at) == self.out.get(at..)) else {
             self.mergeable_at = Some(at);
             return;
@@ -228,14 +228,14 @@ impl Queue {
 
     /// Shares a reply with the GETs that were merged into its request. After a null reply these GETs are queued again
     /// instead.
-    fn serve_merged(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
+    fn share_reply_with_merged_gets(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
         while self.in_flight.front().is_some_and(|pending| pending.merged.is_some())
-            && let Some(Pending { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()
+            && let Some(PendingRequest { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()
         {
             self.first_number += 1;
             let next_number = self.first_number + self.in_flight.len() as u64;
             match self.slots.get_mut(slot as usize) {
-                Some(Slot::Waiting { number, .. }) if matches!(reply, Value::Null) => {
+                Some(ReplySlot::Waiting { number, .. }) if matches!(reply, Value::Null) => {
                     *number = next_number;
                     self.append(slot, 1, deadline, |out| {
                         out.extend_from_slice(&request);
@@ -243,7 +243,7 @@ impl Queue {
                     });
                     wakers.extend(self.driver.clone());
                 }
-                Some(slot) => fill(slot, reply.clone(), true, wakers),
+                Some(slot) => store_reply(slot, reply.clone(), true, wakers),
                 None => {}
             }
         }
@@ -251,7 +251,7 @@ impl Queue {
 
     /// Adds a request whose reply is dropped.
     pub(crate) fn enqueue_without_caller(&mut self, deadline: Instant, bytes: &[u8]) {
-        self.append(NOBODY, 1, deadline, |out| {
+        self.append(NO_WAITER, 1, deadline, |out| {
             out.extend_from_slice(bytes);
             bytes.len()
         });
@@ -262,7 +262,7 @@ impl Queue {
         let first_len = encode(&mut self.out);
         let committed_at = self.enqueued_bytes + first_len as u64;
         self.enqueued_bytes += (self.out.len() - before) as u64;
-        self.in_flight.push_back(Pending { slot, replies_left: commands, committed_at, deadline, merged: None });
+        self.in_flight.push_back(PendingRequest { slot, replies_left: commands, committed_at, deadline, merged: None });
         self.mergeable_at = None;
         if self.earliest.is_none_or(|earliest| deadline < earliest) {
             self.earliest = Some(deadline);
@@ -270,7 +270,7 @@ impl Queue {
     }
 
     #[inline]
-    fn admit(&self) -> Result<(), Refusal> {
+    fn check_can_enqueue(&self) -> Result<(), Refusal> {
         match &self.status {
             Status::Up | Status::Connecting => {}
             Status::Idle => return Err(Refusal::Idle),
@@ -287,7 +287,7 @@ impl Queue {
         Ok(())
     }
 
-    fn place(&mut self, slot: Slot) -> u32 {
+    fn allocate_slot(&mut self, slot: ReplySlot) -> u32 {
         if let Some(index) = self.vacant.pop()
             && let Some(place) = self.slots.get_mut(index as usize)
         {
@@ -299,7 +299,7 @@ impl Queue {
         (self.slots.len() - 1) as u32
     }
 
-    fn wake_driver(&mut self) -> Option<Waker> {
+    fn mark_driver_awake(&mut self) -> Option<Waker> {
         if self.driver_awake {
             return None;
         }
@@ -312,13 +312,13 @@ impl Queue {
     pub(crate) fn poll_slot(&mut self, index: u32, waker: &Waker) -> Option<Outcome> {
         let slot = self.slots.get_mut(index as usize)?;
         match slot {
-            Slot::Waiting { waker: known, .. } => {
+            ReplySlot::Waiting { waker: known, .. } => {
                 known.clone_from(waker);
                 None
             }
-            Slot::Vacant => None,
-            Slot::Done(_) => {
-                let Slot::Done(outcome) = std::mem::replace(slot, Slot::Vacant) else {
+            ReplySlot::Vacant => None,
+            ReplySlot::Done(_) => {
+                let ReplySlot::Done(outcome) = std::mem::replace(slot, ReplySlot::Vacant) else {
                     return None;
                 };
                 self.vacant.push(index);
@@ -332,19 +332,19 @@ impl Queue {
         let Some(slot) = self.slots.get_mut(index as usize) else {
             return;
         };
-        if let Slot::Waiting { number, .. } = slot {
+        if let ReplySlot::Waiting { number, .. } = slot {
             let place = usize::try_from(*number - self.first_number).unwrap_or(usize::MAX);
             if let Some(pending) = self.in_flight.get_mut(place) {
-                pending.slot = NOBODY;
+                pending.slot = NO_WAITER;
             }
         }
-        *slot = Slot::Vacant;
+        *slot = ReplySlot::Vacant;
         self.vacant.push(index);
     }
 
     /// Whether there is room for a request. If not, `waker` is woken later.
-    pub(crate) fn wait_for_room(&mut self, waker: &Waker) -> bool {
-        if !matches!(self.admit(), Err(Refusal::Busy(_))) {
+    pub(crate) fn poll_has_room(&mut self, waker: &Waker) -> bool {
+        if !matches!(self.check_can_enqueue(), Err(Refusal::Busy(_))) {
             return true;
         }
         if !self.for_room.iter().any(|known| known.will_wake(waker)) {
@@ -354,7 +354,7 @@ impl Queue {
     }
 
     /// Stores replies in the slots of their callers, and adds these callers to `wakers`.
-    pub(crate) fn complete(
+    pub(crate) fn deliver_replies(
         &mut self,
         replies: impl Iterator<Item = Value>,
         wakers: &mut Vec<Waker>,
@@ -366,10 +366,10 @@ impl Queue {
             if is_last {
                 self.in_flight.pop_front();
                 self.first_number += 1;
-                self.serve_merged(&value, wakers);
+                self.share_reply_with_merged_gets(&value, wakers);
             }
             if let Some(slot) = self.slots.get_mut(index as usize) {
-                fill(slot, value, is_last, wakers);
+                store_reply(slot, value, is_last, wakers);
             }
         }
         if self.in_flight.is_empty() {
@@ -381,18 +381,18 @@ impl Queue {
 
     /// Fails all requests whose deadline has passed. They stay in `in_flight`, and their replies will be dropped.
     /// A request that is still in the buffer counts as sent, because it will be written.
-    pub(crate) fn expire(&mut self, now: Instant, wakers: &mut Vec<Waker>) {
+    pub(crate) fn fail_timed_out_requests(&mut self, now: Instant, wakers: &mut Vec<Waker>) {
         if self.earliest.is_none_or(|earliest| earliest > now) {
             return;
         }
         self.earliest = None;
-        for pending in self.in_flight.iter_mut().filter(|pending| pending.slot != NOBODY) {
+        for pending in self.in_flight.iter_mut().filter(|pending| pending.slot != NO_WAITER) {
             if pending.deadline <= now {
                 let slot = self.slots.get_mut(pending.slot as usize);
-                pending.slot = NOBODY;
+                pending.slot = NO_WAITER;
                 if let Some(slot) = slot {
                     let failure = |replies| Failure { kind: FailureKind::Timeout, sent: true, replies };
-                    fail(slot, failure, wakers);
+                    store_failure(slot, failure, wakers);
                 }
             } else if self.earliest.is_none_or(|earliest| pending.deadline < earliest) {
                 self.earliest = Some(pending.deadline);
@@ -407,7 +407,7 @@ impl Queue {
         for pending in self.in_flight.drain(..) {
             if let Some(slot) = self.slots.get_mut(pending.slot as usize) {
                 let kind = FailureKind::Link(why.clone());
-                fail(slot, |replies| Failure { kind, sent: written >= pending.committed_at, replies }, wakers);
+                store_failure(slot, |replies| Failure { kind, sent: written >= pending.committed_at, replies }, wakers);
             }
         }
         (self.out, self.mergeable_at) = (Vec::new(), None);
@@ -419,13 +419,13 @@ impl Queue {
 
     /// Moves the output to the driver, in exchange for an empty buffer. All output that was taken before must have been
     /// written.
-    pub(crate) fn take_out(&mut self, empty: &mut Vec<u8>) {
+    pub(crate) fn take_output(&mut self, empty: &mut Vec<u8>) {
         std::mem::swap(&mut self.out, empty);
         (self.taken_len, self.mergeable_at) = (empty.len(), None);
     }
 
     /// Records that the output which the driver has taken was written.
-    pub(crate) fn taken_is_written(&mut self) {
+    pub(crate) fn mark_output_written(&mut self) {
         self.taken_len = 0;
     }
 
@@ -435,7 +435,7 @@ impl Queue {
     }
 
     /// Records that the driver goes to sleep. The next request wakes it.
-    pub(crate) fn driver_sleeps(&mut self, waker: &Waker) {
+    pub(crate) fn register_driver_waker(&mut self, waker: &Waker) {
         self.driver_awake = false;
         match &mut self.driver {
             Some(known) => known.clone_from(waker),
@@ -445,7 +445,7 @@ impl Queue {
 
     /// Returns the driver's waker if the driver must be woken, for example to close the connection.
     pub(crate) fn take_driver_waker(&mut self) -> Option<Waker> {
-        self.wake_driver()
+        self.mark_driver_awake()
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -459,8 +459,8 @@ impl Queue {
 
 /// Stores a reply in a slot, if a caller waits on it.
 #[inline]
-fn fill(slot: &mut Slot, value: Value, is_last: bool, wakers: &mut Vec<Waker>) {
-    let Slot::Waiting { gathered, .. } = slot else {
+fn store_reply(slot: &mut ReplySlot, value: Value, is_last: bool, wakers: &mut Vec<Waker>) {
+    let ReplySlot::Waiting { gathered, .. } = slot else {
         return;
     };
     let outcome = match gathered {
@@ -473,18 +473,18 @@ fn fill(slot: &mut Slot, value: Value, is_last: bool, wakers: &mut Vec<Waker>) {
             Outcome::Many(std::mem::take(values))
         }
     };
-    if let Slot::Waiting { waker, .. } = std::mem::replace(slot, Slot::Done(outcome)) {
+    if let ReplySlot::Waiting { waker, .. } = std::mem::replace(slot, ReplySlot::Done(outcome)) {
         wakers.push(waker);
     }
 }
 
-fn fail(slot: &mut Slot, failure: impl FnOnce(Vec<Value>) -> Failure, wakers: &mut Vec<Waker>) {
-    let Slot::Waiting { gathered, .. } = slot else {
+fn store_failure(slot: &mut ReplySlot, failure: impl FnOnce(Vec<Value>) -> Failure, wakers: &mut Vec<Waker>) {
+    let ReplySlot::Waiting { gathered, .. } = slot else {
         return;
     };
     let replies = gathered.take().unwrap_or_default();
-    let done = Slot::Done(Outcome::Failed(failure(replies)));
-    if let Slot::Waiting { waker, .. } = std::mem::replace(slot, done) {
+    let done = ReplySlot::Done(Outcome::Failed(failure(replies)));
+    if let ReplySlot::Waiting { waker, .. } = std::mem::replace(slot, done) {
         wakers.push(waker);
     }
 }

@@ -14,15 +14,15 @@ use super::{Failure, FailureKind, Outcome, Queue, QueueLimits, Refusal, Status};
 use crate::error::{BusyLimit, LinkError};
 
 #[derive(Default)]
-struct Count(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Count {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn queue() -> Queue {
+fn connected_queue() -> Queue {
     let mut queue = Queue::new(QueueLimits { in_flight: 100, bytes: 1000 });
     queue.status = Status::Up;
     queue
@@ -36,53 +36,53 @@ fn enqueue(queue: &mut Queue, commands: u32, deadline: Instant) -> u32 {
     queue.enqueue(commands, deadline, Waker::noop(), text).expect("there is room").0
 }
 
-fn complete(queue: &mut Queue, numbers: impl IntoIterator<Item = i64>) -> usize {
+fn deliver_integers(queue: &mut Queue, numbers: impl IntoIterator<Item = i64>) -> usize {
     let mut wakers = Vec::new();
-    queue.complete(numbers.into_iter().map(Value::Integer), &mut wakers).expect("as many requests");
+    queue.deliver_replies(numbers.into_iter().map(Value::Integer), &mut wakers).expect("as many requests");
     wakers.len()
 }
 
-fn one(queue: &mut Queue, slot: u32) -> Option<i64> {
+fn poll_integer_reply(queue: &mut Queue, slot: u32) -> Option<i64> {
     match queue.poll_slot(slot, Waker::noop())? {
         Outcome::One(Value::Integer(number)) => Some(number),
         other => panic!("{other:?}"),
     }
 }
 
-fn later(now: Instant, ms: u64) -> Instant {
+fn plus_ms(now: Instant, ms: u64) -> Instant {
     now + Duration::from_millis(ms)
 }
 
 #[test]
 fn replies_go_to_requests_in_order() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     let (a, b) = (enqueue(&mut queue, 1, now), enqueue(&mut queue, 1, now));
-    assert_eq!(complete(&mut queue, [1]), 1);
-    assert_eq!(one(&mut queue, b), None);
-    assert_eq!(one(&mut queue, a), Some(1));
-    complete(&mut queue, [2]);
-    assert_eq!(one(&mut queue, b), Some(2));
+    assert_eq!(deliver_integers(&mut queue, [1]), 1);
+    assert_eq!(poll_integer_reply(&mut queue, b), None);
+    assert_eq!(poll_integer_reply(&mut queue, a), Some(1));
+    deliver_integers(&mut queue, [2]);
+    assert_eq!(poll_integer_reply(&mut queue, b), Some(2));
 }
 
 #[test]
 fn an_abandoned_request_keeps_its_place_in_the_order() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     let (a, b) = (enqueue(&mut queue, 1, now), enqueue(&mut queue, 1, now));
     queue.abandon(a);
     // The slot is reused before the reply of the abandoned request has arrived.
     let c = enqueue(&mut queue, 1, now);
     assert_eq!(c, a);
-    complete(&mut queue, [1, 2, 3]);
-    assert_eq!(one(&mut queue, b), Some(2));
-    assert_eq!(one(&mut queue, c), Some(3));
+    deliver_integers(&mut queue, [1, 2, 3]);
+    assert_eq!(poll_integer_reply(&mut queue, b), Some(2));
+    assert_eq!(poll_integer_reply(&mut queue, c), Some(3));
 }
 
 #[test]
 fn several_commands_are_one_request_with_one_wake_up() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     let slot = enqueue(&mut queue, 3, now);
-    assert_eq!(complete(&mut queue, [1, 2]), 0);
-    assert_eq!(complete(&mut queue, [3]), 1);
+    assert_eq!(deliver_integers(&mut queue, [1, 2]), 0);
+    assert_eq!(deliver_integers(&mut queue, [3]), 1);
     let Some(Outcome::Many(values)) = queue.poll_slot(slot, Waker::noop()) else {
         panic!("three replies");
     };
@@ -91,8 +91,8 @@ fn several_commands_are_one_request_with_one_wake_up() {
 
 #[test]
 fn the_driver_is_woken_once_for_many_requests() {
-    let (mut queue, now) = (queue(), Instant::now());
-    queue.driver_sleeps(&Waker::from(Arc::<Count>::default()));
+    let (mut queue, now) = (connected_queue(), Instant::now());
+    queue.register_driver_waker(&Waker::from(Arc::<WakeCounter>::default()));
     let nothing = |_: &mut Vec<u8>| 0;
     assert!(queue.enqueue(1, now, Waker::noop(), nothing).expect("room").1.is_some());
     assert!(queue.enqueue(1, now, Waker::noop(), nothing).expect("room").1.is_none());
@@ -100,25 +100,25 @@ fn the_driver_is_woken_once_for_many_requests() {
 
 #[test]
 fn a_request_that_timed_out_does_not_shift_the_replies() {
-    let (mut queue, now) = (queue(), Instant::now());
-    let (a, b) = (enqueue(&mut queue, 1, later(now, 10)), enqueue(&mut queue, 1, later(now, 50)));
-    assert_eq!(queue.earliest_deadline(), Some(later(now, 10)));
+    let (mut queue, now) = (connected_queue(), Instant::now());
+    let (a, b) = (enqueue(&mut queue, 1, plus_ms(now, 10)), enqueue(&mut queue, 1, plus_ms(now, 50)));
+    assert_eq!(queue.earliest_deadline(), Some(plus_ms(now, 10)));
     let mut wakers = Vec::new();
-    queue.expire(later(now, 20), &mut wakers);
+    queue.fail_timed_out_requests(plus_ms(now, 20), &mut wakers);
     assert_eq!(wakers.len(), 1);
-    assert_eq!(queue.earliest_deadline(), Some(later(now, 50)));
+    assert_eq!(queue.earliest_deadline(), Some(plus_ms(now, 50)));
     let failed = queue.poll_slot(a, Waker::noop());
     assert!(
         matches!(failed, Some(Outcome::Failed(Failure { kind: FailureKind::Timeout, sent: true, .. }))),
         "{failed:?}"
     );
-    complete(&mut queue, [1, 2]);
-    assert_eq!(one(&mut queue, b), Some(2));
+    deliver_integers(&mut queue, [1, 2]);
+    assert_eq!(poll_integer_reply(&mut queue, b), Some(2));
 }
 
 #[test]
 fn a_request_that_was_not_wholly_written_was_not_executed() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     let slots = [1, 1, 2].map(|commands| enqueue(&mut queue, commands, now));
     let mut wakers = Vec::new();
     // Each command has ten bytes. The first was written completely, the second partly.
@@ -136,9 +136,9 @@ fn a_request_that_was_not_wholly_written_was_not_executed() {
 
 #[test]
 fn replies_that_came_before_a_loss_are_kept() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     let slot = enqueue(&mut queue, 2, now);
-    complete(&mut queue, [1]);
+    deliver_integers(&mut queue, [1]);
     queue.fail_all(&LinkError::ClosedByPeer, 20, &mut Vec::new());
     let Some(Outcome::Failed(failure)) = queue.poll_slot(slot, Waker::noop()) else {
         panic!("a failure");
@@ -148,22 +148,22 @@ fn replies_that_came_before_a_loss_are_kept() {
 
 #[test]
 fn a_full_queue_refuses_and_tells_when_there_is_room() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     for _ in 0..100 {
         enqueue(&mut queue, 1, now);
     }
-    queue.take_out(&mut Vec::new());
-    queue.taken_is_written();
+    queue.take_output(&mut Vec::new());
+    queue.mark_output_written();
     let refused = queue.enqueue(1, now, Waker::noop(), |_| 0);
     assert!(matches!(refused, Err(Refusal::Busy(BusyLimit::InFlight(100)))), "{refused:?}");
-    assert!(!queue.wait_for_room(Waker::noop()));
-    assert_eq!(complete(&mut queue, [1]), 2);
-    assert!(queue.wait_for_room(Waker::noop()));
+    assert!(!queue.poll_has_room(Waker::noop()));
+    assert_eq!(deliver_integers(&mut queue, [1]), 2);
+    assert!(queue.poll_has_room(Waker::noop()));
 }
 
 #[test]
 fn bytes_count_until_they_are_written() {
-    let mut queue = queue();
+    let mut queue = connected_queue();
     let now = Instant::now();
     let long = |out: &mut Vec<u8>| {
         out.extend_from_slice(&[0; 2000]);
@@ -171,16 +171,16 @@ fn bytes_count_until_they_are_written() {
     };
     assert!(queue.enqueue(1, now, Waker::noop(), long).is_ok(), "alone, a long command passes");
     let mut taken = Vec::new();
-    queue.take_out(&mut taken);
+    queue.take_output(&mut taken);
     let refused = queue.enqueue(1, now, Waker::noop(), long);
     assert!(matches!(refused, Err(Refusal::Busy(BusyLimit::QueuedBytes(1000)))), "{refused:?}");
-    queue.taken_is_written();
+    queue.mark_output_written();
     assert!(queue.enqueue(1, now, Waker::noop(), long).is_ok());
 }
 
 #[test]
 fn a_reply_without_a_request_is_an_error() {
-    let done = queue().complete([Value::Null].into_iter(), &mut Vec::new());
+    let done = connected_queue().deliver_replies([Value::Null].into_iter(), &mut Vec::new());
     assert!(matches!(done, Err(LinkError::Unexpected)));
 }
 
@@ -194,15 +194,15 @@ proptest! {
         let mut waiting: Vec<(u32, i64)> = Vec::new();
         for (step, choice) in steps {
             // The output is written at once, so that the limit on queued bytes has no effect here.
-            queue.take_out(&mut Vec::new());
-            queue.taken_is_written();
+            queue.take_output(&mut Vec::new());
+            queue.mark_output_written();
             match step {
                 0 | 1 if waiting.len() < 50 && next - answered < 90 => {
-                    waiting.push((enqueue(&mut queue, 1, later(start, clock + 20 * choice as u64)), next));
+                    waiting.push((enqueue(&mut queue, 1, plus_ms(start, clock + 20 * choice as u64)), next));
                     next += 1;
                 }
                 2 if answered < next => {
-                    complete(&mut queue, [answered]);
+                    deliver_integers(&mut queue, [answered]);
                     answered += 1;
                 }
                 3 if !waiting.is_empty() => {
@@ -211,7 +211,7 @@ proptest! {
                 }
                 _ => {
                     clock += 5;
-                    queue.expire(later(start, clock), &mut Vec::new());
+                    queue.fail_timed_out_requests(plus_ms(start, clock), &mut Vec::new());
                 }
             }
             waiting.retain(|(slot, number)| match queue.poll_slot(*slot, Waker::noop()) {
@@ -229,35 +229,35 @@ proptest! {
 
 #[test]
 fn equal_reads_that_are_not_sent_yet_share_a_value_but_no_null() {
-    let (mut queue, now) = (queue(), Instant::now());
+    let (mut queue, now) = (connected_queue(), Instant::now());
     let read = |queue: &mut Queue, text: &'static [u8]| {
         let encode = |out: &mut Vec<u8>| {
             out.extend_from_slice(text);
             text.len()
         };
-        queue.enqueue_read(now, Waker::noop(), encode).expect("there is room").0
+        queue.enqueue_mergeable_get(now, Waker::noop(), encode).expect("there is room").0
     };
     let sent = |queue: &mut Queue| {
         let mut out = Vec::new();
-        queue.take_out(&mut out);
+        queue.take_output(&mut out);
         String::from_utf8(out).expect("text")
     };
     let slots = [b"a", b"a", b"a", b"b"].map(|text| read(&mut queue, text));
     let (write, behind) = (enqueue(&mut queue, 1, now), read(&mut queue, b"b"));
     assert_eq!(sent(&mut queue), "abxxxxxxxxxxb");
     queue.abandon(slots[0]);
-    complete(&mut queue, [1, 2, 3, 4]);
+    deliver_integers(&mut queue, [1, 2, 3, 4]);
     assert_eq!(
-        [slots[1], slots[2], slots[3], write, behind].map(|slot| one(&mut queue, slot)),
+        [slots[1], slots[2], slots[3], write, behind].map(|slot| poll_integer_reply(&mut queue, slot)),
         [1, 1, 2, 3, 4].map(Some)
     );
 
     let [first, second, third] = [b"b"; 3].map(|text| read(&mut queue, text));
     assert_eq!(sent(&mut queue), "b");
-    queue.complete([Value::Null].into_iter(), &mut Vec::new()).expect("one request");
+    queue.deliver_replies([Value::Null].into_iter(), &mut Vec::new()).expect("one request");
     assert!(matches!(queue.poll_slot(first, Waker::noop()), Some(Outcome::One(Value::Null))));
     assert_eq!(sent(&mut queue), "bb");
     queue.abandon(second);
-    complete(&mut queue, [5, 6]);
-    assert_eq!((one(&mut queue, third), queue.in_flight()), (Some(6), 0));
+    deliver_integers(&mut queue, [5, 6]);
+    assert_eq!((poll_integer_reply(&mut queue, third), queue.in_flight()), (Some(6), 0));
 }

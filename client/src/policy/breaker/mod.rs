@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 /// The number of time buckets in the sliding window of the error rate. Old requests leave the window one bucket at a
 /// time.
-const PARTS: usize = 10;
+const WINDOW_BUCKETS: usize = 10;
 
 /// When a breaker opens and closes.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -91,7 +91,7 @@ struct Inner {
     consecutive_failures: u32,
     /// How often the breaker has opened since it was last closed. This decides how long it stays open.
     times_opened: u32,
-    window: Window,
+    window: ErrorRateWindow,
 }
 
 #[derive(Debug)]
@@ -105,14 +105,14 @@ impl CircuitBreaker {
     /// Creates a closed breaker.
     #[must_use]
     pub(crate) fn new(config: BreakerConfig, now: Instant) -> Self {
-        let window = Window::new(config.window, now);
+        let window = ErrorRateWindow::new(config.window, now);
         let inner = Inner { phase: Phase::Closed, consecutive_failures: 0, times_opened: 0, window };
         Self { config, is_closed: AtomicBool::new(true), is_well: AtomicBool::new(true), inner: Mutex::new(inner) }
     }
 
     /// Whether the breaker is closed. Takes no lock, so the result may be slightly outdated.
     #[inline]
-    pub(crate) fn is_surely_closed(&self) -> bool {
+    pub(crate) fn is_closed_relaxed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
 
@@ -159,7 +159,7 @@ impl CircuitBreaker {
         match &mut inner.phase {
             Phase::Closed => {
                 inner.window.record(true, now);
-                if inner.window.totals().1 == 0 {
+                if inner.window.requests_and_failures().1 == 0 {
                     self.is_well.store(true, Ordering::Relaxed);
                 }
             }
@@ -171,7 +171,7 @@ impl CircuitBreaker {
                 if *succeeded >= self.config.probes {
                     inner.phase = Phase::Closed;
                     inner.times_opened = 0;
-                    inner.window = Window::new(self.config.window, now);
+                    inner.window = ErrorRateWindow::new(self.config.window, now);
                     self.is_closed.store(true, Ordering::Relaxed);
                     return true;
                 }
@@ -212,7 +212,7 @@ impl CircuitBreaker {
     }
 
     fn should_open(&self, inner: &Inner) -> bool {
-        let (requests, failures) = inner.window.totals();
+        let (requests, failures) = inner.window.requests_and_failures();
         let is_rate_high = requests >= self.config.requests_min.max(1)
             && f64::from(failures) >= self.config.error_rate * f64::from(requests);
         is_rate_high || inner.consecutive_failures >= self.config.consecutive_failures.max(1)
@@ -231,28 +231,28 @@ impl CircuitBreaker {
     }
 }
 
-/// The requests and failures in the window, in [`PARTS`] parts that are reused in turn.
+/// Counts requests and failures over a sliding window, in a ring of time buckets.
 #[derive(Debug)]
-struct Window {
+struct ErrorRateWindow {
     part_length: Duration,
-    parts: [(u32, u32); PARTS],
+    parts: [(u32, u32); WINDOW_BUCKETS],
     at: usize,
     at_began: Instant,
 }
 
-impl Window {
+impl ErrorRateWindow {
     fn new(length: Duration, now: Instant) -> Self {
-        let part_length = (length / PARTS as u32).max(Duration::from_micros(1));
-        Self { part_length, parts: [(0, 0); PARTS], at: 0, at_began: now }
+        let part_length = (length / WINDOW_BUCKETS as u32).max(Duration::from_micros(1));
+        Self { part_length, parts: [(0, 0); WINDOW_BUCKETS], at: 0, at_began: now }
     }
 
     fn record(&mut self, is_success: bool, now: Instant) {
         let passed = now.saturating_duration_since(self.at_began).as_nanos() / self.part_length.as_nanos();
-        if passed >= PARTS as u128 {
-            *self = Self { parts: [(0, 0); PARTS], at_began: now, ..*self };
+        if passed >= WINDOW_BUCKETS as u128 {
+            *self = Self { parts: [(0, 0); WINDOW_BUCKETS], at_began: now, ..*self };
         } else {
             for _ in 0..passed {
-                self.at = (self.at + 1) % PARTS;
+                self.at = (self.at + 1) % WINDOW_BUCKETS;
                 self.parts[self.at] = (0, 0);
                 self.at_began += self.part_length;
             }
@@ -262,7 +262,7 @@ impl Window {
         *failures = failures.saturating_add(u32::from(!is_success));
     }
 
-    fn totals(&self) -> (u32, u32) {
+    fn requests_and_failures(&self) -> (u32, u32) {
         self.parts.iter().fold((0, 0), |(requests, failures), part| {
             (requests.saturating_add(part.0), failures.saturating_add(part.1))
         })

@@ -5,13 +5,13 @@ use proptest::prelude::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-struct Bench {
+struct BreakerFixture {
     breaker: CircuitBreaker,
     now: Instant,
     rng: fastrand::Rng,
 }
 
-impl Bench {
+impl BreakerFixture {
     fn new() -> Self {
         let now = Instant::now();
         let breaker = CircuitBreaker::new(BreakerConfig::default(), now);
@@ -41,7 +41,7 @@ impl Bench {
 
 #[test]
 fn five_failures_in_a_row_open_it() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     bench.fail(4);
     assert_eq!(bench.admit(), Admission::Pass);
     bench.fail(1);
@@ -50,7 +50,7 @@ fn five_failures_in_a_row_open_it() {
 
 #[test]
 fn a_success_between_failures_keeps_it_closed_while_the_rate_is_low() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     for _ in 0..30 {
         bench.succeed(9);
         bench.fail(4);
@@ -60,7 +60,7 @@ fn a_success_between_failures_keeps_it_closed_while_the_rate_is_low() {
 
 #[test]
 fn half_of_the_requests_failing_opens_it() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     for _ in 0..10 {
         bench.succeed(1);
         bench.fail(1);
@@ -70,7 +70,7 @@ fn half_of_the_requests_failing_opens_it() {
 
 #[test]
 fn failures_older_than_the_window_do_not_count() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     bench.succeed(1);
     bench.fail(4);
     bench.succeed(1);
@@ -85,7 +85,7 @@ fn failures_older_than_the_window_do_not_count() {
 
 #[test]
 fn when_its_time_is_over_it_lets_three_probes_through() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     bench.fail(5);
     bench.now += 250 * MS;
     for _ in 0..3 {
@@ -98,7 +98,7 @@ fn when_its_time_is_over_it_lets_three_probes_through() {
 
 #[test]
 fn a_failed_probe_opens_it_for_longer() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     bench.fail(5);
     bench.now += 250 * MS;
     assert_eq!(bench.admit(), Admission::Probe);
@@ -111,7 +111,7 @@ fn a_failed_probe_opens_it_for_longer() {
 
 #[test]
 fn a_probe_that_was_cancelled_does_not_keep_it_half_open() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     bench.fail(5);
     bench.now += 250 * MS;
     (0..3).for_each(|_| assert_eq!(bench.admit(), Admission::Probe));
@@ -121,7 +121,7 @@ fn a_probe_that_was_cancelled_does_not_keep_it_half_open() {
 
 #[test]
 fn late_failures_do_not_prolong_the_time_that_it_is_open() {
-    let mut bench = Bench::new();
+    let mut bench = BreakerFixture::new();
     bench.fail(5);
     bench.now += 249 * MS;
     bench.fail(100);
@@ -132,7 +132,7 @@ fn late_failures_do_not_prolong_the_time_that_it_is_open() {
 proptest! {
     #[test]
     fn it_never_refuses_for_longer_than_the_longest_time(steps in prop::collection::vec((0u8..3, 0u32..2000), 1..300)) {
-        let mut bench = Bench::new();
+        let mut bench = BreakerFixture::new();
         for (step, wait_ms) in steps {
             bench.now += wait_ms * MS;
             match step {

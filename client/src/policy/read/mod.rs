@@ -93,10 +93,10 @@ impl ReadSelector {
             ReadPolicy::OwnerOnly => owner,
             ReadPolicy::RoundRobin => {
                 let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-                nth_in_turn(usable, turn)
+                nth_wrapping(usable, turn)
             }
-            ReadPolicy::Random => nth_in_turn(usable, rng.usize(..)),
-            ReadPolicy::Weighted => by_weight(usable, nodes, rng),
+            ReadPolicy::Random => nth_wrapping(usable, rng.usize(..)),
+            ReadPolicy::Weighted => choose_by_weight(usable, nodes, rng),
             ReadPolicy::LeastOutstanding => {
                 // Ties are frequent under low load. They are resolved at random, because otherwise the first node would
                 // get all reads.
@@ -112,12 +112,12 @@ impl ReadSelector {
     }
 }
 
-fn nth_in_turn<I: Iterator<Item = usize>>(usable: impl Fn() -> I, turn: usize) -> Option<usize> {
+fn nth_wrapping<I: Iterator<Item = usize>>(usable: impl Fn() -> I, turn: usize) -> Option<usize> {
     let count = usable().count();
     usable().nth(turn.checked_rem(count)?)
 }
 
-fn by_weight<I: Iterator<Item = usize>>(
+fn choose_by_weight<I: Iterator<Item = usize>>(
     usable: impl Fn() -> I,
     nodes: &[Candidate],
     rng: &mut fastrand::Rng,
@@ -130,7 +130,7 @@ fn by_weight<I: Iterator<Item = usize>>(
         left < 0.0
     });
     // All weights are zero, or there was a rounding error.
-    found.or_else(|| nth_in_turn(&usable, rng.usize(..)))
+    found.or_else(|| nth_wrapping(&usable, rng.usize(..)))
 }
 
 /// Chooses two different nodes at random, and returns the one with the shorter expected reply time.
@@ -146,12 +146,12 @@ fn faster_of_two<I: Iterator<Item = usize>>(
     let first = rng.usize(..count);
     let second = (first + rng.usize(1..count)) % count;
     let (first, second) = (usable().nth(first)?, usable().nth(second)?);
-    Some(if expected(&nodes[second]) < expected(&nodes[first]) { second } else { first })
+    Some(if expected_latency_s(&nodes[second]) < expected_latency_s(&nodes[first]) { second } else { first })
 }
 
 /// Returns the expected reply time in seconds, which grows with the requests in flight. A node without a known latency
 /// is expected to be fast, so that it gets requests and is measured.
-fn expected(node: &Candidate) -> f64 {
+fn expected_latency_s(node: &Candidate) -> f64 {
     node.latency.unwrap_or_default().as_secs_f64() * (f64::from(node.outstanding) + 1.0)
 }
 

@@ -20,7 +20,7 @@ fn nodes(count: usize) -> Vec<Candidate> {
 }
 
 /// Returns how often each node is chosen in 1,000 reads.
-fn shares(policy: ReadPolicy, nodes: &[Candidate]) -> Vec<usize> {
+fn reads_per_node(policy: ReadPolicy, nodes: &[Candidate]) -> Vec<usize> {
     let (selector, mut rng) = (ReadSelector::new(policy), fastrand::Rng::with_seed(3));
     let mut shares = vec![0; nodes.len()];
     (0..1000).filter_map(|_| selector.choose(nodes, &mut rng)).for_each(|at| shares[at] += 1);
@@ -31,19 +31,19 @@ fn shares(policy: ReadPolicy, nodes: &[Candidate]) -> Vec<usize> {
 fn owner_only_reads_from_the_owner_even_when_it_is_not_available() {
     let mut nodes = nodes(3);
     nodes[0].is_available = false;
-    assert_eq!(shares(ReadPolicy::OwnerOnly, &nodes), [1000, 0, 0]);
+    assert_eq!(reads_per_node(ReadPolicy::OwnerOnly, &nodes), [1000, 0, 0]);
 }
 
 #[test]
 fn round_robin_takes_all_in_turn() {
-    assert_eq!(shares(ReadPolicy::RoundRobin, &nodes(4)), [250, 250, 250, 250]);
+    assert_eq!(reads_per_node(ReadPolicy::RoundRobin, &nodes(4)), [250, 250, 250, 250]);
 }
 
 #[test]
 fn random_spreads_evenly_over_the_available() {
     let mut nodes = nodes(3);
     nodes[1].is_available = false;
-    let shares = shares(ReadPolicy::Random, &nodes);
+    let shares = reads_per_node(ReadPolicy::Random, &nodes);
     assert!(shares[1] == 0 && (430..570).contains(&shares[0]), "{shares:?}");
 }
 
@@ -51,7 +51,7 @@ fn random_spreads_evenly_over_the_available() {
 fn weighted_follows_the_weights() {
     let mut nodes = nodes(2);
     nodes[1].weight = 3.0;
-    let shares = shares(ReadPolicy::Weighted, &nodes);
+    let shares = reads_per_node(ReadPolicy::Weighted, &nodes);
     assert!((700..800).contains(&shares[1]), "{shares:?}");
 }
 
@@ -59,14 +59,14 @@ fn weighted_follows_the_weights() {
 fn weights_of_zero_or_that_are_no_numbers_still_find_a_copy() {
     let mut nodes = nodes(2);
     (nodes[0].weight, nodes[1].weight) = (f64::NAN, -1.0);
-    assert_eq!(shares(ReadPolicy::Weighted, &nodes).iter().sum::<usize>(), 1000);
+    assert_eq!(reads_per_node(ReadPolicy::Weighted, &nodes).iter().sum::<usize>(), 1000);
 }
 
 #[test]
 fn least_outstanding_takes_the_idle_replica_and_spreads_ties() {
     let mut nodes = nodes(3);
     nodes[0].outstanding = 4;
-    let shares = shares(ReadPolicy::LeastOutstanding, &nodes);
+    let shares = reads_per_node(ReadPolicy::LeastOutstanding, &nodes);
     assert!(shares[0] == 0 && (430..570).contains(&shares[1]), "{shares:?}");
 }
 
@@ -76,14 +76,14 @@ fn fastest_leaves_the_slowest_of_three_alone() {
     for (node, us) in nodes.iter_mut().zip([100, 100, 900]) {
         node.latency = Some(Duration::from_micros(us));
     }
-    assert_eq!(shares(ReadPolicy::Fastest, &nodes)[2], 0);
+    assert_eq!(reads_per_node(ReadPolicy::Fastest, &nodes)[2], 0);
 }
 
 #[test]
 fn fastest_tries_a_replica_of_which_nothing_is_known() {
     let mut nodes = nodes(2);
     nodes[0].latency = Some(Duration::from_micros(100));
-    assert_eq!(shares(ReadPolicy::Fastest, &nodes), [0, 1000]);
+    assert_eq!(reads_per_node(ReadPolicy::Fastest, &nodes), [0, 1000]);
 }
 
 #[test]
@@ -91,9 +91,9 @@ fn same_zone_first_leaves_the_zone_only_when_no_replica_is_there() {
     let mut nodes = nodes(3);
     nodes[2].is_same_zone = true;
     nodes[2].latency = Some(Duration::from_secs(1));
-    assert_eq!(shares(ReadPolicy::SameZoneFirst, &nodes), [0, 0, 1000]);
+    assert_eq!(reads_per_node(ReadPolicy::SameZoneFirst, &nodes), [0, 0, 1000]);
     nodes[2].is_available = false;
-    assert_eq!(shares(ReadPolicy::SameZoneFirst, &nodes)[2], 0);
+    assert_eq!(reads_per_node(ReadPolicy::SameZoneFirst, &nodes)[2], 0);
 }
 
 proptest! {

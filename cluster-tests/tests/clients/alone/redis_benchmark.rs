@@ -4,9 +4,9 @@ use std::process::Command;
 
 use rondache_test_kit::{process::NodeProcess, programs};
 
-fn run_its_tests(options: &[&str]) {
+fn run_redis_benchmark(options: &[&str]) {
     let Some(program) = programs::find("redis-benchmark") else { return };
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let tests = "ping,set,get,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,lrange,mset";
     let mut command = Command::new(program);
     command.args(["-h", "127.0.0.1", "-p", &node.port().to_string(), "-t", tests, "-n", "1000", "-q"]).args(options);
@@ -20,10 +20,10 @@ fn run_its_tests(options: &[&str]) {
 
 #[test]
 fn redis_benchmark_runs_its_tests() {
-    run_its_tests(&[]);
+    run_redis_benchmark(&[]);
 }
 
 #[test]
 fn redis_benchmark_runs_its_tests_pipelined_over_random_keys() {
-    run_its_tests(&["-P", "16", "-r", "1000", "--threads", "2"]);
+    run_redis_benchmark(&["-P", "16", "-r", "1000", "--threads", "2"]);
 }

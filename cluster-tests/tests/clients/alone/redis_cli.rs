@@ -8,15 +8,15 @@ use std::{
 use rondache_test_kit::{process::NodeProcess, programs};
 
 /// redis-cli, and a node for it.
-struct Cli {
+struct RedisCli {
     program: std::path::PathBuf,
     node: NodeProcess,
 }
 
-impl Cli {
+impl RedisCli {
     /// `None` means that the test is skipped.
     fn start() -> Option<Self> {
-        programs::find("redis-cli").map(|program| Self { program, node: NodeProcess::alone(&[]) })
+        programs::find("redis-cli").map(|program| Self { program, node: NodeProcess::start_standalone(&[]) })
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -33,8 +33,7 @@ impl Cli {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Keys of every type.
-    fn fill(&self) {
+    fn fill_with_basic_types(&self) {
         let commands = "SET string:1 value\nRPUSH list:1 a b c\nSADD set:1 a b\nHSET hash:1 f v\nZADD zset:1 1 a 2 b\n";
         let replies = self.output(&[], commands.as_bytes());
         assert_eq!(replies, "OK\n3\n2\n1\n2\n");
@@ -43,7 +42,7 @@ impl Cli {
 
 #[test]
 fn it_runs_commands_in_both_protocols() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     assert_eq!(cli.output(&["SET", "k", "v"], b""), "OK\n");
     for protocol in ["-2", "-3"] {
         assert_eq!(cli.output(&[protocol, "GET", "k"], b""), "v\n");
@@ -57,7 +56,7 @@ fn it_runs_commands_in_both_protocols() {
 
 #[test]
 fn exit_code_reports_an_error_on_request() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     let output = programs::run(&mut cli.command(&["-e", "NONSENSE"]), b"");
     assert_eq!(output.status.code(), Some(1));
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -66,16 +65,16 @@ fn exit_code_reports_an_error_on_request() {
 
 #[test]
 fn it_scans_for_a_pattern() {
-    let Some(cli) = Cli::start() else { return };
-    cli.fill();
+    let Some(cli) = RedisCli::start() else { return };
+    cli.fill_with_basic_types();
     assert_eq!(cli.output(&["--scan", "--pattern", "list:*"], b""), "list:1\n");
     assert_eq!(cli.output(&["--scan"], b"").lines().count(), 5);
 }
 
 #[test]
 fn bigkeys_finds_the_biggest_key_of_each_type() {
-    let Some(cli) = Cli::start() else { return };
-    cli.fill();
+    let Some(cli) = RedisCli::start() else { return };
+    cli.fill_with_basic_types();
     let big = cli.output(&["--bigkeys"], b"");
     for found in ["Biggest   list found '\"list:1\"' has 3 items", "Biggest   hash found '\"hash:1\"' has 1 fields"] {
         assert!(big.contains(found), "no {found:?} in {big}");
@@ -86,8 +85,8 @@ fn bigkeys_finds_the_biggest_key_of_each_type() {
 
 #[test]
 fn stat_mode_prints_statistics() {
-    let Some(cli) = Cli::start() else { return };
-    cli.fill();
+    let Some(cli) = RedisCli::start() else { return };
+    cli.fill_with_basic_types();
     let mut child = cli.command(&["--stat", "-i", "0.01"]).stdout(Stdio::piped()).spawn().expect("it starts");
     let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
     let lines: Vec<String> = lines.map_while(Result::ok).take(4).collect();
@@ -98,7 +97,7 @@ fn stat_mode_prints_statistics() {
 
 #[test]
 fn pipe_mode_works() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     let mut commands = Vec::new();
     for number in 0..20_000 {
         let (key, value) = (format!("key:{number}"), "v".repeat(number % 100));
@@ -112,7 +111,7 @@ fn pipe_mode_works() {
 
 #[test]
 fn it_measures_latency() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     // Four numbers: minimum, maximum, average, number of samples.
     let line = cli.output(&["--raw", "--latency", "-i", "0.05"], b"");
     assert_eq!(line.split_whitespace().count(), 4, "{line}");
@@ -120,7 +119,7 @@ fn it_measures_latency() {
 
 #[test]
 fn it_monitors() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     let mut child = cli.command(&["MONITOR"]).stdout(Stdio::piped()).spawn().expect("it starts");
     let mut lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
     assert_eq!(lines.next().expect("a line").expect("of text"), "OK");
@@ -132,7 +131,7 @@ fn it_monitors() {
 
 #[test]
 fn hints_find_the_documentation_of_commands() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     // The interactive mode loads this at its start.
     let docs = cli.output(&["-3", "--json", "COMMAND", "DOCS", "get"], b"");
     assert!(docs.contains("\"summary\"") && docs.contains("\"group\":\"string\""), "{docs}");
@@ -142,14 +141,14 @@ fn hints_find_the_documentation_of_commands() {
 }
 
 /// The port for cluster clients.
-fn redirect_port(cli: &Cli) -> String {
+fn redirect_port(cli: &RedisCli) -> String {
     let addr = cli.output(&["CONFIG", "GET", "redirect-listen"], b"");
     addr.trim_end().rsplit(':').next().unwrap_or_default().to_owned()
 }
 
 #[test]
 fn it_follows_the_cluster_on_either_port() {
-    let Some(cli) = Cli::start() else { return };
+    let Some(cli) = RedisCli::start() else { return };
     for port in [cli.node.port().to_string(), redirect_port(&cli)] {
         assert_eq!(cli.output(&["-c", "-p", &port, "SET", "k", "v"], b""), "OK\n");
         assert_eq!(cli.output(&["-c", "-p", &port, "GET", "k"], b""), "v\n");
@@ -158,8 +157,8 @@ fn it_follows_the_cluster_on_either_port() {
 
 #[test]
 fn cluster_check_succeeds() {
-    let Some(cli) = Cli::start() else { return };
-    cli.fill();
+    let Some(cli) = RedisCli::start() else { return };
+    cli.fill_with_basic_types();
     let mut command = Command::new(&cli.program);
     command.args(["--cluster", "check", &format!("127.0.0.1:{}", redirect_port(&cli))]);
     let output = programs::run(&mut command, b"");

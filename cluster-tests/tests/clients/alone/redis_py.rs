@@ -12,7 +12,7 @@ const CLUSTER_SCRIPT: &str = include_str!("redis_py_cluster_of_one.py");
 
 fn run_with_protocol(script: &str, protocol: u8) {
     let Some(python) = programs::python_with("redis") else { return };
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut command = Command::new(python);
     command.args(["-", &node.port().to_string(), &protocol.to_string()]);
     let output = programs::run(&mut command, script.as_bytes());

@@ -16,7 +16,7 @@ fn block_on<T>(test: impl Future<Output = T>) -> T {
 
 #[test]
 fn its_blocking_connection_works_in_both_protocols() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     for protocol in ["resp2", "resp3"] {
         let mut connection = client(&node, protocol).get_connection().expect("a connection");
         connection.set(format!("{protocol}:k"), "v").expect("SET");
@@ -35,7 +35,7 @@ fn its_blocking_connection_works_in_both_protocols() {
 
 #[test]
 fn its_pipelines_and_transactions_work() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut connection = client(&node, "resp3").get_connection().expect("a connection");
     let (first, second): (i64, i64) =
         redis::pipe().atomic().incr("n", 1).incr("n", 41).query(&mut connection).expect("MULTI");
@@ -56,7 +56,7 @@ fn its_pipelines_and_transactions_work() {
 
 #[test]
 fn its_blocking_subscriber_gets_messages() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let client = client(&node, "resp2");
     let (mut listening, mut publishing) = (client.get_connection().unwrap(), client.get_connection().unwrap());
     let mut subscriber = listening.as_pubsub();
@@ -71,7 +71,7 @@ fn its_blocking_subscriber_gets_messages() {
 
 #[test]
 fn its_multiplexed_connection_serves_many_tasks() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     block_on(async {
         let connection = client(&node, "resp3").get_multiplexed_async_connection().await.expect("a connection");
         let tasks = (0..100).map(|task| {
@@ -90,7 +90,7 @@ fn its_multiplexed_connection_serves_many_tasks() {
 
 #[test]
 fn connection_manager_reconnects_after_its_connection_was_killed() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     block_on(async {
         let client = client(&node, "resp3");
         let config = ConnectionManagerConfig::new().set_min_delay(Duration::from_millis(1));
@@ -111,7 +111,7 @@ fn connection_manager_reconnects_after_its_connection_was_killed() {
 
 #[test]
 fn its_asynchronous_subscriber_gets_pushed_messages() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     block_on(async {
         let (sender, mut pushed) = tokio::sync::mpsc::unbounded_channel();
         let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
@@ -128,7 +128,7 @@ fn its_asynchronous_subscriber_gets_pushed_messages() {
 
 #[test]
 fn tracking_connection_gets_invalidations() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     block_on(async {
         let (sender, mut pushed) = tokio::sync::mpsc::unbounded_channel();
         let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
@@ -154,10 +154,10 @@ async fn next_of_kind(pushed: &mut tokio::sync::mpsc::UnboundedReceiver<PushInfo
 
 #[test]
 fn its_cluster_client_works_with_a_single_node() {
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     block_on(async {
         for protocol in ["resp2", "resp3"] {
-            let url = format!("redis://{}/?protocol={protocol}", node.listening("redirect-listen"));
+            let url = format!("redis://{}/?protocol={protocol}", node.configured_addr("redirect-listen"));
             let client = redis::cluster::ClusterClient::new(vec![url]).expect("a well-formed address");
             let mut connection = client.get_async_connection().await.expect("a connection");
             for number in 0..300 {

@@ -19,12 +19,12 @@ use rondache_test_kit::{
 use super::javascript::node_js_with;
 
 /// A process of an application.
-struct Program {
+struct ApplicationProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Program {
+impl ApplicationProcess {
     fn start(command: &mut Command) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
         let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
@@ -45,14 +45,14 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for ApplicationProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-fn wait_until_one_waits(admin: &mut Connection, prefix: &str) {
+fn wait_for_one_blocked_client(admin: &mut Connection, prefix: &str) {
     let began = Instant::now();
     let mut stats = || redis::cmd("SHIELD").arg("STATS").arg(prefix).query::<HashMap<String, u64>>(admin).unwrap();
     while stats()["clients_waiting"] != 1 {
@@ -61,16 +61,16 @@ fn wait_until_one_waits(admin: &mut Connection, prefix: &str) {
 }
 
 /// Two processes read one page while it is missing, due, and changed.
-fn check(command: &mut Command, prefix: &str) {
+fn check_framework_under_shield(command: &mut Command, prefix: &str) {
     let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s");
     let cluster = ClusterProcess::start(1, &["--shield-rules", &rule, "--request-deadline", "60s"]);
     let (mut admin, key) = (cluster.nodes[0].connect(), format!("{prefix}7"));
     command.env("PORT", cluster.nodes[0].port().to_string());
-    let (mut first, mut second) = (Program::start(command), Program::start(command));
+    let (mut first, mut second) = (ApplicationProcess::start(command), ApplicationProcess::start(command));
 
     assert_eq!(first.call("read"), "loading");
     second.send("read");
-    wait_until_one_waits(&mut admin, prefix);
+    wait_for_one_blocked_client(&mut admin, prefix);
     assert_eq!([first.call("a"), second.receive()], ["a", "a"]);
 
     assert!(admin.expire::<_, bool>(&key, 59).unwrap());
@@ -84,37 +84,42 @@ fn check(command: &mut Command, prefix: &str) {
 }
 
 /// An interpreter that can run the given arguments.
-fn interpreter_with(name: &str, probe: [&str; 2]) -> Option<Command> {
+fn find_working_interpreter(name: &str, probe: [&str; 2]) -> Option<Command> {
     let path = programs::find(name)?;
     let works = Command::new(&path).args(probe).output().is_ok_and(|output| output.status.success());
-    if works { Some(path) } else { programs::skip(probe[1]) }.map(Command::new)
+    if works { Some(path) } else { programs::skip_for_missing(probe[1]) }.map(Command::new)
 }
 
 #[test]
 fn laravel_loads_once_and_keeps_no_outdated_value() {
-    let Some(mut php) = interpreter_with("php", ["-r", "require 'Illuminate/Redis/autoload.php';"]) else { return };
+    let Some(mut php) = find_working_interpreter("php", ["-r", "require 'Illuminate/Redis/autoload.php';"]) else {
+        return;
+    };
     let script = include_str!("laravel.php").trim_start_matches("<?php");
-    check(php.args(["-r", script]), "laravel_database_laravel_cache:page:");
+    check_framework_under_shield(php.args(["-r", script]), "laravel_database_laravel_cache:page:");
 }
 
 #[test]
 fn rails_loads_once_and_keeps_no_outdated_value() {
-    let Some(mut ruby) = interpreter_with("ruby", ["-e", "gem 'activesupport'; gem 'redis'"]) else { return };
-    check(ruby.args(["-e", include_str!("rails.rb")]), "page/");
+    let Some(mut ruby) = find_working_interpreter("ruby", ["-e", "gem 'activesupport'; gem 'redis'"]) else { return };
+    check_framework_under_shield(ruby.args(["-e", include_str!("rails.rb")]), "page/");
 }
 
 #[test]
 fn django_loads_once_and_keeps_no_outdated_value() {
     let Some(python) = programs::python_with("django_redis") else { return };
     for backend in ["django.core.cache.backends.redis.RedisCache", "django_redis.cache.RedisCache"] {
-        check(Command::new(&python).args(["-c", include_str!("django_cache.py"), backend]), ":1:page/");
+        check_framework_under_shield(
+            Command::new(&python).args(["-c", include_str!("django_cache.py"), backend]),
+            ":1:page/",
+        );
     }
 }
 
 #[test]
 fn cache_manager_loads_once_and_keeps_no_outdated_value() {
     let Some(mut node) = node_js_with("cache-manager") else { return };
-    check(node.args(["-e", include_str!("cache_manager.js")]), "page:");
+    check_framework_under_shield(node.args(["-e", include_str!("cache_manager.js")]), "page:");
 }
 
 /// Runs a recipe of docs/shield with its callers: on a cold key, on a stale one whose origin is down, and on an absent one.
@@ -122,7 +127,7 @@ fn check_recipe(command: &mut Command, flag: &str, recipe: &str, callers: &str) 
     assert!(recipe.lines().count() <= 40);
     let cluster = ClusterProcess::start(1, &["--shield-rules", "page: STALE 5m LEASE 60s"]);
     command.args([flag, &format!("{recipe}\n{callers}")]).env("PORT", cluster.nodes[0].port().to_string());
-    let mut program = Program::start(command);
+    let mut program = ApplicationProcess::start(command);
     assert_eq!([(); 3].map(|()| program.receive()), ["1 a", "1 a", "1 none"]);
 }
 

@@ -13,40 +13,39 @@ use std::{
 use rondache_protocol::resp::value::Value;
 use rondache_test_kit::{
     ports,
-    process::{NodeProcess, wait_agreed},
+    process::{NodeProcess, wait_until_slot_tables_agree},
     programs,
     wire::{Wire, text_of},
 };
 
 use super::javascript::node_js_with;
 
-/// The offset from the client port to the sentinel port. The result lies between the ports that [`ports::free`] gives
-/// out.
-const SENTINEL_OFFSET: u16 = 500;
-const TLS_OFFSET: u16 = 1500;
+/// The offset from the client port to the sentinel port. It avoids the port ranges that the test kit assigns.
+const SENTINEL_PORT_OFFSET: u16 = 500;
+const TLS_PORT_OFFSET: u16 = 1500;
 
-fn start(arguments: impl Fn(u16) -> String) -> Vec<NodeProcess> {
+fn start_sentinel_cluster(arguments: impl Fn(u16) -> String) -> Vec<NodeProcess> {
     let mut nodes: Vec<NodeProcess> = Vec::new();
-    for port in [(); 3].map(|()| ports::free()) {
+    for port in [(); 3].map(|()| ports::find_free()) {
         let join = nodes.first().map(|first| format!("|--join={}", first.addr())).unwrap_or_default();
         let line = format!(
             "--sentinel-port={}|--requirepass=hush|--cluster-secret=a secret of these nodes, long enough for them|{}{join}",
-            port + SENTINEL_OFFSET,
+            port + SENTINEL_PORT_OFFSET,
             arguments(port)
         );
         nodes.push(NodeProcess::start_on(port, &Vec::from_iter(line.split('|').map(str::to_owned))));
     }
-    wait_agreed(&mut nodes);
+    wait_until_slot_tables_agree(&mut nodes);
     nodes
 }
 
-fn sentinel(node: &NodeProcess) -> Wire {
-    Wire::connect((node.addr().ip(), node.port() + SENTINEL_OFFSET).into())
+fn connect_to_sentinel_port(node: &NodeProcess) -> Wire {
+    Wire::connect((node.addr().ip(), node.port() + SENTINEL_PORT_OFFSET).into())
 }
 
 fn master_port(node: &NodeProcess) -> u16 {
-    let mut wire = sentinel(node);
-    wire.call("AUTH hush", "+OK|");
+    let mut wire = connect_to_sentinel_port(node);
+    wire.assert_reply("AUTH hush", "+OK|");
     let Some(Value::Array(addr)) = wire.query(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]) else {
         panic!("no master")
     };
@@ -55,19 +54,19 @@ fn master_port(node: &NodeProcess) -> u16 {
 
 #[test]
 fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
-    let mut nodes = start(|_| "--user=shop on >word ~shop:* +get".to_owned());
+    let mut nodes = start_sentinel_cluster(|_| "--user=shop on >word ~shop:* +get".to_owned());
     let old = master_port(&nodes[0]);
     assert!(nodes.iter().all(|node| master_port(node) == old));
     nodes.sort_by_key(|node| node.port() != old);
-    let mut wire = sentinel(&nodes[1]);
-    assert!(["SENTINEL MASTERS", "INFO", "SUBSCRIBE c"].iter().all(|line| wire.text(line).starts_with("NOAUTH")));
-    wire.call("AUTH shop word|SENTINEL GET-MASTER-ADDR-BY-NAME other", "+OK|*-1|");
+    let mut wire = connect_to_sentinel_port(&nodes[1]);
+    assert!(["SENTINEL MASTERS", "INFO", "SUBSCRIBE c"].iter().all(|line| wire.query_text(line).starts_with("NOAUTH")));
+    wire.assert_reply("AUTH shop word|SENTINEL GET-MASTER-ADDR-BY-NAME other", "+OK|*-1|");
     for line in ["GET k", "CLIENT KILL ID 1", "MULTI", "PUBLISH +switch-master x", "CONFIG GET *"] {
-        assert!(wire.text(line).starts_with("ERR unknown command"), "{line}");
+        assert!(wire.query_text(line).starts_with("ERR unknown command"), "{line}");
     }
-    assert!(wire.text("SENTINEL SENTINELS mymaster").contains(&(old + SENTINEL_OFFSET).to_string()));
-    wire.text("PSUBSCRIBE *");
-    nodes[1].wire().call("AUTH hush|PUBLISH +switch-master forged", "+OK|:0|");
+    assert!(wire.query_text("SENTINEL SENTINELS mymaster").contains(&(old + SENTINEL_PORT_OFFSET).to_string()));
+    wire.query_text("PSUBSCRIBE *");
+    nodes[1].connect_raw().assert_reply("AUTH hush|PUBLISH +switch-master forged", "+OK|:0|");
     nodes[0].kill();
     let message = text_of(&wire.reply().expect("a message"));
     assert!(message.contains(&format!("mymaster 127.0.0.1 {old} 127.0.0.1 {}", master_port(&nodes[1]))), "{message}");
@@ -87,13 +86,16 @@ fn libraries_with_password_and_tls_outlive_their_master() {
     if programs.iter().all(|(program, _)| program.is_none()) {
         return;
     }
-    let mut nodes = start(|port| {
-        format!("--tls-port={}|--tls-cert-file={pem}|--tls-key-file={pem}|--tls-auth-clients=no", port + TLS_OFFSET)
+    let mut nodes = start_sentinel_cluster(|port| {
+        format!(
+            "--tls-port={}|--tls-cert-file={pem}|--tls-key-file={pem}|--tls-auth-clients=no",
+            port + TLS_PORT_OFFSET
+        )
     });
     let start = |(program, script): (Option<Command>, &'static str)| {
         let mut program = program?;
         program.args([&format!("{}/tests/clients/sentinel/{script}", env!("CARGO_MANIFEST_DIR")), pem]);
-        program.args(nodes.iter().map(|node| (node.port() + SENTINEL_OFFSET).to_string()));
+        program.args(nodes.iter().map(|node| (node.port() + SENTINEL_PORT_OFFSET).to_string()));
         Some((program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts"), script))
     };
     let mut clients = Vec::from_iter(programs.into_iter().filter_map(start));

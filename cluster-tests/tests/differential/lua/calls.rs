@@ -2,11 +2,11 @@
 
 use fastrand::Rng;
 
-use crate::differential::pick;
+use crate::differential::pick_from_list;
 
-/// Expressions in which each `<…>` stands for a list of arguments, with one letter for each: see [`argument`].
+/// Expressions in which each `<…>` stands for a list of arguments, with one letter for each: see `random_argument`.
 /// An expression that begins with `return` ends the script, so that the conversion into a reply is compared.
-const FORMS: &str = "
+const CALL_TEMPLATES: &str = "
     assert(<as>) , error(<ai>) , select(<iaa>) , select('#', <aa>) , tonumber(<s>) , tonumber(<si>) , tostring(<a>)
     type(<a>) , unpack(<tii>) , next(<ti>) , drain(pairs(<t>)) , drain(ipairs(<t>)) , rawequal(<aa>) , rawget(<ta>)
     rawset(<taa>) , getmetatable(<a>) , setmetatable(<tt>) , pcall(<faa>) , pcall(error, <a>) , xpcall(<ff>)
@@ -57,7 +57,7 @@ const FUNCTIONS: &str = "
     function() end , function(...) return ... end , function(a,b) return b and a>b end , function() return {} end
     function() error('failed') end , function() error({err='MY failure'}) end , function() error({1}) end
     function() return redis.call('get') end , string.upper";
-const OTHERS: &str = "nil , nil , true , false , cjson.null";
+const NILS_AND_BOOLEANS: &str = "nil , nil , true , false , cjson.null";
 const PATTERN_PARTS: &str = r"
     a , b , c , . , %a , %d , %s , %w , %W , %z , [a-c] , [^b] , * , + , - , ? , ^ , $ , ( , ) , () , (.) , (%a+)
     %1 , %b() , %f[%w] , % , [ , \0";
@@ -65,7 +65,7 @@ const FORMAT_PARTS: &str = "%d , %5d , %-5s , %.2s , %s , %q , %x , %c , %g , %.
 const STRUCT_PARTS: &str = "
     < , > , = , ! , !4 , !3 , b , B , h , H , l , L , T , i , I , i1 , i3 , I3 , i8 , I8 , i33 , f , d , s , c , c0
     c3 , x , y , \\32";
-const JSON: &str = r#"
+const JSON_FRAGMENTS: &str = r#"
     1 , -0 , 1.5e3 , 1e999 , 01 , 0x1f , +1 , .5 , 1. , - , nan , -inf , Infinity , true , false , null , nul , "a" , ""
     "\\u00e9" , "\\ud83d\\ude00" , "\\ud83d" , "\\u0000" , "\\u12" , "\\n\\/" , "\\x" , "\255" , "\n" , "a , [] , {}
     12345678901234567890 , \000 , \032 , ] , } , :"#;
@@ -73,20 +73,21 @@ const MSGPACK_PARTS: &str = r"
     \0 , \1 , \127 , \255 , \192 , \193 , \194 , \195 , \144 , \145 , \146 , \128 , \129 , \161a , \163a , \196\1a
     \204\200 , \205\1\2 , \206\255\0\0\1 , \207\255\0\0\0\0\0\0\1 , \208\200 , \209\255\1 , \210\128\0\0\0 , \217\1a
     \211\255\0\0\0\0\0\0\1 , \202\63\192\0\0 , \203\127\248\0\0\0\0\0\0 , \218\0\1a , \220\0\1 , \222\0\1 , \212\1\1";
-const REPLIES: &str = r"
+const REPLY_LITERALS: &str = r"
     {ok='fine'} , {ok=1} , {ok='a\r\nb'} , {err='MY failure'} , {err='word'} , {err=''} , {err=1} , {double=1.5}
     {double='1'} , {double=1/0} , {map={a=1}} , {set={a=1}} , {big_number='12'} , {1,{err='MY failure'},false,2.9}
     {verbatim_string={format='txt',string='a'}} , true , false";
 
-/// The form of a call, which is the same for all calls of a function, and the call.
+/// Picks a random template, and returns it with a call that is generated from it.
 pub(super) fn generate(rng: &mut Rng) -> (&'static str, String) {
-    let form = pick(rng, FORMS);
+    let form = pick_from_list(rng, CALL_TEMPLATES);
     let parts = form.split(['<', '>']).enumerate();
-    let call: String = parts.map(|(at, part)| if at % 2 == 0 { part.to_owned() } else { list(rng, part) }).collect();
+    let call: String =
+        parts.map(|(at, part)| if at % 2 == 0 { part.to_owned() } else { random_argument_list(rng, part) }).collect();
     (form, call.replace(", )", ")"))
 }
 
-fn list(rng: &mut Rng, kinds: &str) -> String {
+fn random_argument_list(rng: &mut Rng, kinds: &str) -> String {
     let mut kinds: Vec<char> = kinds.chars().collect();
     match rng.u8(..10) {
         0 | 1 => kinds.truncate(rng.usize(..=kinds.len())),
@@ -94,27 +95,28 @@ fn list(rng: &mut Rng, kinds: &str) -> String {
         _ => {}
     }
     let mut argument_or_misfit = |kind| match rng.u8(..7) {
-        0 => misfit(rng),
-        _ => argument(rng, kind),
+        0 => argument_of_any_type(rng),
+        _ => random_argument(rng, kind),
     };
     kinds.into_iter().map(&mut argument_or_misfit).collect::<Vec<_>>().join(", ")
 }
 
 /// A value of any type that is harmless in any position.
-fn misfit(rng: &mut Rng) -> String {
-    let choices = [OTHERS, OTHERS, INTEGERS, STRINGS, TABLES, FUNCTIONS][rng.usize(..6)];
-    pick(rng, choices).to_owned()
+fn argument_of_any_type(rng: &mut Rng) -> String {
+    let choices = [NILS_AND_BOOLEANS, NILS_AND_BOOLEANS, INTEGERS, STRINGS, TABLES, FUNCTIONS][rng.usize(..6)];
+    pick_from_list(rng, choices).to_owned()
 }
 
-fn argument(rng: &mut Rng, kind: char) -> String {
+fn random_argument(rng: &mut Rng, kind: char) -> String {
     let one_of = |rng: &mut Rng, lists: &[&str]| {
         let choices = lists[rng.usize(..lists.len())];
-        pick(rng, choices).to_owned()
+        pick_from_list(rng, choices).to_owned()
     };
-    let joined =
-        |rng: &mut Rng, parts| format!("'{}'", (0..rng.u8(1..4)).map(|_| pick(rng, parts)).collect::<String>());
+    let joined = |rng: &mut Rng, parts| {
+        format!("'{}'", (0..rng.u8(1..4)).map(|_| pick_from_list(rng, parts)).collect::<String>())
+    };
     match kind {
-        'a' => one_of(rng, &[OTHERS, INTEGERS, LARGE_INTEGERS, FLOATS, STRINGS, TABLES, FUNCTIONS]),
+        'a' => one_of(rng, &[NILS_AND_BOOLEANS, INTEGERS, LARGE_INTEGERS, FLOATS, STRINGS, TABLES, FUNCTIONS]),
         'b' => one_of(rng, &[STRINGS, r"'\3abc\0\1\2\3\4\5\6\7\8\9' , '\255\254\253\252\251\250\249\248\247\0'"]),
         'c' => one_of(rng, &["'echo' , 'ping' , 'get' , 'strlen' , 'nothing' , 'multi' , 'client'"]),
         'e' => one_of(rng, &[STRINGS, r"'MY failure' , '-MY failure' , '-word' , '-' , 'MY a\r\n' , '\nMY a'"]),
@@ -123,32 +125,32 @@ fn argument(rng: &mut Rng, kind: char) -> String {
         'g' => one_of(rng, &["'count' , 'step' , 'restart' , 'nothing'"]),
         'i' => one_of(rng, &[INTEGERS]),
         'I' => one_of(rng, &[INTEGERS, INTEGERS, LARGE_INTEGERS]),
-        'j' => format!("'{}'", json(rng)),
+        'j' => format!("'{}'", random_json(rng)),
         'm' => joined(rng, MSGPACK_PARTS),
         'n' => one_of(rng, &[INTEGERS, LARGE_INTEGERS, FLOATS]),
         'o' => one_of(rng, &["true , false , 'on' , 'off' , 'null'"]),
         'p' => joined(rng, PATTERN_PARTS),
         'r' => one_of(rng, &["'x' , '%0%0' , '<%1>' , '%2' , '%' , '%%' , 7 , {a='A'} , {a=true}", FUNCTIONS]),
-        'R' => one_of(rng, &[REPLIES]),
+        'R' => one_of(rng, &[REPLY_LITERALS]),
         's' => one_of(rng, &[STRINGS]),
         'S' => joined(rng, STRUCT_PARTS),
         't' => one_of(rng, &[TABLES]),
         'v' => match rng.u8(..20) {
             0 => one_of(rng, &["nested(16) , nested(17) , ('x'):rep(32) , ('x'):rep(256)"]),
-            1..5 => format!("{{{}, {}}}", argument(rng, 'v'), argument(rng, 'a')),
-            5..7 => format!("{{[{}]={}}}", one_of(rng, &[STRINGS, INTEGERS]), argument(rng, 'v')),
-            _ => argument(rng, 'a'),
+            1..5 => format!("{{{}, {}}}", random_argument(rng, 'v'), random_argument(rng, 'a')),
+            5..7 => format!("{{[{}]={}}}", one_of(rng, &[STRINGS, INTEGERS]), random_argument(rng, 'v')),
+            _ => random_argument(rng, 'a'),
         },
         _ => panic!("no arguments of the kind {kind}"),
     }
 }
 
-fn json(rng: &mut Rng) -> String {
+fn random_json(rng: &mut Rng) -> String {
     match rng.u8(..10) {
-        0 | 1 => format!("[{}, {}]", json(rng), json(rng)),
-        2 => format!(r#"{{"k":{}}}"#, json(rng)),
-        3 => format!("{{{}:{}}}", pick(rng, JSON), json(rng)),
-        4 => format!("{}{}", json(rng), pick(rng, JSON)),
-        _ => pick(rng, JSON).to_owned(),
+        0 | 1 => format!("[{}, {}]", random_json(rng), random_json(rng)),
+        2 => format!(r#"{{"k":{}}}"#, random_json(rng)),
+        3 => format!("{{{}:{}}}", pick_from_list(rng, JSON_FRAGMENTS), random_json(rng)),
+        4 => format!("{}{}", random_json(rng), pick_from_list(rng, JSON_FRAGMENTS)),
+        _ => pick_from_list(rng, JSON_FRAGMENTS).to_owned(),
     }
 }

@@ -8,43 +8,46 @@ use fastrand::Rng;
 use rondache_protocol::resp::value::Value;
 use rondache_test_kit::{
     process::NodeProcess,
-    wire::{Wire, request},
+    wire::{Wire, encode_request},
 };
 
 use crate::differential::{
     accepted::{is_accepted_in_lua, without_script_name},
-    seeds,
+    seeds_until_deadline,
     valkey::Valkey,
 };
 
 const HARNESS: &str = include_str!("harness.lua");
 /// The number of calls in one pipeline.
-const BATCH: usize = 50;
+const CALLS_PER_PIPELINE: usize = 50;
 /// The largest number of differences that are shown for each function.
 const EXAMPLES_MAX: usize = 6;
 
 #[test]
 fn libraries_behave_as_in_valkey() {
     let Some(valkey) = Valkey::start() else { return };
-    let node = NodeProcess::alone(&[]);
+    let node = NodeProcess::start_standalone(&[]);
     let [mut reference, mut subject] = [valkey.addr, node.addr()].map(|addr| Wire::connect_resp3(addr).0);
     // For each form of a call and each kind of difference, the shortest example.
     let mut differences: BTreeMap<&str, BTreeMap<[String; 2], String>> = BTreeMap::new();
-    let (mut seeds, mut count) = (seeds("lua").peekable(), 0);
+    let (mut seeds, mut count) = (seeds_until_deadline("lua").peekable(), 0);
     while seeds.peek().is_some() {
         let generate = |seed| (seed, calls::generate(&mut Rng::with_seed(seed)));
-        let batch: Vec<_> = seeds.by_ref().take(BATCH).map(generate).collect();
-        let requests: Vec<_> = batch.iter().map(|(_, (_, call))| request(&["EVAL", &script(call), "0"])).collect();
+        let batch: Vec<_> = seeds.by_ref().take(CALLS_PER_PIPELINE).map(generate).collect();
+        let requests: Vec<_> =
+            batch.iter().map(|(_, (_, call))| encode_request(&["EVAL", &wrap_in_harness(call), "0"])).collect();
         reference.send_bytes(&requests.concat());
         subject.send_bytes(&requests.concat());
         count += batch.len();
         for (seed, (form, call)) in batch {
-            let expected = outcome(&mut reference).unwrap_or_else(|| panic!("Valkey ended after TEST_SEED={seed}"));
-            let found = outcome(&mut subject).unwrap_or_else(|| panic!("the node ended after TEST_SEED={seed}"));
+            let expected =
+                read_normalized_reply(&mut reference).unwrap_or_else(|| panic!("Valkey ended after TEST_SEED={seed}"));
+            let found =
+                read_normalized_reply(&mut subject).unwrap_or_else(|| panic!("the node ended after TEST_SEED={seed}"));
             assert!(!expected.contains("Error compiling"), "{call} is not Lua: {expected}");
             if expected != found && !is_accepted_in_lua(&call, &expected, &found) {
                 let example = format!("  {call}  -- seed {seed}\n    Valkey:   {expected}\n    Rondache: {found}\n");
-                let kind = [kind_of(&expected), kind_of(&found)];
+                let kind = [outcome_category(&expected), outcome_category(&found)];
                 let shortest = differences.entry(form).or_default().entry(kind).or_insert_with(|| example.clone());
                 if example.len() < shortest.len() {
                     *shortest = example;
@@ -61,7 +64,7 @@ fn libraries_behave_as_in_valkey() {
     assert!(differences.is_empty(), "differences:\n{}", differences.iter().map(section).collect::<String>());
 }
 
-fn script(call: &str) -> String {
+fn wrap_in_harness(call: &str) -> String {
     match call.starts_with("return") {
         true => format!("{HARNESS}{call}"),
         false => format!("{HARNESS}return outcome(pcall(function() return all({call}) end))"),
@@ -69,7 +72,7 @@ fn script(call: &str) -> String {
 }
 
 /// The next reply in a comparable form. `None`: the server has closed the connection.
-fn outcome(wire: &mut Wire) -> Option<String> {
+fn read_normalized_reply(wire: &mut Wire) -> Option<String> {
     let text = match wire.reply()? {
         Value::Bulk(text) => text.escape_ascii().to_string().replace("\\'", "'").replace("\\\"", "\""),
         other => without_script_name(&format!("{other:?}")),
@@ -88,7 +91,7 @@ fn without_addresses(text: &str) -> String {
 
 /// Classifies an outcome. All results are one kind. Errors are the same kind if they differ only in numbers and type
 /// names.
-fn kind_of(outcome: &str) -> String {
+fn outcome_category(outcome: &str) -> String {
     let text = if outcome.starts_with("returns") { "" } else { outcome.split(", got").next().unwrap_or_default() };
     text.chars().filter(char::is_ascii_alphabetic).collect()
 }

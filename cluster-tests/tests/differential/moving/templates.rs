@@ -1,20 +1,20 @@
-//! A template for each command on keys. `$` and a letter stand for a value: see [`fill`].
+//! A template for each command on keys. `$` and a letter stand for a value: see `fill_template`.
 
 use fastrand::Rng;
 use rondache_protocol::command::{self, Flags};
 
-use crate::differential::pick;
+use crate::differential::pick_from_list;
 
 /// The number of hash tags, and so of the slots with keys of all types.
-pub(super) const TAGS: usize = 24;
+pub(super) const HASH_TAGS: usize = 24;
 
 pub(super) const SCRIPT: &str = "return(redis.call('STRLEN',KEYS[1]))";
 pub(super) const LIBRARY: &str = "#!lua name=moving
 redis.register_function{function_name = 'len', callback = function(keys) return redis.call('LLEN', keys[1]) end, flags = {'no-writes'}}";
 
 /// The templates of commands with keys. No key expires during a run. A command that Valkey lacks is followed by `=>`
-/// and its equivalent. The first sign says what is compared: see [`Check`].
-const ON_KEYS: &str = "
+/// and its equivalent. A leading symbol says how the replies are compared: see `ReplyComparison`.
+const KEY_COMMAND_TEMPLATES: &str = "
     SET $s $v , SET $s $n , SET $s $v NX , SET $s $n XX GET , SET $s $v EXAT $T , SET $s $v IFEQ $v , SETNX $s $n , GET $s
     GETSET $s $v , GETDEL $s , GETEX $s PERSIST , SETEX $t 90000 $v , PSETEX $t 90000000 $v , APPEND $s $v , STRLEN $s
     GETRANGE $s 0 $i , SUBSTR $s $i -1 , SETRANGE $s $n $v , INCR $s , DECR $s , INCRBY $s $i , DECRBY $s $i , LCS $s $s
@@ -54,19 +54,19 @@ const ON_KEYS: &str = "
     EVALSHA $D 1 $s , EVALSHA_RO $D 1 $s , FCALL len 1 $l , FCALL_RO len 1 $l , SET $u $v , MOVE $u 3";
 
 /// Commands on all keys. They run in turn, each through any node.
-pub(super) const ON_ALL_KEYS: &str = "DBSIZE , ~KEYS k* , *SCAN @ COUNT 300 , *CLUSTERSCAN @ COUNT 300 => SCAN @ COUNT 300 , \
+pub(super) const KEYSPACE_COMMAND_TEMPLATES: &str = "DBSIZE , ~KEYS k* , *SCAN @ COUNT 300 , *CLUSTERSCAN @ COUNT 300 => SCAN @ COUNT 300 , \
     INVALIDATE k1 => EVAL return(redis.call('DEL',unpack(redis.call('KEYS','k1*')))) 0 , ?RANDOMKEY , FLUSHDB , ~KEYS * , \
     SET last v , RANDOMKEY";
 
 /// Commands without a template. Scans of collections are tested separately, with lasting cursors. FLUSHALL works like
 /// FLUSHDB, but would end these scans. A slot move aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has no
 /// equivalent of the next six.
-const LEFT_OUT: &str =
+const COMMANDS_WITHOUT_TEMPLATE: &str =
     "sscan hscan zscan flushall watch swapdb fetch fill release increx xackdel xdelex pfdebug lolwut";
 
 /// How the replies of the cluster and of Valkey are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(super) enum ReplyComparison {
     Equal,
     /// `~`: the replies' elements, in any order.
     Unordered,
@@ -77,19 +77,19 @@ pub(super) enum Check {
 }
 
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct ComparedCommand {
     pub(super) line: String,
     pub(super) for_valkey: String,
-    pub(super) check: Check,
+    pub(super) check: ReplyComparison,
 }
 
-impl Call {
+impl ComparedCommand {
     pub(super) fn parse(text: &str) -> Self {
         let (check, text) = match text.split_at(1) {
-            ("~", rest) => (Check::Unordered, rest),
-            ("?", rest) => (Check::Shape, rest),
-            ("*", rest) => (Check::Scan, rest),
-            _ => (Check::Equal, text),
+            ("~", rest) => (ReplyComparison::Unordered, rest),
+            ("?", rest) => (ReplyComparison::Shape, rest),
+            ("*", rest) => (ReplyComparison::Scan, rest),
+            _ => (ReplyComparison::Equal, text),
         };
         let (line, for_valkey) = text.split_once(" => ").unwrap_or((text, text));
         Self { line: line.to_owned(), for_valkey: for_valkey.to_owned(), check }
@@ -97,34 +97,37 @@ impl Call {
 }
 
 /// Generates a pipeline of commands, sometimes as a transaction.
-pub(super) fn pipeline(rng: &mut Rng, digest: &str, is_whole: bool) -> Vec<Call> {
-    let mut calls = Vec::from_iter((0..rng.u8(1..24)).map(|_| Call::parse(&fill(pick(rng, ON_KEYS), rng, digest))));
+pub(super) fn random_pipeline(rng: &mut Rng, digest: &str, is_whole: bool) -> Vec<ComparedCommand> {
+    let mut calls = Vec::from_iter(
+        (0..rng.u8(1..24))
+            .map(|_| ComparedCommand::parse(&fill_template(pick_from_list(rng, KEY_COMMAND_TEMPLATES), rng, digest))),
+    );
     calls.retain(|call| !is_whole || !call.line.starts_with("MOVE"));
     if rng.u8(..4) == 0 {
-        calls.retain(|call| call.check == Check::Equal);
-        calls.insert(0, Call::parse("MULTI"));
-        calls.push(Call::parse("EXEC"));
+        calls.retain(|call| call.check == ReplyComparison::Equal);
+        calls.insert(0, ComparedCommand::parse("MULTI"));
+        calls.push(ComparedCommand::parse("EXEC"));
     }
     calls
 }
 
-fn fill(template: &str, rng: &mut Rng, digest: &str) -> String {
-    let (mut parts, tag) = (template.split('$'), rng.usize(..TAGS));
+fn fill_template(template: &str, rng: &mut Rng, digest: &str) -> String {
+    let (mut parts, tag) = (template.split('$'), rng.usize(..HASH_TAGS));
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |line, part| {
         let (kind, rest) = part.split_at(1);
         let value = match kind {
             "i" => rng.i8(-2..3).to_string(),
             "n" => rng.u8(1..6).to_string(),
-            "v" => pick(rng, "a , b , c").to_owned(),
+            "v" => pick_from_list(rng, "a , b , c").to_owned(),
             // A long member forces the collection out of its compact encoding.
             "m" => "m".repeat(if rng.u8(..8) == 0 { 70 } else { rng.usize(1..9) }),
             "T" => rng.u32(4_000_000_000..4_000_000_009).to_string(),
             "D" => digest.to_owned(),
             // A string in any slot, a key of any type, or one of the type that the letter stands for.
-            "S" => format!("{{{}}}s1", rng.usize(..TAGS)),
-            "k" => format!("{{{tag}}}{}1", pick(rng, "s , l , h , e , z , x , g")),
-            _ => format!("{{{tag}}}{kind}{}", pick(rng, "1 , 1 , 2")),
+            "S" => format!("{{{}}}s1", rng.usize(..HASH_TAGS)),
+            "k" => format!("{{{tag}}}{}1", pick_from_list(rng, "s , l , h , e , z , x , g")),
+            _ => format!("{{{tag}}}{kind}{}", pick_from_list(rng, "1 , 1 , 2")),
         };
         line + &value + rest
     })
@@ -132,8 +135,14 @@ fn fill(template: &str, rng: &mut Rng, digest: &str) -> String {
 
 #[test]
 fn every_command_on_keys_has_a_template() {
-    let templates = [ON_KEYS, ON_ALL_KEYS].join("\n").replace(['~', '?', '*'], "").replace(" , ", "\n").to_lowercase();
-    let names = || templates.lines().filter_map(|line| line.split_whitespace().next()).chain(LEFT_OUT.split(' '));
+    let templates = [KEY_COMMAND_TEMPLATES, KEYSPACE_COMMAND_TEMPLATES]
+        .join("\n")
+        .replace(['~', '?', '*'], "")
+        .replace(" , ", "\n")
+        .to_lowercase();
+    let names = || {
+        templates.lines().filter_map(|line| line.split_whitespace().next()).chain(COMMANDS_WITHOUT_TEMPLATE.split(' '))
+    };
     let on_keys = command::all().filter(|spec| spec.uses_selected_database() || spec.flags.contains(Flags::WRITE));
     let missing = Vec::from_iter(on_keys.map(|spec| spec.name).filter(|name| !names().any(|known| known == *name)));
     assert_eq!(missing, [""; 0]);

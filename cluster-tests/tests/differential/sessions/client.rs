@@ -30,7 +30,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn connect(addr: SocketAddr, timeout: Duration) -> Self {
         let mut wire = Wire::connect(addr);
-        let id = wire.text("CLIENT ID").parse().expect("an id");
+        let id = wire.query_text("CLIENT ID").parse().expect("an id");
         wire.transport().set_read_timeout(Some(timeout)).expect("a socket option");
         Self { wire, id, received: Received::default(), is_busy: false }
     }
@@ -42,7 +42,7 @@ impl Client {
     }
 
     /// Receives everything up to the reply to a barrier, or up to the timeout.
-    pub(super) fn catch_up(&mut self) {
+    pub(super) fn receive_until_barrier(&mut self) {
         while self.is_busy && self.receive() {}
         // Valkey sends the invalidations of BCAST after the reply to the step's own barrier.
         if !self.is_busy {
@@ -55,7 +55,7 @@ impl Client {
     pub(super) fn receive(&mut self) -> bool {
         match self.wire.receive() {
             Ok(value) => {
-                self.sort(value);
+                self.record_by_kind(value);
                 return true;
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
@@ -64,7 +64,7 @@ impl Client {
         false
     }
 
-    fn sort(&mut self, value: Value) {
+    fn record_by_kind(&mut self, value: Value) {
         let items = match &value {
             Value::Array(items) | Value::Push(items) => items.as_slice(),
             other => std::slice::from_ref(other),

@@ -18,18 +18,18 @@ use std::{
 
 use rondache_protocol::resp::value::Value;
 use rondache_test_kit::{
-    PATIENCE,
-    process::{ClusterProcess, NodeProcess, wait_agreed},
+    TEST_TIMEOUT,
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
     wire::{Wire, text_of},
 };
 
 use self::{
     client::{Client, Received},
-    steps::{CONNECTIONS, LIBRARY, SETUP, Step, TAG},
+    steps::{CONNECTIONS, HASH_TAG, LIBRARY, SETUP_COMMANDS, Step},
 };
 use crate::differential::{
-    accepted::{forget_subscribers, without_script_name},
-    number_from_env, seeds,
+    accepted::{without_script_name, zero_publish_counts},
+    number_from_env, seeds_until_deadline,
     valkey::Valkey,
 };
 
@@ -37,26 +37,27 @@ use crate::differential::{
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A short timeout, because shrinking runs into many. The shrunk session is confirmed with `TIMEOUT`.
 const TIMEOUT_WHILE_SHRINKING: Duration = Duration::from_millis(100);
-const SHRINKING_MAX: Duration = Duration::from_secs(10);
+const SHRINKING_TIME_MAX: Duration = Duration::from_secs(10);
 
 #[test]
 fn one_node_behaves_as_valkey() {
     let Some(valkey) = Valkey::start() else { return };
-    let node = NodeProcess::alone(&[]);
-    Pair::new(&valkey, node.addr(), None).compare("one node");
+    let node = NodeProcess::start_standalone(&[]);
+    SessionComparer::new(&valkey, node.addr(), None).compare_random_sessions("one node");
 }
 
 #[test]
 fn node_without_the_keys_behaves_as_valkey() {
     let Some(valkey) = Valkey::start() else { return };
     let mut cluster = ClusterProcess::start(3, &[]);
-    wait_agreed(&mut cluster.nodes);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let redirects = |node: &&NodeProcess| {
-        let reply = Wire::connect(node.redirect_addr()).text(&format!("DEL {TAG}"));
+        let reply = Wire::connect(node.redirect_addr()).query_text(&format!("DEL {HASH_TAG}"));
         reply.starts_with("MOVED")
     };
     let (others, owners): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(redirects);
-    Pair::new(&valkey, others[0].addr(), Some(owners[0].wire())).compare("another node");
+    SessionComparer::new(&valkey, others[0].addr(), Some(owners[0].connect_raw()))
+        .compare_random_sessions("another node");
 }
 
 /// A server, and the connections of the current session.
@@ -75,9 +76,12 @@ impl Server {
 
     fn begin_session(&mut self, timeout: Duration) {
         self.clients.clear();
-        assert!(poll(PATIENCE, || self.control.text("CLIENT LIST").lines().count() == 1), "closed clients stay");
-        for command in SETUP {
-            assert_eq!(self.control.text(command), "OK", "{command}");
+        assert!(
+            poll_until(TEST_TIMEOUT, || self.control.query_text("CLIENT LIST").lines().count() == 1),
+            "closed clients stay"
+        );
+        for command in SETUP_COMMANDS {
+            assert_eq!(self.control.query_text(command), "OK", "{command}");
         }
         self.clients = (0..CONNECTIONS).map(|_| Client::connect(self.addr, timeout)).collect();
     }
@@ -94,8 +98,8 @@ impl Server {
     }
 
     /// A field of `CLIENT LIST` for each connection. `None`: the connection is closed.
-    fn field(&mut self, name: &str) -> Vec<Option<String>> {
-        let list = self.control.text("CLIENT LIST");
+    fn client_list_field(&mut self, name: &str) -> Vec<Option<String>> {
+        let list = self.control.query_text("CLIENT LIST");
         let field_of = |client: &Client| {
             let row = list.lines().find(|row| row.starts_with(&format!("id={} ", client.id)))?;
             row.split(' ').find_map(|field| Some(field.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
@@ -104,12 +108,12 @@ impl Server {
     }
 
     /// Whether each connection is blocked. `None`: it is closed.
-    fn blocked(&mut self) -> Vec<Option<bool>> {
-        self.field("flags").into_iter().map(|flags| Some(flags?.contains('b'))).collect()
+    fn blocked_states(&mut self) -> Vec<Option<bool>> {
+        self.client_list_field("flags").into_iter().map(|flags| Some(flags?.contains('b'))).collect()
     }
 }
 
-struct Pair {
+struct SessionComparer {
     valkey: Server,
     rondache: Server,
     /// A connection to the owner of the keys, if that is not the entry node.
@@ -123,7 +127,7 @@ struct Pair {
     ids: BTreeSet<(i64, i64)>,
 }
 
-impl Pair {
+impl SessionComparer {
     fn new(valkey: &Valkey, entry: SocketAddr, owner: Option<Wire>) -> Self {
         Self {
             valkey: Server::new(valkey.addr),
@@ -135,13 +139,15 @@ impl Pair {
         }
     }
 
-    fn compare(mut self, test: &str) {
+    fn compare_random_sessions(mut self, test: &str) {
         let mut count = 0;
-        for seed in seeds(test).take(number_from_env("TEST_SESSIONS").map_or(usize::MAX, |count| count as usize)) {
+        for seed in
+            seeds_until_deadline(test).take(number_from_env("TEST_SESSIONS").map_or(usize::MAX, |count| count as usize))
+        {
             let mut session = steps::generate(seed);
-            if let Err(difference) = self.run(&mut session, TIMEOUT) {
+            if let Err(difference) = self.run_session(&mut session, TIMEOUT) {
                 let mut shrunk = self.shrink(session.clone());
-                let (session, difference) = match self.run(&mut shrunk, TIMEOUT) {
+                let (session, difference) = match self.run_session(&mut shrunk, TIMEOUT) {
                     Err(difference) => (shrunk, difference),
                     Ok(()) => (session, difference),
                 };
@@ -155,10 +161,10 @@ impl Pair {
 
     /// Minimises a failing session: removes each step that is not needed to reproduce the difference, as time allows.
     fn shrink(&mut self, mut session: Vec<Step>) -> Vec<Step> {
-        let deadline = Instant::now() + SHRINKING_MAX;
+        let deadline = Instant::now() + SHRINKING_TIME_MAX;
         for at in (0..session.len()).rev().take_while(|_| Instant::now() < deadline) {
             let mut shorter: Vec<Step> = session.iter().take(at).chain(session.iter().skip(at + 1)).cloned().collect();
-            if at < session.len() && self.run(&mut shorter, TIMEOUT_WHILE_SHRINKING).is_err() {
+            if at < session.len() && self.run_session(&mut shorter, TIMEOUT_WHILE_SHRINKING).is_err() {
                 session = shorter;
             }
         }
@@ -166,8 +172,8 @@ impl Pair {
     }
 
     /// Returns the first difference, and removes the steps after it.
-    fn run(&mut self, session: &mut Vec<Step>, timeout: Duration) -> Result<(), String> {
-        self.valkey.begin_session(PATIENCE);
+    fn run_session(&mut self, session: &mut Vec<Step>, timeout: Duration) -> Result<(), String> {
+        self.valkey.begin_session(TEST_TIMEOUT);
         self.rondache.begin_session(timeout);
         (self.dropped, self.opts_in) = Default::default();
         self.ids.clear();
@@ -183,16 +189,16 @@ impl Pair {
             return Ok(());
         }
         self.ids.extend(self.valkey.clients.iter().zip(&self.rondache.clients).map(|(one, other)| (one.id, other.id)));
-        let redirect = self.valkey.field("redir").swap_remove(sender);
+        let redirect = self.valkey.client_list_field("redir").swap_remove(sender);
         let cache = self.valkey.clients.iter().position(|client| Some(client.id.to_string()) == redirect);
         let cache = cache.unwrap_or(sender);
         self.opts_in[sender] |= step.commands.iter().any(|command| command.contains("OPTIN"));
         let is_cached = !self.opts_in[sender] || step.commands[0] == "CLIENT CACHING YES";
-        let fills_cache = |step, key: &str, replies: &[Value]| is_cached && fills_cache(step, key, replies);
+        let fills_cache = |step, key: &str, replies: &[Value]| is_cached && fills_client_cache(step, key, replies);
         self.valkey.send(step);
         // Valkey replies only when it has run all commands of the write, or when one of them blocks.
         self.valkey.clients[sender].receive();
-        let blocked = self.valkey.blocked();
+        let blocked = self.valkey.blocked_states();
         self.rondache.send(step);
         // A killed connection may track keys for a moment longer, which causes extra invalidations if it uses REDIRECT.
         let may_invalidate_more = self.owner.is_some() || blocked.contains(&None);
@@ -224,7 +230,7 @@ impl Pair {
             self.dropped[at].extend(invalidated.filter(stays_dropped).map(|(key, _)| key));
         }
         for at in (0..CONNECTIONS).filter(|at| blocked[*at].is_none()) {
-            self.valkey.clients[at] = Client::connect(self.valkey.addr, PATIENCE);
+            self.valkey.clients[at] = Client::connect(self.valkey.addr, TEST_TIMEOUT);
             self.rondache.clients[at] = Client::connect(self.rondache.addr, timeout);
             self.dropped[at].clear();
         }
@@ -238,13 +244,13 @@ impl Pair {
                 return Err(format!("#{at} has no reply to the command before the blocking one"));
             }
         }
-        let count = self.valkey.blocked().iter().filter(|state| **state == Some(true)).count();
+        let count = self.valkey.blocked_states().iter().filter(|state| **state == Some(true)).count();
         let line = format!("blocked_clients:{count}\r");
         let is_blocked = || {
-            self.rondache.blocked()[at] == Some(true)
-                && self.owner.as_mut().is_none_or(|owner| owner.text("INFO clients").contains(&line))
+            self.rondache.blocked_states()[at] == Some(true)
+                && self.owner.as_mut().is_none_or(|owner| owner.query_text("INFO clients").contains(&line))
         };
-        if poll(timeout, is_blocked) { Ok(()) } else { Err(format!("#{at} is blocked only in Valkey")) }
+        if poll_until(timeout, is_blocked) { Ok(()) } else { Err(format!("#{at} is blocked only in Valkey")) }
     }
 
     /// Returns what the connection has received from Valkey and from Rondache.
@@ -259,7 +265,7 @@ impl Pair {
         for client in [&mut *reference, &mut *subject] {
             match is_closed {
                 true => while client.receive() {},
-                false => client.catch_up(),
+                false => client.receive_until_barrier(),
             }
         }
         let mut expected = mem::take(&mut reference.received);
@@ -272,15 +278,15 @@ impl Pair {
         while !subject.is_busy && !has_pushes(&subject.received) && subject.receive() {}
         let mut found = mem::take(&mut subject.received);
         if self.owner.is_some() && at == step.connection {
-            forget_subscribers(&step.commands, &mut expected.replies);
-            forget_subscribers(&step.commands, &mut found.replies);
+            zero_publish_counts(&step.commands, &mut expected.replies);
+            zero_publish_counts(&step.commands, &mut found.replies);
         }
         // Pushes and the end of a connection may overtake each other.
         let are_pushes_same = is_closed
             || has_pushes(&found)
                 && found.messages == expected.messages
                 && (may_invalidate_more || found.invalidated.keys().eq(expected.invalidated.keys()));
-        let are_replies_same = are_same(&expected.replies, &found.replies, &self.ids);
+        let are_replies_same = are_replies_equivalent(&expected.replies, &found.replies, &self.ids);
         if !are_pushes_same || !are_replies_same || found.is_closed != is_closed || subject.is_busy {
             let end = if subject.is_busy { ", and then no reply" } else { "" };
             return Err(format!("#{at} received\n  from Valkey:   {expected:?}\n  from Rondache: {found:?}{end}"));
@@ -290,7 +296,7 @@ impl Pair {
 }
 
 /// Whether the step has certainly returned the key's value to a client that caches it.
-fn fills_cache(step: &Step, key: &str, replies: &[Value]) -> bool {
+fn fills_client_cache(step: &Step, key: &str, replies: &[Value]) -> bool {
     let Some(read) = step.last_read_of(key) else { return false };
     let has_run = |reply: &Value| {
         (step.commands[0] != "MULTI" || matches!(reply, Value::Array(_))) && !format!("{reply:?}").contains("Error(")
@@ -299,7 +305,7 @@ fn fills_cache(step: &Step, key: &str, replies: &[Value]) -> bool {
 }
 
 /// Whether Valkey's and Rondache's replies are equal, apart from the ids of clients and the description of the server.
-fn are_same(expected: &[Value], found: &[Value], ids: &BTreeSet<(i64, i64)>) -> bool {
+fn are_replies_equivalent(expected: &[Value], found: &[Value], ids: &BTreeSet<(i64, i64)>) -> bool {
     let flat = |pairs: &[(Value, Value)]| pairs.iter().cloned().flat_map(<[Value; 2]>::from).collect::<Vec<_>>();
     if expected.first().and_then(Value::as_bytes) == Some(b"server") {
         // The third field of HELLO's reply is the version of the protocol.
@@ -310,15 +316,15 @@ fn are_same(expected: &[Value], found: &[Value], ids: &BTreeSet<(i64, i64)>) -> 
         (one @ Value::Error(_), other @ Value::Error(_)) => {
             without_script_name(&text_of(one)) == without_script_name(&text_of(other))
         }
-        (Value::Array(one), Value::Array(other)) => are_same(one, other, ids),
-        (Value::Map(one), Value::Map(other)) => are_same(&flat(one), &flat(other), ids),
+        (Value::Array(one), Value::Array(other)) => are_replies_equivalent(one, other, ids),
+        (Value::Map(one), Value::Map(other)) => are_replies_equivalent(&flat(one), &flat(other), ids),
         (one, other) => one == other,
     };
     expected.len() == found.len() && expected.iter().zip(found).all(is_same)
 }
 
 /// Returns whether `holds` became true in time. Each try waits for a server's reply.
-fn poll(timeout: Duration, mut holds: impl FnMut() -> bool) -> bool {
+fn poll_until(timeout: Duration, mut holds: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !holds() {
         if Instant::now() > deadline {

@@ -26,7 +26,7 @@ mod tests;
 pub use self::{
     preface::{Preface, decode_turn, encode_turn},
     reply::{Reply, ReplyEncoder, Status, set_reply_status},
-    request::{Forward, ForwardEncoder, GROUP_LEN_MAX, Group, Patience, RequestOptions},
+    request::{ForwardEncoder, ForwardFrame, GROUP_LEN_MAX, LoadWaitMode, RequestGroup, RequestOptions},
 };
 use super::replicate::SlotPosition;
 
@@ -77,7 +77,7 @@ pub enum ForwardError {
     UnknownInvalidation(u8),
 }
 
-fn put(buf: &mut [u8], at: usize, bytes: &[u8]) {
+fn overwrite_at(buf: &mut [u8], at: usize, bytes: &[u8]) {
     if let Some(place) = buf.get_mut(at..at + bytes.len()) {
         place.copy_from_slice(bytes);
     }
@@ -90,7 +90,7 @@ fn put(buf: &mut [u8], at: usize, bytes: &[u8]) {
 pub fn decode_track(payload: &[u8]) -> Result<bool, ForwardError> {
     let mut reader = Reader(payload);
     let wants = reader.u8()? != 0;
-    reader.end().map(|()| wants)
+    reader.expect_end().map(|()| wants)
 }
 
 /// Decodes a RELEASE payload: the client's id.
@@ -100,7 +100,7 @@ pub fn decode_track(payload: &[u8]) -> Result<bool, ForwardError> {
 pub fn decode_release(payload: &[u8]) -> Result<u64, ForwardError> {
     let mut reader = Reader(payload);
     let client = reader.u64()?;
-    reader.end().map(|()| client)
+    reader.expect_end().map(|()| client)
 }
 
 /// Decodes an UNBLOCK payload: the client's id, and whether its reply is to be an error.
@@ -110,7 +110,7 @@ pub fn decode_release(payload: &[u8]) -> Result<u64, ForwardError> {
 pub fn decode_unblock(payload: &[u8]) -> Result<(u64, bool), ForwardError> {
     let mut reader = Reader(payload);
     let (client, with_error) = (reader.u64()?, reader.u8()? != 0);
-    reader.end().map(|()| (client, with_error))
+    reader.expect_end().map(|()| (client, with_error))
 }
 
 /// Appends a REWRITTEN payload.
@@ -155,7 +155,7 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    fn end(&self) -> Result<(), ForwardError> {
+    fn expect_end(&self) -> Result<(), ForwardError> {
         if self.0.is_empty() { Ok(()) } else { Err(ForwardError::Trailing) }
     }
 }
@@ -211,8 +211,8 @@ impl<'a> Invalidation<'a> {
     pub fn decode(payload: &'a [u8]) -> Result<Self, ForwardError> {
         let mut reader = Reader(payload);
         match reader.u8()? {
-            what::BEGUN => reader.end().map(|()| Self::Begun),
-            what::ALL => reader.end().map(|()| Self::All),
+            what::BEGUN => reader.expect_end().map(|()| Self::Begun),
+            what::ALL => reader.expect_end().map(|()| Self::All),
             what::KEY => Ok(Self::Key(reader.0)),
             what::KEY_BY => Ok(Self::KeyBy((reader.u64()?, reader.u64()?), reader.0)),
             what::READ_BY => Ok(Self::ReadBy((reader.u64()?, reader.u64()?), reader.0)),
@@ -273,10 +273,10 @@ impl<'a> Publish<'a> {
 // WRITTEN frames: the replication positions of slots after the writes of a FORWARD frame. They arrive before the
 // frame's REPLY, so that the entry node knows what a later WAIT has to count.
 
-/// Bytes of an entry.
-const ENTRY_LEN: usize = 2 + 8 + 8;
+/// Bytes for each slot in a WRITTEN payload: slot, epoch and sequence number.
+const WRITTEN_ENTRY_LEN: usize = 2 + 8 + 8;
 
-/// Appends the payload.
+/// Appends a WRITTEN payload.
 pub fn encode_written(id: u64, written: impl Iterator<Item = (u16, SlotPosition)>, buf: &mut Vec<u8>) {
     buf.extend_from_slice(&id.to_le_bytes());
     for (slot, at) in written {
@@ -293,7 +293,7 @@ pub fn encode_written(id: u64, written: impl Iterator<Item = (u16, SlotPosition)
 pub fn decode_written(payload: &[u8]) -> Result<(u64, impl Iterator<Item = (u16, SlotPosition)>), ForwardError> {
     let mut reader = Reader(payload);
     let id = reader.u64()?;
-    let (entries, rest) = reader.0.split_at(reader.0.len() - reader.0.len() % ENTRY_LEN);
+    let (entries, rest) = reader.0.split_at(reader.0.len() - reader.0.len() % WRITTEN_ENTRY_LEN);
     if !rest.is_empty() {
         return Err(ForwardError::CutShort);
     }
@@ -302,5 +302,5 @@ pub fn decode_written(payload: &[u8]) -> Result<(u64, impl Iterator<Item = (u16,
         let slot = reader.array().map(u16::from_le_bytes).ok()?;
         Some((slot, SlotPosition { epoch: reader.u64().ok()?, seq: reader.u64().ok()? }))
     };
-    Ok((id, entries.chunks_exact(ENTRY_LEN).filter_map(entry)))
+    Ok((id, entries.chunks_exact(WRITTEN_ENTRY_LEN).filter_map(entry)))
 }

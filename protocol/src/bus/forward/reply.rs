@@ -1,9 +1,9 @@
 //! REPLY frames: the outcome of each request of one FORWARD frame.
 
-use super::{ForwardError, Reader, put};
+use super::{ForwardError, Reader, overwrite_at};
 
-/// Bytes of one entry of the table.
-const ITEM_LEN: usize = 1 + 4;
+/// Bytes for each reply in the frame's table: its status and its length.
+const TABLE_ENTRY_LEN: usize = 1 + 4;
 /// Bytes before the table: the id of the FORWARD frame, and the number of replies.
 const REPLY_HEAD_LEN: usize = 8 + 4;
 
@@ -67,7 +67,7 @@ impl ReplyEncoder {
         buf.extend_from_slice(&id.to_le_bytes());
         buf.extend_from_slice(&(count as u32).to_le_bytes());
         let table_at = buf.len();
-        buf.resize(table_at + count * ITEM_LEN, 0);
+        buf.resize(table_at + count * TABLE_ENTRY_LEN, 0);
         Self { table_at, count, done: 0, from: buf.len() }
     }
 
@@ -77,9 +77,9 @@ impl ReplyEncoder {
             return buf.truncate(self.from);
         }
         let len = (buf.len() - self.from) as u32;
-        let at = self.table_at + self.done * ITEM_LEN;
-        put(buf, at, &[status as u8]);
-        put(buf, at + 1, &len.to_le_bytes());
+        let at = self.table_at + self.done * TABLE_ENTRY_LEN;
+        overwrite_at(buf, at, &[status as u8]);
+        overwrite_at(buf, at + 1, &len.to_le_bytes());
         self.done += 1;
         self.from = buf.len();
     }
@@ -89,9 +89,9 @@ impl ReplyEncoder {
     pub fn end_replies(&mut self, buf: &mut [u8], ends: &[(Status, usize)]) {
         for (status, end) in ends.iter().take(self.count - self.done) {
             let len = end.saturating_sub(self.from) as u32;
-            let at = self.table_at + self.done * ITEM_LEN;
-            put(buf, at, &[*status as u8]);
-            put(buf, at + 1, &len.to_le_bytes());
+            let at = self.table_at + self.done * TABLE_ENTRY_LEN;
+            overwrite_at(buf, at, &[*status as u8]);
+            overwrite_at(buf, at + 1, &len.to_le_bytes());
             self.done += 1;
             self.from = *end;
         }
@@ -99,7 +99,7 @@ impl ReplyEncoder {
 
     /// The number of replies so far.
     #[must_use]
-    pub fn done(&self) -> usize {
+    pub fn reply_count(&self) -> usize {
         self.done
     }
 
@@ -116,7 +116,7 @@ impl ReplyEncoder {
 pub fn set_reply_status(payload: &mut [u8], index: usize, status: Status) {
     let count = payload.get(8..REPLY_HEAD_LEN).and_then(|count| count.try_into().ok()).map_or(0, u32::from_le_bytes);
     if index < count as usize {
-        put(payload, REPLY_HEAD_LEN + index * ITEM_LEN, &[status as u8]);
+        overwrite_at(payload, REPLY_HEAD_LEN + index * TABLE_ENTRY_LEN, &[status as u8]);
     }
 }
 
@@ -137,13 +137,13 @@ impl<'a> Reply<'a> {
     pub fn decode(payload: &'a [u8]) -> Result<Self, ForwardError> {
         let mut reader = Reader(payload);
         let (id, count) = (reader.u64()?, reader.u32()? as usize);
-        let table_len = count.checked_mul(ITEM_LEN).ok_or(ForwardError::CutShort)?;
+        let table_len = count.checked_mul(TABLE_ENTRY_LEN).ok_or(ForwardError::CutShort)?;
         let table = reader.take(table_len)?;
         let reply = Self { id, table, replies: reader.0 };
         let mut len = 0_usize;
-        for item in table.chunks_exact(ITEM_LEN) {
+        for item in table.chunks_exact(TABLE_ENTRY_LEN) {
             Status::from_byte(item[0])?;
-            len = len.saturating_add(item_len(item));
+            len = len.saturating_add(reply_len_of_entry(item));
         }
         match len.cmp(&reply.replies.len()) {
             std::cmp::Ordering::Less => Err(ForwardError::Trailing),
@@ -155,7 +155,7 @@ impl<'a> Reply<'a> {
     /// The number of replies.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.table.len() / ITEM_LEN
+        self.table.len() / TABLE_ENTRY_LEN
     }
 
     /// Whether there are no replies.
@@ -171,14 +171,14 @@ impl<'a> Reply<'a> {
     }
 
     /// Each reply's status and length, in the order of the requests.
-    pub fn items(&self) -> impl Iterator<Item = (Status, usize)> + use<'a> {
-        self.table.chunks_exact(ITEM_LEN).map(|item| {
+    pub fn statuses_and_lens(&self) -> impl Iterator<Item = (Status, usize)> + use<'a> {
+        self.table.chunks_exact(TABLE_ENTRY_LEN).map(|item| {
             // `decode` checked all statuses.
-            (Status::from_byte(item[0]).unwrap_or(Status::Unknown), item_len(item))
+            (Status::from_byte(item[0]).unwrap_or(Status::Unknown), reply_len_of_entry(item))
         })
     }
 }
 
-fn item_len(item: &[u8]) -> usize {
-    item.get(1..ITEM_LEN).and_then(|len| len.try_into().ok()).map_or(0, |len| u32::from_le_bytes(len) as usize)
+fn reply_len_of_entry(item: &[u8]) -> usize {
+    item.get(1..TABLE_ENTRY_LEN).and_then(|len| len.try_into().ok()).map_or(0, |len| u32::from_le_bytes(len) as usize)
 }

@@ -1,6 +1,6 @@
 //! FORWARD frames: remote requests, in groups that are executed in the same way.
 
-use super::{ForwardError, Reader, put};
+use super::{ForwardError, Reader, overwrite_at};
 use crate::bus::identity::WriteId;
 
 /// The largest number of requests in one group.
@@ -11,7 +11,7 @@ const GROUP_HEAD_LEN: usize = 1 + 1 + 2 + 4 + 8 + 8 + 4;
 
 /// Whether a read can wait for a value that another client is loading, and how.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Patience {
+pub enum LoadWaitMode {
     /// The read cannot wait.
     #[default]
     None = 0,
@@ -48,11 +48,10 @@ pub struct RequestOptions {
     pub age_ms: u32,
     /// The client whose state at the peer the requests use, or 0.
     pub client: u64,
-    /// If `client` is 0: the id of the reading client, which has no state at the peer. Otherwise, or without a
-    /// reader, 0.
+    /// The id of a reading client that has no state at the peer. 0 if there is no such client, or if `client` is set.
     pub reader: u64,
     /// Whether the reader can wait for a value that another client is loading.
-    pub patience: Patience,
+    pub patience: LoadWaitMode,
     /// The id of the client's user, whose permissions apply to the commands of scripts. 0: the default user, which may do
     /// everything.
     pub user: u64,
@@ -95,7 +94,7 @@ impl ForwardEncoder {
     }
 
     /// Appends a request, or all requests of one transaction. `number` is the request's number at its origin.
-    pub fn request(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64, request: &[u8]) {
+    pub fn push_request(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64, request: &[u8]) {
         let fits = self.group_at.is_some()
             && !manner.is_unit
             && self.manner == manner
@@ -146,14 +145,14 @@ impl ForwardEncoder {
     fn close_group(&mut self, buf: &mut [u8]) {
         let Some(at) = self.group_at.take() else { return };
         let len = (buf.len() - at - GROUP_HEAD_LEN) as u32;
-        put(buf, at + 2, &self.count.to_le_bytes());
-        put(buf, at + GROUP_HEAD_LEN - 4, &len.to_le_bytes());
+        overwrite_at(buf, at + 2, &self.count.to_le_bytes());
+        overwrite_at(buf, at + GROUP_HEAD_LEN - 4, &len.to_le_bytes());
     }
 }
 
 /// A received FORWARD frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forward<'a> {
+pub struct ForwardFrame<'a> {
     /// The frame's id, which the reply repeats.
     pub id: u64,
     /// The origin that numbers the requests: see [`WriteId`].
@@ -163,7 +162,7 @@ pub struct Forward<'a> {
 
 /// Requests that are executed in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Group<'a> {
+pub struct RequestGroup<'a> {
     /// How the requests are executed.
     pub manner: RequestOptions,
     /// The number of replies: one per request, or one for a transaction.
@@ -174,8 +173,8 @@ pub struct Group<'a> {
     pub requests: &'a [u8],
 }
 
-impl<'a> Forward<'a> {
-    /// Decodes a payload. [`Forward::groups`] decodes its groups.
+impl<'a> ForwardFrame<'a> {
+    /// Decodes a payload. [`ForwardFrame::groups`] decodes its groups.
     ///
     /// # Errors
     /// The payload is cut short.
@@ -186,7 +185,7 @@ impl<'a> Forward<'a> {
     }
 
     /// The groups in order. The iterator ends after the first error.
-    pub fn groups(&self) -> impl Iterator<Item = Result<Group<'a>, ForwardError>> + use<'a> {
+    pub fn groups(&self) -> impl Iterator<Item = Result<RequestGroup<'a>, ForwardError>> + use<'a> {
         let (mut reader, origin) = (Reader(self.groups), self.origin);
         std::iter::from_fn(move || {
             if reader.0.is_empty() {
@@ -204,12 +203,12 @@ impl<'a> Forward<'a> {
     ///
     /// # Errors
     /// A group is malformed.
-    pub fn count(&self) -> Result<usize, ForwardError> {
+    pub fn reply_count(&self) -> Result<usize, ForwardError> {
         self.groups().try_fold(0, |sum, group| Ok(sum + usize::from(group?.count)))
     }
 }
 
-fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, ForwardError> {
+fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<RequestGroup<'a>, ForwardError> {
     let [db, flags] = reader.array()?;
     let count = reader.array().map(u16::from_le_bytes)?;
     let (age_ms, client, number) = (reader.u32()?, reader.u64()?, reader.u64()?);
@@ -231,11 +230,11 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<Group<'a>, For
         client: if has_reader { 0 } else { client },
         reader: if has_reader { client >> 2 } else { 0 },
         patience: match client & 3 {
-            1 if has_reader => Patience::Blocks,
-            2 if has_reader => Patience::Retries,
-            _ => Patience::None,
+            1 if has_reader => LoadWaitMode::Blocks,
+            2 if has_reader => LoadWaitMode::Retries,
+            _ => LoadWaitMode::None,
         },
         user,
     };
-    Ok(Group { manner, count, first: WriteId { origin, number }, requests: body.0 })
+    Ok(RequestGroup { manner, count, first: WriteId { origin, number }, requests: body.0 })
 }

@@ -8,13 +8,13 @@ fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
     let plain = RequestOptions::default();
     let other = RequestOptions { db: 3, is_resp3: true, client: 9, user: 5, ..plain };
     let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
-    encoder.request(&mut buf, plain, 1, b"a");
-    encoder.request(&mut buf, plain, 2, b"bc");
-    encoder.request(&mut buf, plain, 4, b"d");
-    encoder.request(&mut buf, other, 5, b"e");
+    encoder.push_request(&mut buf, plain, 1, b"a");
+    encoder.push_request(&mut buf, plain, 2, b"bc");
+    encoder.push_request(&mut buf, plain, 4, b"d");
+    encoder.push_request(&mut buf, other, 5, b"e");
     encoder.finish(&mut buf);
-    let forward = Forward::decode(&buf).unwrap();
-    assert_eq!((forward.id, forward.origin, forward.count()), (7, 8, Ok(4)));
+    let forward = ForwardFrame::decode(&buf).unwrap();
+    assert_eq!((forward.id, forward.origin, forward.reply_count()), (7, 8, Ok(4)));
     let groups: Vec<_> = forward.groups().map(Result::unwrap).collect();
     let seen: Vec<_> = groups.iter().map(|group| (group.count, group.first.number, group.requests)).collect();
     assert_eq!(seen, [(2, 1, &b"abc"[..]), (1, 4, b"d"), (1, 5, b"e")]);
@@ -23,14 +23,15 @@ fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
 
 #[test]
 fn reader_needs_no_state_at_the_peer() {
-    for (reader, patience) in [(5, Patience::Blocks), (5, Patience::Retries), (5, Patience::None), (0, Patience::None)]
+    for (reader, patience) in
+        [(5, LoadWaitMode::Blocks), (5, LoadWaitMode::Retries), (5, LoadWaitMode::None), (0, LoadWaitMode::None)]
     {
         let manner = RequestOptions { reader, patience, is_resp3: true, ..RequestOptions::default() };
         let mut buf = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
-        encoder.request(&mut buf, manner, 1, b"a");
+        encoder.push_request(&mut buf, manner, 1, b"a");
         encoder.finish(&mut buf);
-        assert_eq!(Forward::decode(&buf).unwrap().groups().next().unwrap().unwrap().manner, manner);
+        assert_eq!(ForwardFrame::decode(&buf).unwrap().groups().next().unwrap().unwrap().manner, manner);
     }
 }
 
@@ -39,10 +40,10 @@ fn transaction_has_its_own_group() {
     let mut buf = Vec::new();
     let unit = RequestOptions { is_unit: true, ..RequestOptions::default() };
     let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
-    encoder.request(&mut buf, unit, 1, b"a");
-    encoder.request(&mut buf, unit, 2, b"b");
+    encoder.push_request(&mut buf, unit, 1, b"a");
+    encoder.push_request(&mut buf, unit, 2, b"b");
     encoder.finish(&mut buf);
-    assert_eq!(Forward::decode(&buf).unwrap().groups().count(), 2);
+    assert_eq!(ForwardFrame::decode(&buf).unwrap().groups().count(), 2);
 }
 
 #[test]
@@ -55,7 +56,7 @@ fn missing_replies_get_the_final_status() {
     buf.extend_from_slice(b"half a reply");
     encoder.finish(&mut buf, Status::Later);
     let reply = Reply::decode(&buf).unwrap();
-    let items: Vec<_> = reply.items().collect();
+    let items: Vec<_> = reply.statuses_and_lens().collect();
     assert_eq!(items, [(Status::Done, 5), (Status::Unknown, 0), (Status::Later, 0)]);
     assert_eq!((reply.id, reply.bytes()), (7, &b"+OK\r\n"[..]));
 }
@@ -91,11 +92,11 @@ fn reply_whose_length_contradicts_its_table_is_refused() {
 proptest! {
     #[test]
     fn decoding_any_payload_never_panics(payload in prop::collection::vec(any::<u8>(), 0..200)) {
-        if let Ok(forward) = Forward::decode(&payload) {
+        if let Ok(forward) = ForwardFrame::decode(&payload) {
             forward.groups().for_each(drop);
         }
         if let Ok(reply) = Reply::decode(&payload) {
-            prop_assert_eq!(reply.items().map(|(_, len)| len).sum::<usize>(), reply.bytes().len());
+            prop_assert_eq!(reply.statuses_and_lens().map(|(_, len)| len).sum::<usize>(), reply.bytes().len());
         }
         let _ = (Publish::decode(&payload), decode_track(&payload), Invalidation::decode(&payload), decode_release(&payload), decode_unblock(&payload));
     }
@@ -125,7 +126,7 @@ fn positions_are_decoded_unchanged_or_refused() {
     encode_written(9, written.into_iter(), &mut payload);
     let (id, decoded) = decode_written(&payload).unwrap();
     assert_eq!((id, decoded.collect::<Vec<_>>().as_slice()), (9, &written[..]));
-    for len in (0..payload.len()).filter(|len| *len < 8 || (len - 8) % ENTRY_LEN != 0) {
+    for len in (0..payload.len()).filter(|len| *len < 8 || (len - 8) % WRITTEN_ENTRY_LEN != 0) {
         assert_eq!(decode_written(&payload[..len]).err(), Some(ForwardError::CutShort), "{len}");
     }
 }

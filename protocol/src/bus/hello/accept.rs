@@ -3,25 +3,25 @@
 use snow::{HandshakeState, TransportState};
 
 use super::{
-    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, PSK_POSITION, Peer, Refusal, check_clusters,
-    framed, kind, noise, padding, records,
+    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, LocalCredentials, MAGIC, PSK_POSITION, Peer, Refusal,
+    check_same_cluster, cipher_if_secret, encode_handshake_frame, kind, padding, start_noise_handshake,
 };
-use crate::bus::{codec, frame::Frame, record::Records, secret::ClusterKey};
+use crate::bus::{codec, frame::Frame, record::RecordCipher, secret::ClusterKey};
 
 /// The accepting side, while it waits for the dialer's hello.
 #[derive(Debug)]
 pub struct Accepter {
-    local: Local,
+    local: LocalCredentials,
     second_key: Option<ClusterKey>,
     noise: HandshakeState,
 }
 
 /// The accepting side after the dialer has proven that it knows the cluster's key. The caller decides whether that node
-/// may connect (a dead member may not), and calls [`Accepted::admit`] or [`Accepted::refuse`].
+/// may connect (a dead member may not), and calls [`PendingAdmission::admit`] or [`PendingAdmission::refuse`].
 #[derive(Debug)]
-pub struct Accepted {
+pub struct PendingAdmission {
     peer: Peer,
-    local: Local,
+    local: LocalCredentials,
     noise: TransportState,
 }
 
@@ -30,20 +30,20 @@ impl Accepter {
     ///
     /// # Errors
     /// The system provides no randomness.
-    pub fn start(local: Local) -> Result<(Self, Vec<u8>), HelloError> {
+    pub fn start(local: LocalCredentials) -> Result<(Self, Vec<u8>), HelloError> {
         let mut greeting = MAGIC.to_vec();
         greeting.extend_from_slice(&local.versions.0.to_le_bytes());
         greeting.extend_from_slice(&local.versions.1.to_le_bytes());
-        let mut noise = noise(&local.key, &greeting, true)?;
+        let mut noise = start_noise_handshake(&local.key, &greeting, true)?;
         let mut ephemeral = [0; HELLO_LEN_MAX];
         let len = noise.write_message(&[], &mut ephemeral)?;
         greeting.extend_from_slice(&ephemeral[..len]);
-        Ok((Self { local, second_key: None, noise }, framed(kind::GREETING, &greeting)))
+        Ok((Self { local, second_key: None, noise }, encode_handshake_frame(kind::GREETING, &greeting)))
     }
 
     /// Accepts a dialer with this key, too. There are two keys while the cluster's secret is changed.
     #[must_use]
-    pub fn or_with(self, second_key: Option<ClusterKey>) -> Self {
+    pub fn with_second_key(self, second_key: Option<ClusterKey>) -> Self {
         Self { second_key, ..self }
     }
 
@@ -51,10 +51,10 @@ impl Accepter {
     ///
     /// # Errors
     /// One side refuses the other.
-    pub fn on_frame(mut self, frame: Frame<'_>) -> Result<Accepted, HelloError> {
+    pub fn on_frame(mut self, frame: Frame<'_>) -> Result<PendingAdmission, HelloError> {
         match frame.kind {
             kind::HELLO => {}
-            kind::REFUSE => return Err(HelloError::Refused(Refusal::from_clear(frame))),
+            kind::REFUSE => return Err(HelloError::Refused(Refusal::from_unencrypted(frame))),
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
         let mut said = [0; HELLO_LEN_MAX];
@@ -70,11 +70,11 @@ impl Accepter {
         let HelloBody { version, purpose, cluster, from, .. } =
             codec::decode(&said[..len]).map_err(|_| HelloError::Refusing(Refusal::NotRondache))?;
         let peer = Peer { identity: from, cluster, version, purpose };
-        Ok(Accepted { peer, local: self.local, noise: self.noise.into_transport_mode()? })
+        Ok(PendingAdmission { peer, local: self.local, noise: self.noise.into_transport_mode()? })
     }
 }
 
-impl Accepted {
+impl PendingAdmission {
     /// The node that has dialled.
     #[must_use]
     pub fn peer(&self) -> &Peer {
@@ -91,19 +91,19 @@ impl Accepted {
     ///
     /// # Errors
     /// The nodes are not in the same cluster.
-    pub fn check(&self) -> Result<(), Refusal> {
-        check_clusters(self.local.cluster, self.peer.cluster, self.peer.purpose)
+    pub fn check_same_cluster(&self) -> Result<(), Refusal> {
+        check_same_cluster(self.local.cluster, self.peer.cluster, self.peer.purpose)
     }
 
     /// Admits the peer. Send the returned bytes. After them the connection carries the protocol of its `Purpose`, and
-    /// is encrypted by the returned [`Records`] if there are any.
+    /// is encrypted by the returned [`RecordCipher`] if there are any.
     ///
     /// # Errors
     /// Encryption failed, which is not expected.
-    pub fn admit(mut self) -> Result<(Peer, Vec<u8>, Option<Records>), HelloError> {
+    pub fn admit(mut self) -> Result<(Peer, Vec<u8>, Option<RecordCipher>), HelloError> {
         let body = AnswerBody { cluster: self.local.cluster, from: self.local.identity, padding: padding() };
-        let answer = self.answer(&Ok(body))?;
-        Ok((self.peer, answer, records(self.noise, &self.local.key)))
+        let answer = self.seal_answer(&Ok(body))?;
+        Ok((self.peer, answer, cipher_if_secret(self.noise, &self.local.key)))
     }
 
     /// Refuses the peer. Send the returned bytes, then close the connection.
@@ -111,13 +111,13 @@ impl Accepted {
     /// # Errors
     /// Encryption failed, which is not expected.
     pub fn refuse(mut self, refusal: Refusal) -> Result<Vec<u8>, HelloError> {
-        self.answer(&Err(refusal))
+        self.seal_answer(&Err(refusal))
     }
 
-    fn answer(&mut self, body: &Result<AnswerBody, Refusal>) -> Result<Vec<u8>, HelloError> {
+    fn seal_answer(&mut self, body: &Result<AnswerBody, Refusal>) -> Result<Vec<u8>, HelloError> {
         let mut sealed = [0; HELLO_LEN_MAX];
         // The body is shorter than a message may be, so encoding cannot fail.
         let len = self.noise.write_message(&codec::encode(body).unwrap_or_default(), &mut sealed)?;
-        Ok(framed(kind::ANSWER, &sealed[..len]))
+        Ok(encode_handshake_frame(kind::ANSWER, &sealed[..len]))
     }
 }

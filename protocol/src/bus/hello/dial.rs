@@ -3,25 +3,24 @@
 use snow::TransportState;
 
 use super::{
-    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, Local, MAGIC, Peer, Purpose, Refusal, check_clusters, framed,
-    kind, noise, padding, records,
+    AnswerBody, HELLO_LEN_MAX, HelloBody, HelloError, LocalCredentials, MAGIC, Peer, Purpose, Refusal,
+    check_same_cluster, cipher_if_secret, encode_handshake_frame, kind, padding, start_noise_handshake,
 };
-use crate::bus::{codec, frame::Frame, identity::Identity, record::Records};
+use crate::bus::{codec, frame::Frame, identity::Identity, record::RecordCipher};
 
-/// Bytes of the magic and the versions.
-const OPENING_LEN: usize = MAGIC.len() + 4;
+const MAGIC_AND_VERSIONS_LEN: usize = MAGIC.len() + 4;
 
 /// The dialling side, while it waits for the accepter's greeting.
 #[derive(Debug)]
 pub struct Dialer {
-    local: Local,
+    local: LocalCredentials,
     purpose: Purpose,
     expected: Option<Identity>,
 }
 
 /// The dialling side after it has proven that it knows the key, while it waits for the answer.
 #[derive(Debug)]
-pub struct Asking {
+pub struct DialerAwaitingAnswer {
     dialer: Dialer,
     version: u16,
     noise: TransportState,
@@ -30,7 +29,7 @@ pub struct Asking {
 impl Dialer {
     /// Waits for a greeting. If `expected` is given, any other node at the other end is refused.
     #[must_use]
-    pub fn new(local: Local, purpose: Purpose, expected: Option<Identity>) -> Self {
+    pub fn new(local: LocalCredentials, purpose: Purpose, expected: Option<Identity>) -> Self {
         Self { local, purpose, expected }
     }
 
@@ -38,27 +37,30 @@ impl Dialer {
     ///
     /// # Errors
     /// One side refuses the other.
-    pub fn on_frame(self, frame: Frame<'_>) -> Result<(Asking, Vec<u8>), HelloError> {
+    pub fn on_frame(self, frame: Frame<'_>) -> Result<(DialerAwaitingAnswer, Vec<u8>), HelloError> {
         match frame.kind {
             kind::GREETING => {}
-            kind::REFUSE => return Err(HelloError::Refused(Refusal::from_clear(frame))),
+            kind::REFUSE => return Err(HelloError::Refused(Refusal::from_unencrypted(frame))),
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
         let not_rondache = HelloError::Refusing(Refusal::NotRondache);
-        let Some((opening, ephemeral)) = frame.payload.split_first_chunk::<OPENING_LEN>() else {
+        let Some((opening, ephemeral)) = frame.payload.split_first_chunk::<MAGIC_AND_VERSIONS_LEN>() else {
             return Err(not_rondache);
         };
         let Some([min0, min1, max0, max1]) = opening.strip_prefix(&MAGIC) else { return Err(not_rondache) };
         let theirs = (u16::from_le_bytes([*min0, *min1]), u16::from_le_bytes([*max0, *max1]));
         let version = self.common_version(theirs).map_err(HelloError::Refusing)?;
-        let mut noise = noise(&self.local.key, opening, false)?;
+        let mut noise = start_noise_handshake(&self.local.key, opening, false)?;
         let mut said = [0; HELLO_LEN_MAX];
         noise.read_message(ephemeral, &mut said).map_err(|_| not_rondache)?;
         let (purpose, cluster, from) = (self.purpose, self.local.cluster, self.local.identity);
         let body = codec::encode(&HelloBody { version, purpose, cluster, from, padding: padding() });
         // The body is shorter than a message may be, so encoding cannot fail.
         let len = noise.write_message(&body.unwrap_or_default(), &mut said)?;
-        Ok((Asking { dialer: self, version, noise: noise.into_transport_mode()? }, framed(kind::HELLO, &said[..len])))
+        Ok((
+            DialerAwaitingAnswer { dialer: self, version, noise: noise.into_transport_mode()? },
+            encode_handshake_frame(kind::HELLO, &said[..len]),
+        ))
     }
 
     /// The highest version that both sides support.
@@ -73,16 +75,16 @@ impl Dialer {
     }
 }
 
-impl Asking {
+impl DialerAwaitingAnswer {
     /// Handles the answer. The connection then carries the protocol of its `Purpose`, and is encrypted by the returned
-    /// [`Records`] if there are any.
+    /// [`RecordCipher`] if there are any.
     ///
     /// # Errors
     /// One side refuses the other.
-    pub fn on_frame(mut self, frame: Frame<'_>) -> Result<(Peer, Option<Records>), HelloError> {
+    pub fn on_frame(mut self, frame: Frame<'_>) -> Result<(Peer, Option<RecordCipher>), HelloError> {
         match frame.kind {
             kind::ANSWER => {}
-            kind::REFUSE => return Err(HelloError::Refused(Refusal::from_clear(frame))),
+            kind::REFUSE => return Err(HelloError::Refused(Refusal::from_unencrypted(frame))),
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
         let Dialer { local, purpose, expected } = self.dialer;
@@ -98,10 +100,10 @@ impl Asking {
             if expected.is_some_and(|expected| expected != from) {
                 return Err(Refusal::OtherIdentity { found: from });
             }
-            check_clusters(local.cluster, cluster, purpose)
+            check_same_cluster(local.cluster, cluster, purpose)
         };
         check().map_err(HelloError::Refusing)?;
         let peer = Peer { identity: from, cluster, version: self.version, purpose };
-        Ok((peer, records(self.noise, &local.key)))
+        Ok((peer, cipher_if_secret(self.noise, &local.key)))
     }
 }

@@ -30,14 +30,14 @@ use serde::{Deserialize, Serialize};
 use snow::{Builder, HandshakeState};
 
 pub use self::{
-    accept::{Accepted, Accepter},
-    dial::{Asking, Dialer},
+    accept::{Accepter, PendingAdmission},
+    dial::{Dialer, DialerAwaitingAnswer},
     refusal::{HelloError, Refusal},
 };
 use super::{
     frame,
     identity::{ClusterId, Identity},
-    record::Records,
+    record::RecordCipher,
     secret::ClusterKey,
 };
 
@@ -57,7 +57,7 @@ const PADDING_LEN: usize = 9000;
 pub const NAME_LEN_MAX: usize = 64;
 
 /// The name of the protocol in Noise's notation. AES-256-GCM is the fastest cipher on processors with AES instructions.
-const NOISE: &str = "Noise_NNpsk2_25519_AESGCM_SHA256";
+const NOISE_PROTOCOL_NAME: &str = "Noise_NNpsk2_25519_AESGCM_SHA256";
 /// The position of the pre-shared key in the pattern.
 const PSK_POSITION: u8 = 2;
 
@@ -100,7 +100,7 @@ pub enum Purpose {
 
 /// This node, as it introduces itself in a handshake.
 #[derive(Clone, Debug)]
-pub struct Local {
+pub struct LocalCredentials {
     /// The node's identity.
     pub identity: Identity,
     /// The cluster that the node is a member of, if any.
@@ -147,7 +147,7 @@ fn padding() -> String {
 }
 
 /// Checks that both nodes are in the same cluster, if the purpose requires it.
-fn check_clusters(mine: Option<ClusterId>, theirs: Option<ClusterId>, purpose: Purpose) -> Result<(), Refusal> {
+fn check_same_cluster(mine: Option<ClusterId>, theirs: Option<ClusterId>, purpose: Purpose) -> Result<(), Refusal> {
     match (mine, theirs) {
         _ if purpose == Purpose::Ask => Ok(()),
         (Some(mine), Some(theirs)) if mine != theirs => Err(Refusal::OtherClusterId { mine }),
@@ -158,17 +158,17 @@ fn check_clusters(mine: Option<ClusterId>, theirs: Option<ClusterId>, purpose: P
 
 /// Starts the cryptography of either side. `opening` is the unencrypted beginning: if it was changed on the way,
 /// nothing after it can be decrypted.
-fn noise(key: &ClusterKey, opening: &[u8], is_accepter: bool) -> Result<HandshakeState, snow::Error> {
-    let builder = Builder::new(NOISE.parse()?).psk(PSK_POSITION, key.bytes())?.prologue(opening)?;
+fn start_noise_handshake(key: &ClusterKey, opening: &[u8], is_accepter: bool) -> Result<HandshakeState, snow::Error> {
+    let builder = Builder::new(NOISE_PROTOCOL_NAME.parse()?).psk(PSK_POSITION, key.bytes())?.prologue(opening)?;
     if is_accepter { builder.build_initiator() } else { builder.build_responder() }
 }
 
 /// The encryption of the rest of the connection. `None`: it is not encrypted.
-fn records(noise: snow::TransportState, key: &ClusterKey) -> Option<Records> {
-    key.is_secret().then(|| Records::new(noise))
+fn cipher_if_secret(noise: snow::TransportState, key: &ClusterKey) -> Option<RecordCipher> {
+    key.has_secret().then(|| RecordCipher::new(noise))
 }
 
-fn framed(kind: u8, payload: &[u8]) -> Vec<u8> {
+fn encode_handshake_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     // Handshake messages are short, so the length limit cannot be reached.
     let _ = frame::encode(&mut out, kind, 0, payload, HELLO_LEN_MAX);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{framed, kind};
+use super::{encode_handshake_frame, kind};
 use crate::bus::{
     codec,
     frame::Frame,
@@ -82,12 +82,12 @@ impl Refusal {
     /// Encodes the refusal as a frame.
     #[must_use]
     pub fn to_frame(&self) -> Vec<u8> {
-        framed(kind::REFUSE, &codec::encode(self).unwrap_or_default())
+        encode_handshake_frame(kind::REFUSE, &codec::encode(self).unwrap_or_default())
     }
 
     /// Decodes a refusal that arrived unencrypted. Anybody on the network may have forged it, so the result is always a
     /// refusal that does no more harm than a lost connection.
-    pub(super) fn from_clear(frame: Frame<'_>) -> Self {
+    pub(super) fn from_unencrypted(frame: Frame<'_>) -> Self {
         match codec::decode(frame.payload) {
             Ok(
                 refusal @ (Self::NotRondache

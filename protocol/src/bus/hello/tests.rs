@@ -10,8 +10,8 @@ use crate::bus::{
 
 const WRONG_SECRET: Refusal = Refusal::WrongSecret { mine: Some(ClusterId(9)) };
 
-fn local(id: u128, cluster: Option<u128>, secret: &str) -> Local {
-    Local {
+fn local_node(id: u128, cluster: Option<u128>, secret: &str) -> LocalCredentials {
+    LocalCredentials {
         identity: Identity { generation: 1000, id: NodeId(id) },
         cluster: cluster.map(ClusterId),
         versions: (1, 2),
@@ -19,37 +19,37 @@ fn local(id: u128, cluster: Option<u128>, secret: &str) -> Local {
     }
 }
 
-fn parse(bytes: &[u8]) -> Frame<'_> {
+fn parse_frame(bytes: &[u8]) -> Frame<'_> {
     decode(bytes, HELLO_LEN_MAX).expect("an undamaged frame").expect("a whole frame").0
 }
 
 /// The results of the dialer and the accepter after the handshake.
-type Ends = [(Peer, Option<Records>); 2];
+type HandshakeResults = [(Peer, Option<RecordCipher>); 2];
 
 /// Runs both sides to completion. `tamper` may change each message on the way.
-fn shake(
-    dialer: Local,
-    accepter: Local,
+fn run_handshake(
+    dialer: LocalCredentials,
+    accepter: LocalCredentials,
     purpose: Purpose,
     expected: Option<Identity>,
     mut tamper: impl FnMut(usize, Vec<u8>) -> Vec<u8>,
-) -> Result<Ends, HelloError> {
+) -> Result<HandshakeResults, HelloError> {
     let dialer = Dialer::new(dialer, purpose, expected);
     let (accepter, greeting) = Accepter::start(accepter)?;
-    let (asking, hello) = dialer.on_frame(parse(&tamper(0, greeting)))?;
-    let accepted = accepter.on_frame(parse(&tamper(1, hello)))?;
-    accepted.check().map_err(HelloError::Refusing)?;
+    let (asking, hello) = dialer.on_frame(parse_frame(&tamper(0, greeting)))?;
+    let accepted = accepter.on_frame(parse_frame(&tamper(1, hello)))?;
+    accepted.check_same_cluster().map_err(HelloError::Refusing)?;
     let (seen_by_accepter, answer, accepting) = accepted.admit()?;
-    let (seen_by_dialer, dialling) = asking.on_frame(parse(&tamper(2, answer)))?;
+    let (seen_by_dialer, dialling) = asking.on_frame(parse_frame(&tamper(2, answer)))?;
     Ok([(seen_by_dialer, dialling), (seen_by_accepter, accepting)])
 }
 
-fn untouched(_: usize, bytes: Vec<u8>) -> Vec<u8> {
+fn no_tampering(_: usize, bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-fn refusal(dialer: Local, accepter: Local, purpose: Purpose) -> Refusal {
-    match shake(dialer, accepter, purpose, None, untouched) {
+fn expect_refusal(dialer: LocalCredentials, accepter: LocalCredentials, purpose: Purpose) -> Refusal {
+    match run_handshake(dialer, accepter, purpose, None, no_tampering) {
         Err(HelloError::Refusing(refusal) | HelloError::Refused(refusal)) => refusal,
         other => panic!("not refused: {other:?}"),
     }
@@ -59,7 +59,8 @@ fn refusal(dialer: Local, accepter: Local, purpose: Purpose) -> Refusal {
 fn members_exchange_identity_and_purpose() {
     let purpose = Purpose::Replicate { stream: 3, streams: 4, session: 77, first: 9 };
     let [(at_dialer, _), (at_accepter, _)] =
-        shake(local(1, Some(9), "s"), local(2, Some(9), "s"), purpose, None, untouched).expect("one cluster");
+        run_handshake(local_node(1, Some(9), "s"), local_node(2, Some(9), "s"), purpose, None, no_tampering)
+            .expect("one cluster");
     assert_eq!((at_dialer.identity.id, at_accepter.identity.id), (NodeId(2), NodeId(1)));
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
@@ -67,9 +68,9 @@ fn members_exchange_identity_and_purpose() {
 /// The dialer's side is hard-coded as in cluster version 1, so this test must never change.
 #[test]
 fn dialer_of_version_1_is_understood() {
-    let (accepter, greeting) = Accepter::start(local(2, Some(9), "s")).unwrap();
-    let (opening, ephemeral) = parse(&greeting).payload.split_at(12);
-    assert_eq!((parse(&greeting).kind, &opening[..8]), (1, &b"RONDACHE"[..]));
+    let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).unwrap();
+    let (opening, ephemeral) = parse_frame(&greeting).payload.split_at(12);
+    assert_eq!((parse_frame(&greeting).kind, &opening[..8]), (1, &b"RONDACHE"[..]));
     assert_eq!(opening[8..], [1, 0, 2, 0]);
 
     let key = blake3::derive_key("rondache v1 bus handshake", b"\x04\0\0\0\0\0\0\0shops");
@@ -78,13 +79,14 @@ fn dialer_of_version_1_is_understood() {
     let (mut plain, mut sealed) = (vec![0; RECORD_LEN_MAX], vec![0; RECORD_LEN_MAX]);
     noise.read_message(ephemeral, &mut plain).unwrap();
     let len = noise.write_message(&[1, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
-    let (peer, answer, records) = accepter.on_frame(parse(&framed(2, &sealed[..len]))).unwrap().admit().unwrap();
+    let (peer, answer, records) =
+        accepter.on_frame(parse_frame(&encode_handshake_frame(2, &sealed[..len]))).unwrap().admit().unwrap();
     let identity = Identity { generation: 7, id: NodeId(3) };
     assert_eq!(peer, Peer { identity, cluster: Some(ClusterId(9)), version: 1, purpose: Purpose::Forward });
 
     let mut noise = noise.into_transport_mode().unwrap();
-    noise.read_message(parse(&answer).payload, &mut plain).unwrap();
-    assert_eq!((parse(&answer).kind, &plain[..7]), (3, &[0, 1, 9, 251, 0xe8, 0x03, 2][..]));
+    noise.read_message(parse_frame(&answer).payload, &mut plain).unwrap();
+    assert_eq!((parse_frame(&answer).kind, &plain[..7]), (3, &[0, 1, 9, 251, 0xe8, 0x03, 2][..]));
 
     let mut records = records.unwrap();
     for number in 2..(1 << 16) + 3 {
@@ -99,7 +101,14 @@ fn dialer_of_version_1_is_understood() {
 #[test]
 fn connection_is_encrypted_if_there_is_a_secret() {
     let ends = |secret| {
-        shake(local(1, Some(9), secret), local(2, Some(9), secret), Purpose::Forward, None, untouched).expect("one key")
+        run_handshake(
+            local_node(1, Some(9), secret),
+            local_node(2, Some(9), secret),
+            Purpose::Forward,
+            None,
+            no_tampering,
+        )
+        .expect("one key")
     };
     assert!(ends("").iter().all(|(_, records)| records.is_none()));
     let [(_, Some(mut dialling)), (_, Some(mut accepting))] = ends("s") else { panic!("in clear") };
@@ -108,7 +117,7 @@ fn connection_is_encrypted_if_there_is_a_secret() {
     for number in 0..70_000_u32 {
         let payload = number.to_le_bytes();
         let len = dialling.seal(&payload, &mut sealed).expect("short");
-        let record = record::first(&sealed[..len]).expect("it is complete");
+        let record = record::first_complete(&sealed[..len]).expect("it is complete");
         let len = accepting.open(record, &mut opened).expect("it is the next");
         assert_eq!(opened[..len], payload);
     }
@@ -119,100 +128,114 @@ fn connection_is_encrypted_if_there_is_a_secret() {
 
 #[test]
 fn highest_common_version_is_chosen() {
-    let (mut old, new) = (local(1, Some(9), "s"), local(2, Some(9), "s"));
+    let (mut old, new) = (local_node(1, Some(9), "s"), local_node(2, Some(9), "s"));
     old.versions = (0, 1);
-    let [(peer, _), _] = shake(old.clone(), new.clone(), Purpose::Control, None, untouched).expect("both speak 1");
+    let [(peer, _), _] =
+        run_handshake(old.clone(), new.clone(), Purpose::Control, None, no_tampering).expect("both speak 1");
     assert_eq!(peer.version, 1);
     old.versions = (0, 0);
     assert_eq!(
-        refusal(old.clone(), new.clone(), Purpose::Control),
+        expect_refusal(old.clone(), new.clone(), Purpose::Control),
         Refusal::NoCommonVersion { dialer: (0, 0), accepter: (1, 2) }
     );
-    assert_eq!(refusal(new, old, Purpose::Control), Refusal::NoCommonVersion { dialer: (1, 2), accepter: (0, 0) });
+    assert_eq!(
+        expect_refusal(new, old, Purpose::Control),
+        Refusal::NoCommonVersion { dialer: (1, 2), accepter: (0, 0) }
+    );
 }
 
 #[test]
 fn different_secret_or_cluster_name_is_refused() {
-    assert_eq!(refusal(local(1, Some(9), "a"), local(2, Some(9), "b"), Purpose::Forward), WRONG_SECRET);
-    let mut other_name = local(1, Some(9), "a");
+    assert_eq!(
+        expect_refusal(local_node(1, Some(9), "a"), local_node(2, Some(9), "b"), Purpose::Forward),
+        WRONG_SECRET
+    );
+    let mut other_name = local_node(1, Some(9), "a");
     other_name.key = ClusterKey::new("bank", "a");
-    assert_eq!(refusal(other_name, local(2, Some(9), "a"), Purpose::Ask), WRONG_SECRET);
+    assert_eq!(expect_refusal(other_name, local_node(2, Some(9), "a"), Purpose::Ask), WRONG_SECRET);
 }
 
 #[test]
 fn accepter_reveals_nothing_about_the_secret_before_the_dialer_proves_it() {
     // Before the pre-shared key enters the pattern, messages contain only randomness and versions. A node with another
     // secret can produce them as well.
-    let (accepter, greeting) = Accepter::start(local(2, Some(9), "b")).expect("randomness");
-    let (_, hello) =
-        Dialer::new(local(1, Some(9), "a"), Purpose::Ask, None).on_frame(parse(&greeting)).expect("any secret");
-    assert_eq!(accepter.on_frame(parse(&hello)).unwrap_err(), HelloError::Refusing(WRONG_SECRET));
+    let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "b")).expect("randomness");
+    let (_, hello) = Dialer::new(local_node(1, Some(9), "a"), Purpose::Ask, None)
+        .on_frame(parse_frame(&greeting))
+        .expect("any secret");
+    assert_eq!(accepter.on_frame(parse_frame(&hello)).unwrap_err(), HelloError::Refusing(WRONG_SECRET));
 }
 
 #[test]
 fn different_cluster_with_equal_name_and_secret_is_refused() {
-    let other_id = refusal(local(1, Some(8), "s"), local(2, Some(9), "s"), Purpose::Control);
+    let other_id = expect_refusal(local_node(1, Some(8), "s"), local_node(2, Some(9), "s"), Purpose::Control);
     assert_eq!(other_id, Refusal::OtherClusterId { mine: ClusterId(9) });
 }
 
 #[test]
 fn node_without_a_cluster_may_only_ask() {
     for (dialer, accepter) in [(None, Some(9)), (Some(9), None), (None, None)] {
-        let sides = || (local(1, dialer, "s"), local(2, accepter, "s"));
+        let sides = || (local_node(1, dialer, "s"), local_node(2, accepter, "s"));
         let (from, to) = sides();
-        assert!(shake(from, to, Purpose::Ask, None, untouched).is_ok());
+        assert!(run_handshake(from, to, Purpose::Ask, None, no_tampering).is_ok());
         let (from, to) = sides();
-        assert_eq!(refusal(from, to, Purpose::Control), Refusal::NoCluster);
+        assert_eq!(expect_refusal(from, to, Purpose::Control), Refusal::NoCluster);
     }
 }
 
 #[test]
 fn refusal_names_the_unexpected_node() {
     let expected = Identity { generation: 999, id: NodeId(2) };
-    let shaken = shake(local(1, Some(9), "s"), local(2, Some(9), "s"), Purpose::Control, Some(expected), untouched);
+    let shaken = run_handshake(
+        local_node(1, Some(9), "s"),
+        local_node(2, Some(9), "s"),
+        Purpose::Control,
+        Some(expected),
+        no_tampering,
+    );
     let found = Identity { generation: 1000, id: NodeId(2) };
     assert_eq!(shaken.unwrap_err(), HelloError::Refusing(Refusal::OtherIdentity { found }));
 }
 
 #[test]
 fn node_refuses_a_connection_to_itself() {
-    assert_eq!(refusal(local(1, Some(9), "s"), local(1, Some(9), "s"), Purpose::Ask), Refusal::Itself);
+    assert_eq!(expect_refusal(local_node(1, Some(9), "s"), local_node(1, Some(9), "s"), Purpose::Ask), Refusal::Itself);
 }
 
 #[test]
 fn unencrypted_refusal_cannot_have_consequences() {
-    let dialer = || Dialer::new(local(1, Some(9), "s"), Purpose::Control, None);
+    let dialer = || Dialer::new(local_node(1, Some(9), "s"), Purpose::Control, None);
     for (told, heard) in [(Refusal::NoSecret, Refusal::NoSecret), (Refusal::DeadIdentity, Refusal::Unclear)] {
-        let refused = dialer().on_frame(parse(&told.to_frame())).unwrap_err();
+        let refused = dialer().on_frame(parse_frame(&told.to_frame())).unwrap_err();
         assert_eq!(refused, HelloError::Refused(heard));
     }
-    let (accepter, greeting) = Accepter::start(local(2, Some(9), "s")).expect("randomness");
-    let (asking, hello) = dialer().on_frame(parse(&greeting)).expect("a greeting");
-    let accepted = accepter.on_frame(parse(&hello)).expect("the same secret");
+    let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).expect("randomness");
+    let (asking, hello) = dialer().on_frame(parse_frame(&greeting)).expect("a greeting");
+    let accepted = accepter.on_frame(parse_frame(&hello)).expect("the same secret");
     let refusal = accepted.refuse(Refusal::DeadIdentity).expect("it is short");
-    assert_eq!(asking.on_frame(parse(&refusal)).unwrap_err(), HelloError::Refused(Refusal::DeadIdentity));
+    assert_eq!(asking.on_frame(parse_frame(&refusal)).unwrap_err(), HelloError::Refused(Refusal::DeadIdentity));
 }
 
 #[test]
 fn replayed_hello_is_refused() {
-    let greeted = || Accepter::start(local(2, Some(9), "s")).expect("randomness");
-    let dialer = Dialer::new(local(1, Some(9), "s"), Purpose::Control, None);
-    let (_, replayed) = dialer.on_frame(parse(&greeted().1)).expect("a greeting");
-    assert_eq!(greeted().0.on_frame(parse(&replayed)).unwrap_err(), HelloError::Refusing(WRONG_SECRET));
+    let greeted = || Accepter::start(local_node(2, Some(9), "s")).expect("randomness");
+    let dialer = Dialer::new(local_node(1, Some(9), "s"), Purpose::Control, None);
+    let (_, replayed) = dialer.on_frame(parse_frame(&greeted().1)).expect("a greeting");
+    assert_eq!(greeted().0.on_frame(parse_frame(&replayed)).unwrap_err(), HelloError::Refusing(WRONG_SECRET));
 }
 
 proptest! {
     #[test]
     fn changed_handshake_message_is_detected(message in 0_usize..3, at: prop::sample::Index, bit in 0..8_u32) {
-        let shaken = shake(local(1, Some(9), "s"), local(2, Some(9), "s"), Purpose::Control, None, |index, bytes| {
+        let shaken = run_handshake(local_node(1, Some(9), "s"), local_node(2, Some(9), "s"), Purpose::Control, None, |index, bytes| {
             if index != message {
                 return bytes;
             }
-            let frame = parse(&bytes);
+            let frame = parse_frame(&bytes);
             let mut payload = frame.payload.to_vec();
             let at = at.index(payload.len());
             payload[at] ^= 1_u8 << bit;
-            framed(frame.kind, &payload)
+            encode_handshake_frame(frame.kind, &payload)
         });
         prop_assert!(shaken.is_err(), "{shaken:?}");
     }
@@ -220,11 +243,11 @@ proptest! {
     #[test]
     fn any_frame_is_refused_without_a_panic(kind in 0_u8..8, payload: Vec<u8>) {
         let frame = Frame { kind, flags: 0, payload: &payload };
-        let (accepter, greeting) = Accepter::start(local(2, Some(9), "s")).expect("randomness");
+        let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).expect("randomness");
         prop_assert!(accepter.on_frame(frame).is_err());
-        let dialer = || Dialer::new(local(1, Some(9), "s"), Purpose::Control, None);
+        let dialer = || Dialer::new(local_node(1, Some(9), "s"), Purpose::Control, None);
         prop_assert!(dialer().on_frame(frame).is_err());
-        let (asking, _) = dialer().on_frame(parse(&greeting)).expect("a greeting");
+        let (asking, _) = dialer().on_frame(parse_frame(&greeting)).expect("a greeting");
         prop_assert!(asking.on_frame(frame).is_err());
         let _ = codec::decode::<HelloBody>(&payload);
     }

@@ -9,7 +9,7 @@ mod kind {
 }
 
 /// The share of [`Ack::Shed`] that stands for all keys.
-pub const SHARE_ALL: u32 = 1_000_000_000;
+pub const EVICTION_SHARE_ALL: u32 = 1_000_000_000;
 
 /// Why a replica refused a record and dropped its data of the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub enum Ack {
     },
     /// The replica is short of memory, and asks the owner to evict.
     Shed {
-        /// The share of the replicated keys to evict, in parts of [`SHARE_ALL`].
+        /// The share of the replicated keys to evict, in parts of [`EVICTION_SHARE_ALL`].
         share: u32,
         /// Whether the replica has no room for further writes. It repeats the request while this holds.
         is_full: bool,

@@ -15,11 +15,12 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    ack::{Ack, Acks, Refusal, SHARE_ALL, put_ack},
+    ack::{Ack, Acks, EVICTION_SHARE_ALL, Refusal, put_ack},
     record::{
-        Effect, EffectHead, EffectWords, Fill, KeyRecord, PART_LEN_MAX, Record, Records, Rejoin, Write, put_caught_up,
-        put_changes, put_digest, put_drop, put_effect, put_effect_words, put_entry, put_fill_begin, put_fill_end,
-        put_heartbeat, put_lead, put_part, put_word, put_words_count, put_wrote,
+        Effect, EffectHead, EffectWords, KeyRecord, PART_LEN_MAX, PartialCopy, Record, Records, SlotCopyStart,
+        WriteWithReply, put_caught_up, put_changes, put_digest, put_drop_replica, put_effect, put_effect_words,
+        put_entry, put_epoch_start, put_fill_begin, put_fill_end, put_heartbeat, put_part, put_word, put_words_count,
+        put_write_reply,
     },
 };
 use crate::slot::SLOTS;
@@ -108,7 +109,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Bytes with their length in front.
-    fn bytes(&mut self) -> Result<&'a [u8], ReplicateError> {
+    fn length_prefixed_bytes(&mut self) -> Result<&'a [u8], ReplicateError> {
         let len = self.u32()?;
         self.take(len as usize)
     }

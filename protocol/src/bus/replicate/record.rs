@@ -3,7 +3,7 @@
 use super::{Reader, ReplicateError, SlotPosition};
 use crate::{
     bus::{
-        changes::{Change, HISTORY_LEN_MAX, History, Kind},
+        changes::{Change, EpochHistory, HISTORY_LEN_MAX, Kind},
         identity::WriteId,
     },
     resp::request::ArgRange,
@@ -36,7 +36,7 @@ const IS_LAST: u8 = 1;
 
 /// A remote write and its reply. Replicas keep both, so that they can answer a retry after a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Write<'a> {
+pub struct WriteWithReply<'a> {
     /// The write's id.
     pub id: WriteId,
     /// The reply in RESP. `None`: it was too large to keep.
@@ -55,7 +55,7 @@ pub struct EffectHead<'a> {
     /// The owner's time when it executed the command (Unix time in ms).
     pub now_ms: u64,
     /// The remote write that caused the effect.
-    pub write: Option<Write<'a>>,
+    pub write: Option<WriteWithReply<'a>>,
 }
 
 /// One deterministic write.
@@ -84,7 +84,7 @@ impl<'a> EffectWords<'a> {
         Ok(Self { count: reader.u32()?, bytes: reader.0 })
     }
 
-    /// The bytes that [`EffectWords::ranges`] point into.
+    /// The bytes that [`EffectWords::append_word_ranges`] point into.
     #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
@@ -94,7 +94,7 @@ impl<'a> EffectWords<'a> {
     ///
     /// # Errors
     /// A length is wrong.
-    pub fn ranges(&self, out: &mut Vec<ArgRange>) -> Result<(), ReplicateError> {
+    pub fn append_word_ranges(&self, out: &mut Vec<ArgRange>) -> Result<(), ReplicateError> {
         let mut at = 0_usize;
         for _ in 0..self.count {
             let head = self.bytes.get(at..).and_then(|rest| rest.first_chunk::<4>());
@@ -133,20 +133,20 @@ pub struct KeyRecord<'a> {
 
 /// The start of a slot's copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fill<'a> {
+pub struct SlotCopyStart<'a> {
     /// The slot.
     pub slot: u16,
     /// The owner's position.
     pub at: SlotPosition,
     /// The epochs of the owner's data.
-    pub history: History,
+    pub history: EpochHistory,
     /// Set for a partial copy. `None`: all keys follow, and the receiver drops what it holds of the slot.
-    pub rejoin: Option<Rejoin<'a>>,
+    pub rejoin: Option<PartialCopy<'a>>,
 }
 
 /// A copy for a node that has most of the keys already.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejoin<'a> {
+pub struct PartialCopy<'a> {
     /// The position that the receiver has reported. The receiver refuses the copy if its position has changed since.
     pub from: SlotPosition,
     /// The keys that may differ, each as its database and the high half of its hash. The receiver drops them, and the
@@ -171,10 +171,10 @@ pub enum Record<'a> {
         /// The owner's epoch.
         epoch: u64,
         /// The write.
-        write: Write<'a>,
+        write: WriteWithReply<'a>,
     },
     /// The owner starts to copy a slot.
-    FillBegin(Box<Fill<'a>>),
+    FillBegin(Box<SlotCopyStart<'a>>),
     /// The slot is copied completely. The replica now holds all that the owner holds.
     FillEnd {
         /// The slot.
@@ -255,7 +255,7 @@ impl<'a> Iterator for Records<'a> {
         if self.0.is_empty() {
             return None;
         }
-        let read = self.0.bytes().and_then(read_record);
+        let read = self.0.length_prefixed_bytes().and_then(read_record);
         if read.is_err() {
             self.0 = Reader(&[]);
         }
@@ -295,11 +295,11 @@ fn read_position(reader: &mut Reader<'_>) -> Result<SlotPosition, ReplicateError
     Ok(SlotPosition { epoch: reader.u64()?, seq: reader.u64()? })
 }
 
-fn read_write<'a>(reader: &mut Reader<'a>) -> Result<Write<'a>, ReplicateError> {
+fn read_write<'a>(reader: &mut Reader<'a>) -> Result<WriteWithReply<'a>, ReplicateError> {
     let id = WriteId { origin: reader.u64()?, number: reader.u64()? };
     let has_reply = reader.u8()? != 0;
-    let reply = reader.bytes()?;
-    Ok(Write { id, reply: has_reply.then_some(reply) })
+    let reply = reader.length_prefixed_bytes()?;
+    Ok(WriteWithReply { id, reply: has_reply.then_some(reply) })
 }
 
 fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError> {
@@ -316,25 +316,25 @@ fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateErr
     let (slot, db, epoch) = (reader.slot()?, reader.u8()?, reader.u64()?);
     let deadline_ms = if flags & HAS_DEADLINE != 0 { Some(reader.u64()?) } else { None };
     let access = reader.u32()?;
-    let key = reader.bytes()?;
+    let key = reader.length_prefixed_bytes()?;
     let payload = std::mem::take(&mut reader.0);
     Ok(KeyRecord { slot, epoch, db, deadline_ms, access, key, payload })
 }
 
-fn read_fill<'a>(reader: &mut Reader<'a>) -> Result<Fill<'a>, ReplicateError> {
+fn read_fill<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>, ReplicateError> {
     let (slot, at, epochs) = (reader.slot()?, read_position(reader)?, reader.u8()?);
     if usize::from(epochs) > HISTORY_LEN_MAX {
         return Err(ReplicateError::Field(kind::FILL_BEGIN));
     }
-    let history = History((0..epochs).map(|_| read_position(reader)).collect::<Result<_, _>>()?);
+    let history = EpochHistory((0..epochs).map(|_| read_position(reader)).collect::<Result<_, _>>()?);
     if reader.is_empty() {
-        return Ok(Fill { slot, at, history, rejoin: None });
+        return Ok(SlotCopyStart { slot, at, history, rejoin: None });
     }
-    let (from, row, mut keys) = (read_position(reader)?, reader.bytes()?, Vec::new());
+    let (from, row, mut keys) = (read_position(reader)?, reader.length_prefixed_bytes()?, Vec::new());
     while !reader.is_empty() {
         keys.push((reader.u8()?, reader.u32()?));
     }
-    Ok(Fill { slot, at, history, rejoin: Some(Rejoin { from, keys, row }) })
+    Ok(SlotCopyStart { slot, at, history, rejoin: Some(PartialCopy { from, keys, row }) })
 }
 
 fn read_changes(reader: &mut Reader<'_>) -> Result<Vec<Change>, ReplicateError> {
@@ -349,7 +349,7 @@ fn read_changes(reader: &mut Reader<'_>) -> Result<Vec<Change>, ReplicateError> 
 }
 
 /// Writes a record: its length, its kind, and the fields that `fields` appends.
-fn put(buf: &mut Vec<u8>, kind: u8, fields: impl FnOnce(&mut Vec<u8>)) {
+fn put_record(buf: &mut Vec<u8>, kind: u8, fields: impl FnOnce(&mut Vec<u8>)) {
     let from = buf.len();
     buf.extend_from_slice(&[0, 0, 0, 0, kind]);
     fields(buf);
@@ -367,7 +367,7 @@ fn put_bytes(buf: &mut Vec<u8>, bytes: &[u8]) {
     buf.extend_from_slice(bytes);
 }
 
-fn put_write(buf: &mut Vec<u8>, write: &Write<'_>) {
+fn put_write(buf: &mut Vec<u8>, write: &WriteWithReply<'_>) {
     buf.extend_from_slice(&write.id.origin.to_le_bytes());
     buf.extend_from_slice(&write.id.number.to_le_bytes());
     buf.push(u8::from(write.reply.is_some()));
@@ -388,7 +388,7 @@ pub fn put_word(words: &mut Vec<u8>, word: &[u8]) {
 /// Appends an effect whose words are already encoded.
 #[inline]
 pub fn put_effect(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[u8]) {
-    put(buf, kind::EFFECT, |buf| {
+    put_record(buf, kind::EFFECT, |buf| {
         let mut fixed = [0_u8; 28];
         fixed[0] = if head.write.is_some() { HAS_WRITE } else { 0 };
         fixed[1..3].copy_from_slice(&head.slot.to_le_bytes());
@@ -414,7 +414,7 @@ pub fn put_effect_words(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[&[u8]
 
 /// Appends a key with its value.
 pub fn put_entry(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
-    put(buf, kind::ENTRY, |buf| {
+    put_record(buf, kind::ENTRY, |buf| {
         buf.push(if entry.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
         buf.extend_from_slice(&entry.slot.to_le_bytes());
         buf.push(entry.db);
@@ -429,8 +429,8 @@ pub fn put_entry(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
 }
 
 /// Appends the reply of a write.
-pub fn put_wrote(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &Write<'_>) {
-    put(buf, kind::WROTE, |buf| {
+pub fn put_write_reply(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &WriteWithReply<'_>) {
+    put_record(buf, kind::WROTE, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());
         put_write(buf, write);
@@ -438,13 +438,13 @@ pub fn put_wrote(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &Write<'_>) {
 }
 
 /// Appends the start of a slot's copy.
-pub fn put_fill_begin(buf: &mut Vec<u8>, fill: &Fill<'_>) {
-    put(buf, kind::FILL_BEGIN, |buf| {
+pub fn put_fill_begin(buf: &mut Vec<u8>, fill: &SlotCopyStart<'_>) {
+    put_record(buf, kind::FILL_BEGIN, |buf| {
         buf.extend_from_slice(&fill.slot.to_le_bytes());
         put_position(buf, fill.at);
         buf.push(fill.history.0.len() as u8);
         fill.history.0.iter().for_each(|start| put_position(buf, *start));
-        if let Some(Rejoin { from, keys, row }) = &fill.rejoin {
+        if let Some(PartialCopy { from, keys, row }) = &fill.rejoin {
             put_position(buf, *from);
             put_bytes(buf, row);
             for (db, hash) in keys {
@@ -457,24 +457,24 @@ pub fn put_fill_begin(buf: &mut Vec<u8>, fill: &Fill<'_>) {
 
 /// Appends the end of a slot's copy.
 pub fn put_fill_end(buf: &mut Vec<u8>, slot: u16, at: SlotPosition) {
-    put(buf, kind::FILL_END, |buf| {
+    put_record(buf, kind::FILL_END, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         put_position(buf, at);
     });
 }
 
 /// Appends the start of a new owner's epoch.
-pub fn put_lead(buf: &mut Vec<u8>, slot: u16, epoch: u64, before: SlotPosition) {
-    put(buf, kind::LEAD, |buf| {
+pub fn put_epoch_start(buf: &mut Vec<u8>, slot: u16, epoch: u64, before: SlotPosition) {
+    put_record(buf, kind::LEAD, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());
         put_position(buf, before);
     });
 }
 
-/// Appends that the node is no longer to be a replica of the slot.
-pub fn put_drop(buf: &mut Vec<u8>, slot: u16, epoch: u64) {
-    put(buf, kind::DROP, |buf| {
+/// Appends a record that makes the receiver stop being a replica of the slot.
+pub fn put_drop_replica(buf: &mut Vec<u8>, slot: u16, epoch: u64) {
+    put_record(buf, kind::DROP, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());
     });
@@ -482,7 +482,7 @@ pub fn put_drop(buf: &mut Vec<u8>, slot: u16, epoch: u64) {
 
 /// Appends a digest.
 pub fn put_digest(buf: &mut Vec<u8>, slot: u16, at: SlotPosition, digest: u128) {
-    put(buf, kind::DIGEST, |buf| {
+    put_record(buf, kind::DIGEST, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         put_position(buf, at);
         buf.extend_from_slice(&digest.to_le_bytes());
@@ -491,12 +491,12 @@ pub fn put_digest(buf: &mut Vec<u8>, slot: u16, at: SlotPosition, digest: u128) 
 
 /// Appends a heartbeat.
 pub fn put_heartbeat(buf: &mut Vec<u8>, now_ms: u64) {
-    put(buf, kind::HEARTBEAT, |buf| buf.extend_from_slice(&now_ms.to_le_bytes()));
+    put_record(buf, kind::HEARTBEAT, |buf| buf.extend_from_slice(&now_ms.to_le_bytes()));
 }
 
 /// Appends a part of a record. The parts together include the record's length and kind.
 pub fn put_part(buf: &mut Vec<u8>, bytes: &[u8], is_last: bool) {
-    put(buf, kind::PART, |buf| {
+    put_record(buf, kind::PART, |buf| {
         buf.push(if is_last { IS_LAST } else { 0 });
         buf.extend_from_slice(bytes);
     });
@@ -504,16 +504,16 @@ pub fn put_part(buf: &mut Vec<u8>, bytes: &[u8], is_last: bool) {
 
 /// Appends a marker. Its acknowledgement means that the replica has applied all effects of a parked slot.
 pub fn put_caught_up(buf: &mut Vec<u8>, slot: u16) {
-    put(buf, kind::CAUGHT_UP, |buf| buf.extend_from_slice(&slot.to_le_bytes()));
+    put_record(buf, kind::CAUGHT_UP, |buf| buf.extend_from_slice(&slot.to_le_bytes()));
 }
 
 /// Appends the changes that make a key's earlier value wrong. Appends nothing if there are none.
 pub fn put_changes(buf: &mut Vec<u8>, slot: u16, epoch: u64, changes: &[Change]) {
-    let mut outdating = changes.iter().filter(|change| change.kind.outdates()).peekable();
+    let mut outdating = changes.iter().filter(|change| change.kind.outdates_earlier_value()).peekable();
     if outdating.peek().is_none() {
         return;
     }
-    put(buf, kind::CHANGES, |buf| {
+    put_record(buf, kind::CHANGES, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());
         for change in outdating {

@@ -10,14 +10,14 @@ fn decode(bytes: &[u8]) -> Vec<Record<'_>> {
 
 fn words_of(effect: &Effect<'_>) -> Vec<Vec<u8>> {
     let mut ranges = Vec::new();
-    effect.words.ranges(&mut ranges).unwrap();
-    ranges.iter().map(|range| range.of(effect.words.bytes()).to_vec()).collect()
+    effect.words.append_word_ranges(&mut ranges).unwrap();
+    ranges.iter().map(|range| range.bytes_in(effect.words.bytes()).to_vec()).collect()
 }
 
 #[test]
 fn effect_is_decoded_unchanged() {
-    let write = Write { id: WriteId { origin: 7, number: 8 }, reply: Some(b":1\r\n") };
-    for write in [None, Some(write), Some(Write { reply: None, ..write })] {
+    let write = WriteWithReply { id: WriteId { origin: 7, number: 8 }, reply: Some(b":1\r\n") };
+    for write in [None, Some(write), Some(WriteWithReply { reply: None, ..write })] {
         let head = EffectHead { slot: 16383, at: SlotPosition { epoch: 3, seq: 4 }, db: 15, now_ms: 99, write };
         let mut buf = Vec::new();
         put_effect_words(&mut buf, &head, &[b"SET", b"", b"value"]);
@@ -43,9 +43,9 @@ fn entry_is_decoded_unchanged() {
 #[test]
 fn start_of_a_copy_is_decoded_unchanged() {
     let at = SlotPosition { epoch: 8, seq: 7 };
-    let history = crate::bus::changes::History(vec![at, SlotPosition { epoch: 1, seq: 0 }]);
-    for rejoin in [None, Some(Rejoin { from: at, keys: vec![(0, 5), (15, u32::MAX)], row: b"row" })] {
-        let (fill, mut buf) = (Fill { slot: 9, at, history: history.clone(), rejoin }, Vec::new());
+    let history = crate::bus::changes::EpochHistory(vec![at, SlotPosition { epoch: 1, seq: 0 }]);
+    for rejoin in [None, Some(PartialCopy { from: at, keys: vec![(0, 5), (15, u32::MAX)], row: b"row" })] {
+        let (fill, mut buf) = (SlotCopyStart { slot: 9, at, history: history.clone(), rejoin }, Vec::new());
         put_fill_begin(&mut buf, &fill);
         assert_eq!(decode(&buf), [Record::FillBegin(Box::new(fill))]);
     }
@@ -54,15 +54,15 @@ fn start_of_a_copy_is_decoded_unchanged() {
 #[test]
 fn markers_are_decoded_unchanged() {
     let at = SlotPosition { epoch: 1, seq: 2 };
-    let write = Write { id: WriteId { origin: 1, number: 2 }, reply: Some(b"+OK\r\n") };
+    let write = WriteWithReply { id: WriteId { origin: 1, number: 2 }, reply: Some(b"+OK\r\n") };
     let mut buf = Vec::new();
     put_fill_end(&mut buf, 1, at);
-    put_lead(&mut buf, 1, 9, at);
-    put_drop(&mut buf, 1, 9);
+    put_epoch_start(&mut buf, 1, 9, at);
+    put_drop_replica(&mut buf, 1, 9);
     put_digest(&mut buf, 1, at, u128::MAX);
     put_part(&mut buf, b"piece", true);
     put_caught_up(&mut buf, 1);
-    put_wrote(&mut buf, 1, 9, &write);
+    put_write_reply(&mut buf, 1, 9, &write);
     let change = |kind| Change { hash: 1, seq: 2, age_ms: 3, db: 4, kind };
     put_changes(&mut buf, 1, 9, &[change(Kind::Touch)]);
     put_changes(&mut buf, 1, 9, &[change(Kind::Absent), change(Kind::Lapse)]);
@@ -107,7 +107,7 @@ proptest! {
         prop_assert!(records <= bytes.len());
         for record in Records::new(&bytes).flatten() {
             if let Record::Effect(effect) = record {
-                let _ = effect.words.ranges(&mut Vec::new());
+                let _ = effect.words.append_word_ranges(&mut Vec::new());
             }
         }
         prop_assert!(Acks::new(&bytes).count() <= bytes.len());
@@ -124,7 +124,7 @@ proptest! {
         buf.truncate(buf.len().saturating_sub(cut));
         for record in Records::new(&buf).flatten() {
             if let Record::Effect(effect) = record {
-                let _ = effect.words.ranges(&mut Vec::new());
+                let _ = effect.words.append_word_ranges(&mut Vec::new());
             }
         }
     }

@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::BITMAP])
         .keys(&[K::one(1, &[A::RW, A::UPDATE, A::ACCESS, A::VARIABLE_FLAGS])])
-        .finder(KeyFinder::BitField)
+        .key_finder(KeyFinder::BitField)
         .docs("Reads, writes and increments integers of any width inside a string.", "O(N) for N operations"),
     command("bitfield_ro", -2, "6.0.0")
         .syntax("key [GET type offset]…")
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("<AND | OR | XOR | NOT> destination key…")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::BITMAP])
-        .keys(&[K::one(2, &[A::OW, A::UPDATE]), K::run(3, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::one(2, &[A::OW, A::UPDATE]), K::range(3, -1, 1, &[A::RO, A::ACCESS])])
         .docs(
             "Combines strings bit by bit with AND, OR, XOR or NOT and stores the result.",
             "O(N) for the longest string's N bytes",

@@ -7,7 +7,7 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 }
 
 /// CLIENT's subcommands.
-pub(super) const CLIENT: &[CommandSpec] = &[
+pub(super) const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
     command("caching", 3, "6.0.0")
         .syntax("<YES | NO>")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE])

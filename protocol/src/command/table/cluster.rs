@@ -16,7 +16,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("cluster", -2, "3.0.0")
         .flags(&[F::WHOLE_KEYSPACE])
         .docs("Container for the commands about the cluster.", "By subcommand")
-        .subcommands(CLUSTER),
+        .subcommands(CLUSTER_SUBCOMMANDS),
     command("clusterscan", -2, "9.1.0")
         .syntax("tagged-cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]")
         .flags(&[F::READONLY, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
@@ -38,18 +38,18 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Returns that the node is a master, and which nodes replicate its slots.", "O(N) for N nodes"),
     command("rondache", -2, "7.4.0")
         .docs("Container for Rondache's own commands about the cluster, which work at every port.", "By subcommand")
-        .subcommands(RONDACHE),
+        .subcommands(RONDACHE_SUBCOMMANDS),
 ];
 
-/// Commands that change the slot assignment by hand in Redis.
-const BY_HAND: &[F] = &[F::NO_ASYNC_LOADING, F::ADMIN, F::STALE];
+/// The flags of the subcommands with which Redis manages a cluster by hand.
+const MANUAL_MANAGEMENT_FLAGS: &[F] = &[F::NO_ASYNC_LOADING, F::ADMIN, F::STALE];
 
-const REFUSED: &str = "Refused, with what to do instead.";
+const UNSUPPORTED_SUMMARY: &str = "Refused, with what to do instead.";
 
-const CLUSTER: &[CommandSpec] = &[
-    command("addslots", -3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("addslotsrange", -4, "7.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("bumpepoch", 2, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
+const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
+    command("addslots", -3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("addslotsrange", -4, "7.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("bumpepoch", 2, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("count-failure-reports", 3, "3.0.0")
         .syntax("node-id")
         .flags(&[F::ADMIN, F::STALE])
@@ -59,11 +59,11 @@ const CLUSTER: &[CommandSpec] = &[
         .syntax("slot")
         .flags(&[F::STALE])
         .docs("Counts the keys in a slot.", "O(N) for N keys in a shard"),
-    command("delslots", -3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("delslotsrange", -4, "7.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("failover", -2, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("flushslots", 2, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("forget", -3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
+    command("delslots", -3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("delslotsrange", -4, "7.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("failover", -2, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("flushslots", 2, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("forget", -3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("getkeysinslot", 4, "3.0.0")
         .syntax("slot count")
         .flags(&[F::STALE])
@@ -82,7 +82,7 @@ const CLUSTER: &[CommandSpec] = &[
         .flags(&[F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Lists the connections between this node and others.", "O(N) for N nodes"),
-    command("meet", -4, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
+    command("meet", -4, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("myid", 2, "3.0.0").flags(&[F::LOADING, F::STALE]).docs("Returns the node's id.", "O(1)"),
     command("myshardid", 2, "7.2.0")
         .flags(&[F::LOADING, F::STALE])
@@ -97,11 +97,11 @@ const CLUSTER: &[CommandSpec] = &[
         .flags(&[F::ADMIN, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Lists the nodes that replicate all slots of an owner.", "O(N) for N nodes"),
-    command("replicate", -3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("reset", -2, "3.0.0").flags(&[F::ADMIN, F::STALE, F::NOSCRIPT]).docs(REFUSED, "O(1)"),
-    command("saveconfig", 2, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("set-config-epoch", 3, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
-    command("setslot", -4, "3.0.0").flags(BY_HAND).docs(REFUSED, "O(1)"),
+    command("replicate", -3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("reset", -2, "3.0.0").flags(&[F::ADMIN, F::STALE, F::NOSCRIPT]).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("saveconfig", 2, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("set-config-epoch", 3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
+    command("setslot", -4, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("shards", 2, "7.0.0")
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
@@ -123,7 +123,7 @@ const CLUSTER: &[CommandSpec] = &[
         .docs("Lists the owner and the replicas of each range of slots.", "O(N) for N ranges of slots"),
 ];
 
-const RONDACHE: &[CommandSpec] = &[
+const RONDACHE_SUBCOMMANDS: &[CommandSpec] = &[
     command("advise", 2, "7.4.0")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .tips(&["nondeterministic_output"])

@@ -1,4 +1,4 @@
-//! The connection itself.
+//! Commands that act on the client's connection.
 
 use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, DatabaseArgs, Flags as F, Group, SecretArgs};
 
@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Logs the connection in as a user.", "O(N) for a user of N passwords"),
     command("client", -2, "2.4.0")
         .docs("Container for the commands about connections.", "By subcommand")
-        .subcommands(super::client::CLIENT),
+        .subcommands(super::client::CLIENT_SUBCOMMANDS),
     command("echo", 2, "1.0.0")
         .syntax("message")
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])

@@ -1,4 +1,4 @@
-//! Keys' deadlines.
+//! Commands that set and read the expiry times of keys.
 
 use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K};
 

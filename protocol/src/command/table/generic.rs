@@ -1,8 +1,8 @@
-//! Keys of any type.
+//! Commands on keys of any type.
 
 use crate::command::{
     AclCategories as C, CommandSpec, DatabaseArgs, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K, Merge,
-    Spread, Timeout,
+    Spread, TimeoutArg,
 };
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::WRITE, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
-        .keys(&[K::run(1, -1, 1, &[A::RM, A::DELETE])])
+        .keys(&[K::range(1, -1, 1, &[A::RM, A::DELETE])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .spread(Spread::Split(Merge::Sum))
         .docs("Removes keys and returns how many existed.", "O(N) for N keys, plus their elements"),
@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
-        .keys(&[K::run(1, -1, 1, &[A::RO])])
+        .keys(&[K::range(1, -1, 1, &[A::RO])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .spread(Spread::Split(Merge::Sum))
         .docs("Counts how many of the given keys exist; a key that is given twice counts twice.", "O(N) for N keys"),
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Moves a key to another database.", "O(1)"),
     command("object", -2, "2.2.3")
         .docs("Container for the commands that show how a value is stored.", "By subcommand")
-        .subcommands(OBJECT),
+        .subcommands(OBJECT_SUBCOMMANDS),
     command("randomkey", 1, "1.0.0")
         .flags(&[F::READONLY, F::TOUCHES_ARBITRARY_KEYS, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
@@ -97,7 +97,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::DENYOOM, F::WHOLE_KEYSPACE])
         .acl(&[C::SET, C::SORTEDSET, C::LIST, C::DANGEROUS])
         .keys(&[K::one(1, &[A::RO, A::ACCESS]), K::unknown(&[A::RO, A::ACCESS]), K::unknown(&[A::OW, A::UPDATE])])
-        .finder(KeyFinder::Sort)
+        .key_finder(KeyFinder::Sort)
         .docs(
             "Sorts the elements of a list, a set or a sorted set, and returns or stores them.",
             "O(N+M*log(M)) for N elements of which M are returned",
@@ -115,7 +115,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
-        .keys(&[K::run(1, -1, 1, &[A::RO])])
+        .keys(&[K::range(1, -1, 1, &[A::RO])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .spread(Spread::Split(Merge::Sum))
         .docs("Marks keys as used now and returns how many exist.", "O(N) for N keys"),
@@ -129,7 +129,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::WRITE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::KEYSPACE])
-        .keys(&[K::run(1, -1, 1, &[A::RM, A::DELETE])])
+        .keys(&[K::range(1, -1, 1, &[A::RM, A::DELETE])])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .spread(Spread::Split(Merge::Sum))
         .docs(
@@ -140,14 +140,14 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("numreplicas milliseconds")
         .flags(&[F::BLOCKING])
         .acl(&[C::CONNECTION])
-        .timeout(Timeout::Millis(2))
+        .timeout(TimeoutArg::Millis(2))
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .spread(Spread::AllNodes(Merge::Replicas))
         .docs("Waits until a number of replicas have the connection's writes.", "O(1)"),
 ];
 
 /// The subcommands of OBJECT.
-const OBJECT: &[CommandSpec] = &[
+const OBJECT_SUBCOMMANDS: &[CommandSpec] = &[
     command("encoding", 3, "2.2.3")
         .syntax("key")
         .flags(&[F::READONLY, F::IDEMPOTENT])

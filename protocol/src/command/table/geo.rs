@@ -41,10 +41,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::GEO])
         .keys(&[
             K::one(1, &[A::RO, A::ACCESS]),
-            K::behind("STORE", 6, &[A::OW, A::UPDATE]),
-            K::behind("STOREDIST", 6, &[A::OW, A::UPDATE]),
+            K::after_keyword("STORE", 6, &[A::OW, A::UPDATE]),
+            K::after_keyword("STOREDIST", 6, &[A::OW, A::UPDATE]),
         ])
-        .finder(KeyFinder::GeoRadius)
+        .key_finder(KeyFinder::GeoRadius)
         .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`, `BYRADIUS`")
         .docs(
             "Finds the places within a distance of a point, and returns or stores them.",
@@ -59,10 +59,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::GEO])
         .keys(&[
             K::one(1, &[A::RO, A::ACCESS]),
-            K::behind("STORE", 5, &[A::OW, A::UPDATE]),
-            K::behind("STOREDIST", 5, &[A::OW, A::UPDATE]),
+            K::after_keyword("STORE", 5, &[A::OW, A::UPDATE]),
+            K::after_keyword("STOREDIST", 5, &[A::OW, A::UPDATE]),
         ])
-        .finder(KeyFinder::GeoRadius)
+        .key_finder(KeyFinder::GeoRadius)
         .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE`, `BYRADIUS` and `FROMMEMBER`")
         .docs(
             "Finds the places within a distance of another place, and returns or stores them.",

@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::READONLY, F::MAY_REPLICATE, F::IDEMPOTENT])
         .acl(&[C::HYPERLOGLOG])
-        .keys(&[K::run(1, -1, 1, &[A::RW, A::ACCESS])])
+        .keys(&[K::range(1, -1, 1, &[A::RW, A::ACCESS])])
         .docs(
             "Estimates how many distinct elements HyperLogLogs have seen together.",
             "O(N) for N keys, with a far smaller constant for one",
@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("destination [source]…")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::HYPERLOGLOG])
-        .keys(&[K::one(1, &[A::RW, A::ACCESS, A::INSERT]), K::run(2, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::one(1, &[A::RW, A::ACCESS, A::INSERT]), K::range(2, -1, 1, &[A::RO, A::ACCESS])])
         .docs("Merges HyperLogLogs into one.", "O(N) for N keys"),
     command("pfselftest", 1, "2.8.9")
         .flags(&[F::ADMIN])

@@ -9,7 +9,7 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 }
 
 /// COMMAND's subcommands.
-pub(super) const COMMAND: &[CommandSpec] = &[
+pub(super) const COMMAND_SUBCOMMANDS: &[CommandSpec] = &[
     command("count", 2, "2.8.13")
         .flags(&[F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])
@@ -49,7 +49,7 @@ pub(super) const COMMAND: &[CommandSpec] = &[
 ];
 
 /// COMMANDLOG's subcommands.
-pub(super) const COMMANDLOG: &[CommandSpec] = &[
+pub(super) const COMMANDLOG_SUBCOMMANDS: &[CommandSpec] = &[
     command("get", 4, "8.1.0")
         .syntax("count <SLOW | LARGE-REQUEST | LARGE-REPLY>")
         .flags(&[F::ADMIN, F::LOADING, F::STALE])
@@ -69,7 +69,7 @@ pub(super) const COMMANDLOG: &[CommandSpec] = &[
 ];
 
 /// CONFIG's subcommands.
-pub(super) const CONFIG: &[CommandSpec] = &[
+pub(super) const CONFIG_SUBCOMMANDS: &[CommandSpec] = &[
     command("get", -3, "2.0.0")
         .syntax("pattern…")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
@@ -92,7 +92,7 @@ pub(super) const CONFIG: &[CommandSpec] = &[
 ];
 
 /// HOTKEYS's subcommands.
-pub(super) const HOTKEYS: &[CommandSpec] = &[
+pub(super) const HOTKEYS_SUBCOMMANDS: &[CommandSpec] = &[
     command("get", 2, "9.2.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::NO_MULTI, F::IDEMPOTENT])
         .tips(&["request_policy:all_nodes", "response_policy:special", "nondeterministic_output"])
@@ -107,7 +107,7 @@ pub(super) const HOTKEYS: &[CommandSpec] = &[
 ];
 
 /// LATENCY's subcommands.
-pub(super) const LATENCY: &[CommandSpec] = &[
+pub(super) const LATENCY_SUBCOMMANDS: &[CommandSpec] = &[
     command("doctor", 2, "2.8.13")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -140,7 +140,7 @@ pub(super) const LATENCY: &[CommandSpec] = &[
 ];
 
 /// MEMORY's subcommands.
-pub(super) const MEMORY: &[CommandSpec] = &[
+pub(super) const MEMORY_SUBCOMMANDS: &[CommandSpec] = &[
     command("doctor", 2, "4.0.0")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs("Explains in words what uses memory and what may help.", "O(1)"),
@@ -163,13 +163,13 @@ pub(super) const MEMORY: &[CommandSpec] = &[
 ];
 
 /// MODULE's subcommands.
-pub(super) const MODULE: &[CommandSpec] = &[
+pub(super) const MODULE_SUBCOMMANDS: &[CommandSpec] = &[
     command("help", 2, "5.0.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
     command("list", 2, "4.0.0").flags(&[F::ADMIN, F::NOSCRIPT]).docs("Lists the modules. There are none.", "O(1)"),
 ];
 
 /// SLOWLOG's subcommands.
-pub(super) const SLOWLOG: &[CommandSpec] = &[
+pub(super) const SLOWLOG_SUBCOMMANDS: &[CommandSpec] = &[
     command("get", -2, "2.2.12")
         .syntax("[count]")
         .flags(&[F::ADMIN, F::LOADING, F::STALE])

@@ -1,7 +1,7 @@
 //! Lists.
 
 use crate::command::{
-    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Spread, Timeout,
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Spread, TimeoutArg,
 };
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::DENYOOM, F::BLOCKING])
         .acl(&[C::LIST])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::DELETE]), K::one(2, &[A::RW, A::INSERT])])
-        .timeout(Timeout::Seconds(5))
+        .timeout(TimeoutArg::Seconds(5))
         .docs(
             "Moves an end of one list to an end of another and returns the element. Waits until there is one.",
             "O(1)",
@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::LIST])
         .keys(&[K::counted(2, &[A::RW, A::ACCESS, A::DELETE])])
-        .timeout(Timeout::Seconds(1))
+        .timeout(TimeoutArg::Seconds(1))
         .docs(
             "Pops elements from an end of the first list that has any. Waits until there are some.",
             "O(N+M) for N keys and M elements",
@@ -34,16 +34,16 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key… timeout")
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::LIST])
-        .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
-        .timeout(Timeout::Seconds(-1))
+        .keys(&[K::range(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
+        .timeout(TimeoutArg::Seconds(-1))
         .spread(Spread::FirstReady)
         .docs("Pops the head of the first list that has one. Waits until there is one.", "O(N) for N keys"),
     command("brpop", -3, "2.0.0")
         .syntax("key… timeout")
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::LIST])
-        .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
-        .timeout(Timeout::Seconds(-1))
+        .keys(&[K::range(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
+        .timeout(TimeoutArg::Seconds(-1))
         .spread(Spread::FirstReady)
         .docs("Pops the tail of the first list that has one. Waits until there is one.", "O(N) for N keys"),
     command("brpoplpush", 4, "2.2.0")
@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::DENYOOM, F::BLOCKING])
         .acl(&[C::LIST])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::DELETE]), K::one(2, &[A::RW, A::INSERT])])
-        .timeout(Timeout::Seconds(3))
+        .timeout(TimeoutArg::Seconds(3))
         .deprecated("6.2.0", "`BLMOVE` with `RIGHT` and `LEFT`")
         .docs(
             "Moves the tail of one list to the head of another and returns the element. Waits until there is one.",

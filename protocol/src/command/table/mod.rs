@@ -47,9 +47,9 @@ const FAMILIES: [&[CommandSpec]; 18] = [
 ];
 
 /// The number of commands. Indices are below it.
-pub const COUNT: usize = count();
+pub const COUNT: usize = count_commands();
 
-const fn count() -> usize {
+const fn count_commands() -> usize {
     let (mut count, mut family) = (0, 0);
     while family < FAMILIES.len() {
         count += FAMILIES[family].len();
@@ -59,9 +59,9 @@ const fn count() -> usize {
 }
 
 /// All commands, family by family.
-pub(super) static COMMANDS: [CommandSpec; COUNT] = joined();
+pub(super) static COMMANDS: [CommandSpec; COUNT] = concat_families();
 
-const fn joined() -> [CommandSpec; COUNT] {
+const fn concat_families() -> [CommandSpec; COUNT] {
     let mut commands = [CommandSpec::new("", 0, Group::Generic, ""); COUNT];
     let (mut filled, mut family) = (0, 0);
     while family < FAMILIES.len() {
@@ -82,7 +82,7 @@ pub(super) const fn index_of(name: &str) -> u16 {
     while family < FAMILIES.len() {
         let mut index = 0;
         while index < FAMILIES[family].len() {
-            if same(FAMILIES[family][index].name.as_bytes(), name.as_bytes()) {
+            if bytes_equal(FAMILIES[family][index].name.as_bytes(), name.as_bytes()) {
                 return (before + index) as u16;
             }
             index += 1;
@@ -94,7 +94,7 @@ pub(super) const fn index_of(name: &str) -> u16 {
 }
 
 /// Equality in constants, where `==` isn't available on slices.
-const fn same(a: &[u8], b: &[u8]) -> bool {
+const fn bytes_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }

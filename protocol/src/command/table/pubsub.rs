@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Sends a message to a channel.", "O(N+M) for N subscribers and M patterns"),
     command("pubsub", -2, "2.8.0")
         .docs("Container for the commands that show the state of publish/subscribe.", "By subcommand")
-        .subcommands(PUBSUB),
+        .subcommands(PUBSUB_SUBCOMMANDS),
     command("punsubscribe", -1, "2.0.0")
         .syntax("[pattern]…")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("ssubscribe", -2, "7.0.0")
         .syntax("shardchannel…")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
-        .keys(&[K::run(1, -1, 1, &[A::NOT_KEY])])
+        .keys(&[K::range(1, -1, 1, &[A::NOT_KEY])])
         .channels(ChannelArgs::All)
         .connection(ConnectionEffect::Subscribes)
         .docs("Subscribes to shard channels.", "O(N) for N shard channels"),
@@ -51,7 +51,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("sunsubscribe", -1, "7.0.0")
         .syntax("[shardchannel]…")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
-        .keys(&[K::run(1, -1, 1, &[A::NOT_KEY])])
+        .keys(&[K::range(1, -1, 1, &[A::NOT_KEY])])
         .connection(ConnectionEffect::Subscribes)
         .docs("Unsubscribes from shard channels, or to all of them.", "O(N) for N shard channels"),
     command("unsubscribe", -1, "2.0.0")
@@ -62,7 +62,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 ];
 
 /// The subcommands of PUBSUB.
-const PUBSUB: &[CommandSpec] = &[
+const PUBSUB_SUBCOMMANDS: &[CommandSpec] = &[
     command("channels", -2, "2.8.0")
         .spread(Spread::AllNodes(Merge::Union))
         .syntax("[pattern]")

@@ -6,55 +6,57 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
     CommandSpec::new(name, arity, Group::Scripting, since)
 }
 
-const CHANGED_KEYS: &[K] = &[K::counted(2, &[A::RW, A::ACCESS, A::UPDATE])];
-const READ_KEYS: &[K] = &[K::counted(2, &[A::RO, A::ACCESS])];
+const READ_WRITE_KEY_SPECS: &[K] = &[K::counted(2, &[A::RW, A::ACCESS, A::UPDATE])];
+const READ_ONLY_KEY_SPECS: &[K] = &[K::counted(2, &[A::RO, A::ACCESS])];
 
 /// A command that runs a script or a function. The number of keys is argument 2.
-const fn runner(name: &'static str, since: &'static str) -> CommandSpec {
+const fn script_command(name: &'static str, since: &'static str) -> CommandSpec {
     command(name, -3, since)
         .flags(&[F::NOSCRIPT, F::SKIP_MONITOR, F::MAY_REPLICATE, F::NO_MANDATORY_KEYS, F::STALE])
         .acl(&[C::SCRIPTING])
-        .keys(CHANGED_KEYS)
+        .keys(READ_WRITE_KEY_SPECS)
         .runs_commands()
 }
 
-/// As `runner`, for a read-only script or function.
-const fn reader(name: &'static str) -> CommandSpec {
+/// As `script_command`, for a read-only script or function.
+const fn read_only_script_command(name: &'static str) -> CommandSpec {
     command(name, -3, "7.0.0")
         .flags(&[F::NOSCRIPT, F::SKIP_MONITOR, F::NO_MANDATORY_KEYS, F::STALE, F::READONLY])
         .acl(&[C::SCRIPTING])
-        .keys(READ_KEYS)
+        .keys(READ_ONLY_KEY_SPECS)
         .runs_commands()
 }
 
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
-    runner("eval", "2.6.0").syntax("script numkeys [key]… [arg]…").docs("Runs a Lua script.", "By the script"),
-    reader("eval_ro")
+    script_command("eval", "2.6.0").syntax("script numkeys [key]… [arg]…").docs("Runs a Lua script.", "By the script"),
+    read_only_script_command("eval_ro")
         .syntax("script numkeys [key]… [arg]…")
         .docs("Runs a Lua script that only reads.", "By the script"),
-    runner("evalsha", "2.6.0")
+    script_command("evalsha", "2.6.0")
         .syntax("sha1 numkeys [key]… [arg]…")
         .docs("Runs a Lua script by its SHA-1 digest.", "By the script"),
-    reader("evalsha_ro")
+    read_only_script_command("evalsha_ro")
         .syntax("sha1 numkeys [key]… [arg]…")
         .docs("Runs a Lua script that only reads by its SHA-1 digest.", "By the script"),
-    runner("fcall", "7.0.0").syntax("function numkeys [key]… [arg]…").docs("Calls a function.", "By the function"),
-    reader("fcall_ro")
+    script_command("fcall", "7.0.0")
+        .syntax("function numkeys [key]… [arg]…")
+        .docs("Calls a function.", "By the function"),
+    read_only_script_command("fcall_ro")
         .syntax("function numkeys [key]… [arg]…")
         .docs("Calls a function that only reads.", "By the function"),
     command("function", -2, "7.0.0")
         .flags(&[F::WHOLE_KEYSPACE])
         .docs("Holds the commands about functions.", "By subcommand")
-        .subcommands(FUNCTION),
+        .subcommands(FUNCTION_SUBCOMMANDS),
     command("script", -2, "2.6.0")
         .flags(&[F::WHOLE_KEYSPACE])
         .docs("Holds the commands about scripts.", "By subcommand")
-        .subcommands(SCRIPT),
+        .subcommands(SCRIPT_SUBCOMMANDS),
 ];
 
 /// The subcommands of FUNCTION.
-const FUNCTION: &[CommandSpec] = &[
+const FUNCTION_SUBCOMMANDS: &[CommandSpec] = &[
     command("delete", 3, "7.0.0")
         .syntax("library")
         .flags(&[F::NOSCRIPT, F::WRITE, F::WHOLE_KEYSPACE])
@@ -111,7 +113,7 @@ const FUNCTION: &[CommandSpec] = &[
 ];
 
 /// The subcommands of SCRIPT.
-const SCRIPT: &[CommandSpec] = &[
+const SCRIPT_SUBCOMMANDS: &[CommandSpec] = &[
     command("debug", 3, "3.2.0")
         .syntax("<YES | SYNC | NO>")
         .flags(&[F::NOSCRIPT])

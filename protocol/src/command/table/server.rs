@@ -1,4 +1,4 @@
-//! The server itself.
+//! Commands that inspect and administer the server.
 
 use crate::command::{
     AclCategories as C, CommandSpec, ConnectionEffect, DatabaseArgs, Flags as F, Group, Merge, Spread,
@@ -12,7 +12,7 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("acl", -2, "6.0.0")
         .docs("Container for the commands about users and their permissions.", "By subcommand")
-        .subcommands(super::acl::ACL),
+        .subcommands(super::acl::ACL_SUBCOMMANDS),
     command("bgsave", -1, "1.0.0")
         .syntax("[SCHEDULE]")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::NO_ASYNC_LOADING])
@@ -23,13 +23,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .acl(&[C::CONNECTION])
         .tips(&["nondeterministic_output_order"])
         .docs("Describes all commands. Also the container for the commands about commands.", "O(N) for N commands")
-        .subcommands(super::introspection::COMMAND),
+        .subcommands(super::introspection::COMMAND_SUBCOMMANDS),
     command("commandlog", -2, "8.1.0")
         .docs("Container for the commands about the logs of slow and large commands.", "By subcommand")
-        .subcommands(super::introspection::COMMANDLOG),
+        .subcommands(super::introspection::COMMANDLOG_SUBCOMMANDS),
     command("config", -2, "2.0.0")
         .docs("Container for the commands about settings.", "By subcommand")
-        .subcommands(super::introspection::CONFIG),
+        .subcommands(super::introspection::CONFIG_SUBCOMMANDS),
     command("dbsize", 1, "1.0.0")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::KEYSPACE])
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Removes all keys of the database.", "O(N) for N keys"),
     command("hotkeys", -2, "9.2.0")
         .docs("Container for the commands about the most used keys.", "By subcommand")
-        .subcommands(super::introspection::HOTKEYS),
+        .subcommands(super::introspection::HOTKEYS_SUBCOMMANDS),
     command("info", -1, "1.0.0")
         .syntax("[section]…")
         .flags(&[F::LOADING, F::STALE, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
@@ -72,17 +72,17 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Returns when the node last saved, or else when it started.", "O(1)"),
     command("latency", -2, "2.8.13")
         .docs("Container for the commands about slow events.", "By subcommand")
-        .subcommands(super::introspection::LATENCY),
+        .subcommands(super::introspection::LATENCY_SUBCOMMANDS),
     command("lolwut", -1, "5.0.0")
         .syntax("[VERSION version] [argument]…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
         .docs("Shows a picture made of text, and the version.", "O(1)"),
     command("memory", -2, "4.0.0")
         .docs("Container for the commands about memory.", "By subcommand")
-        .subcommands(super::introspection::MEMORY),
+        .subcommands(super::introspection::MEMORY_SUBCOMMANDS),
     command("module", -2, "4.0.0")
         .docs("Container for the commands about modules.", "By subcommand")
-        .subcommands(super::introspection::MODULE),
+        .subcommands(super::introspection::MODULE_SUBCOMMANDS),
     command("monitor", 1, "1.0.0")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .connection(ConnectionEffect::Monitors)
@@ -106,7 +106,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("The old name of REPLICAOF.", "O(1)"),
     command("slowlog", -2, "2.2.12")
         .docs("Container for the commands about the log of slow commands.", "By subcommand")
-        .subcommands(super::introspection::SLOWLOG),
+        .subcommands(super::introspection::SLOWLOG_SUBCOMMANDS),
     command("swapdb", 3, "4.0.0")
         .syntax("index1 index2")
         .flags(&[F::WRITE, F::FAST, F::WHOLE_KEYSPACE, F::AUDITED])

@@ -24,20 +24,20 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::SET])
-        .keys(&[K::run(1, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::range(1, -1, 1, &[A::RO, A::ACCESS])])
         .tips(&["nondeterministic_output_order"])
         .docs("Returns the members of the first set that no other given set has.", "O(N) for N members in all sets"),
     command("sdiffstore", -3, "1.0.0")
         .syntax("destination key…")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::SET])
-        .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::run(2, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::range(2, -1, 1, &[A::RO, A::ACCESS])])
         .docs("Stores the members of the first set that no other given set has.", "O(N) for N members in all sets"),
     command("sinter", -2, "1.0.0")
         .syntax("key…")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::SET])
-        .keys(&[K::run(1, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::range(1, -1, 1, &[A::RO, A::ACCESS])])
         .tips(&["nondeterministic_output_order"])
         .docs("Returns the members that all given sets have.", "O(N*M) at worst for M sets, the smallest of N members"),
     command("sintercard", -3, "7.0.0")
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("destination key…")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::SET])
-        .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::run(2, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::range(2, -1, 1, &[A::RO, A::ACCESS])])
         .docs("Stores the members that all given sets have.", "O(N*M) at worst for M sets, the smallest of N members"),
     command("sismember", -3, "1.0.0")
         .syntax("key member [XX]")
@@ -114,13 +114,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::SET])
-        .keys(&[K::run(1, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::range(1, -1, 1, &[A::RO, A::ACCESS])])
         .tips(&["nondeterministic_output_order"])
         .docs("Returns the members that any of the given sets has.", "O(N) for N members in all sets"),
     command("sunionstore", -3, "1.0.0")
         .syntax("destination key…")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::SET])
-        .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::run(2, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::range(2, -1, 1, &[A::RO, A::ACCESS])])
         .docs("Stores the members that any of the given sets has.", "O(N) for N members in all sets"),
 ];

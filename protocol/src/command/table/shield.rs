@@ -1,4 +1,4 @@
-//! The shield, which only Rondache has.
+//! The commands of the shield, which protects against cache stampedes. Redis does not have them.
 
 use crate::command::{AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Merge, Spread};
 
@@ -41,11 +41,11 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ),
     command("shield", -2, Group::Server)
         .docs("Container for the commands about the rules that protect keys.", "By subcommand")
-        .subcommands(SHIELD),
+        .subcommands(SHIELD_SUBCOMMANDS),
 ];
 
 /// SHIELD's subcommands.
-const SHIELD: &[CommandSpec] = &[
+const SHIELD_SUBCOMMANDS: &[CommandSpec] = &[
     command("del", 3, Group::Server)
         .syntax("prefix")
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])

@@ -1,7 +1,7 @@
 //! Streams.
 
 use crate::command::{
-    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K, Timeout,
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeyFinder, KeySpec as K, TimeoutArg,
 };
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
@@ -67,10 +67,10 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
     command("xgroup", -2, "5.0.0")
         .contains_writes()
         .docs("Container for the commands that change consumer groups.", "By subcommand")
-        .subcommands(XGROUP),
+        .subcommands(XGROUP_SUBCOMMANDS),
     command("xinfo", -2, "5.0.0")
         .docs("Container for the commands that describe streams.", "By subcommand")
-        .subcommands(XINFO),
+        .subcommands(XINFO_SUBCOMMANDS),
     command("xlen", 2, "5.0.0")
         .syntax("key")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT])
@@ -94,9 +94,9 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("[COUNT count] [BLOCK milliseconds] STREAMS key… id…")
         .flags(&[F::READONLY, F::BLOCKING, F::IDEMPOTENT])
         .acl(&[C::STREAM])
-        .keys(&[K::halved("STREAMS", 1, &[A::RO, A::ACCESS])])
-        .finder(KeyFinder::Streams)
-        .timeout(Timeout::Block)
+        .keys(&[K::first_half_after_keyword("STREAMS", 1, &[A::RO, A::ACCESS])])
+        .key_finder(KeyFinder::Streams)
+        .timeout(TimeoutArg::Block)
         .docs(
             "Returns the entries of streams after the given ids. With BLOCK it waits until there are some.",
             "O(N) for N entries returned",
@@ -105,9 +105,9 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key… id…")
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::STREAM])
-        .keys(&[K::halved("STREAMS", 4, &[A::RO, A::ACCESS])])
-        .finder(KeyFinder::Streams)
-        .timeout(Timeout::Block)
+        .keys(&[K::first_half_after_keyword("STREAMS", 4, &[A::RO, A::ACCESS])])
+        .key_finder(KeyFinder::Streams)
+        .timeout(TimeoutArg::Block)
         .docs(
             "Returns entries that no consumer of the group has got yet, or the consumer's pending ones. With BLOCK it \
              waits until there are some.",
@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
 ];
 
 /// The subcommands of XGROUP.
-const XGROUP: &[CommandSpec] = &[
+const XGROUP_SUBCOMMANDS: &[CommandSpec] = &[
     command("create", -5, "5.0.0")
         .syntax("key group <id | $> [MKSTREAM] [ENTRIESREAD count]")
         .flags(&[F::WRITE, F::DENYOOM])
@@ -173,7 +173,7 @@ const XGROUP: &[CommandSpec] = &[
 ];
 
 /// The subcommands of XINFO.
-const XINFO: &[CommandSpec] = &[
+const XINFO_SUBCOMMANDS: &[CommandSpec] = &[
     command("consumers", 4, "5.0.0")
         .syntax("key group")
         .flags(&[F::READONLY, F::IDEMPOTENT])

@@ -102,13 +102,13 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]")
         .flags(&[F::READONLY, F::IDEMPOTENT])
         .acl(&[C::STRING])
-        .keys(&[K::run(1, 1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::range(1, 1, 1, &[A::RO, A::ACCESS])])
         .docs("Finds the longest common subsequence of two strings.", "O(N*M) for strings of N and M bytes"),
     command("mget", -2, "1.0.0")
         .syntax("key…")
         .flags(&[F::READONLY, F::FAST, F::IDEMPOTENT, F::SHIELDED])
         .acl(&[C::STRING])
-        .keys(&[K::run(1, -1, 1, &[A::RO, A::ACCESS])])
+        .keys(&[K::range(1, -1, 1, &[A::RO, A::ACCESS])])
         .tips(&["request_policy:multi_shard"])
         .spread(Spread::Split(Merge::Positions))
         .docs("Returns the strings at several keys, in their order.", "O(N) for N keys"),
@@ -116,7 +116,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("<key value>…")
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::STRING])
-        .keys(&[K::run(1, -1, 2, &[A::OW, A::UPDATE])])
+        .keys(&[K::range(1, -1, 2, &[A::OW, A::UPDATE])])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .spread(Spread::Split(Merge::AllOk))
         .docs("Stores several strings at once.", "O(N) for N keys"),
@@ -124,7 +124,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("<key value>…")
         .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::STRING])
-        .keys(&[K::run(1, -1, 2, &[A::OW, A::INSERT])])
+        .keys(&[K::range(1, -1, 2, &[A::OW, A::INSERT])])
         .docs("Stores several strings at once, but only if none of the keys exists.", "O(N) for N keys"),
     command("msetex", -4, "9.1.0")
         .syntax(
@@ -151,7 +151,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::ACCESS, A::UPDATE, A::VARIABLE_FLAGS])])
-        .finder(KeyFinder::Set)
+        .key_finder(KeyFinder::Set)
         .docs(
             "Stores a string, whatever the key held before. Options add conditions or a deadline, or return the old \
              value.",

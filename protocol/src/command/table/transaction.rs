@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key…")
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_MULTI, F::ALLOW_BUSY])
         .acl(&[C::TRANSACTION])
-        .keys(&[K::run(1, -1, 1, &[A::RO])])
+        .keys(&[K::range(1, -1, 1, &[A::RO])])
         .connection(ConnectionEffect::Watches)
         .docs("Watches keys. The next transaction runs only if they do not change.", "O(N) for N keys"),
 ];

@@ -1,7 +1,7 @@
 //! Sorted sets.
 
 use crate::command::{
-    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Spread, Timeout,
+    AclCategories as C, CommandSpec, Flags as F, Group, KeyAccess as A, KeySpec as K, Spread, TimeoutArg,
 };
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::WRITE, F::BLOCKING])
         .acl(&[C::SORTEDSET])
         .keys(&[K::counted(2, &[A::RW, A::ACCESS, A::DELETE])])
-        .timeout(Timeout::Seconds(1))
+        .timeout(TimeoutArg::Seconds(1))
         .docs(
             "Pops the lowest or highest members of the first sorted set that has any. Waits until there are some.",
             "O(K+M*log(N)) for K keys and M of N members",
@@ -24,8 +24,8 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key… timeout")
         .flags(&[F::WRITE, F::FAST, F::BLOCKING])
         .acl(&[C::SORTEDSET])
-        .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
-        .timeout(Timeout::Seconds(-1))
+        .keys(&[K::range(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
+        .timeout(TimeoutArg::Seconds(-1))
         .spread(Spread::FirstReady)
         .docs(
             "Pops the highest member of the first sorted set that has one. Waits until there is one.",
@@ -35,8 +35,8 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("key… timeout")
         .flags(&[F::WRITE, F::FAST, F::BLOCKING])
         .acl(&[C::SORTEDSET])
-        .keys(&[K::run(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
-        .timeout(Timeout::Seconds(-1))
+        .keys(&[K::range(1, -2, 1, &[A::RW, A::ACCESS, A::DELETE])])
+        .timeout(TimeoutArg::Seconds(-1))
         .spread(Spread::FirstReady)
         .docs(
             "Pops the lowest member of the first sorted set that has one. Waits until there is one.",

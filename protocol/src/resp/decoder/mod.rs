@@ -83,26 +83,26 @@ pub struct Decoded {
 pub struct ReplyDecoder {
     limits: ReplyLimits,
     /// The open aggregates, outermost first.
-    open: Vec<Open>,
+    open: Vec<PartialAggregate>,
     /// The string whose header was consumed, with its length.
     bulk: Option<(BulkKind, usize)>,
     /// How many bytes at the start of the buffer are known to contain no line end.
     scanned: usize,
     bytes_wanted: usize,
-    /// Bytes and values of the reply so far. Announced values count already.
+    /// The reply's length in bytes and its number of values so far. Values count as soon as a header announces them.
     reply_len: usize,
     elements: usize,
 }
 
 #[derive(Debug)]
-struct Open {
-    kind: OpenKind,
+struct PartialAggregate {
+    kind: AggregateKind,
     values: Vec<Value>,
     left: usize,
 }
 
 #[derive(Debug)]
-enum OpenKind {
+enum AggregateKind {
     Array,
     Set,
     Push,
@@ -120,12 +120,12 @@ enum BulkKind {
 }
 
 /// The content of one line of a reply.
-enum Item {
+enum ParsedLine {
     Value(Value),
     /// A string of this kind and length follows.
     Bulk(BulkKind, usize),
     /// This many values follow.
-    Aggregate(OpenKind, usize),
+    Aggregate(AggregateKind, usize),
 }
 
 impl ReplyDecoder {
@@ -159,20 +159,20 @@ impl ReplyDecoder {
                 return Err(DecodeError::ReplyTooLong);
             }
             let value = match item {
-                Item::Value(value) => value,
-                Item::Bulk(kind, len) => {
+                ParsedLine::Value(value) => value,
+                ParsedLine::Bulk(kind, len) => {
                     self.bulk = Some((kind, len));
                     continue;
                 }
-                Item::Aggregate(kind, left) => {
-                    self.open(kind, left)?;
-                    match self.close_full() {
+                ParsedLine::Aggregate(kind, left) => {
+                    self.open_aggregate(kind, left)?;
+                    match self.close_aggregate_if_full() {
                         Some(value) => value,
                         None => continue,
                     }
                 }
             };
-            if let Some(value) = self.place(value) {
+            if let Some(value) = self.push_value(value) {
                 (self.reply_len, self.elements) = (0, 0);
                 return Ok(Decoded { consumed, value: Some(value) });
             }
@@ -180,13 +180,13 @@ impl ReplyDecoder {
     }
 
     /// Reads the next line, or the string whose header came before, and returns it with its length.
-    fn take_item(&mut self, rest: &[u8]) -> Result<Option<(Item, usize)>, DecodeError> {
+    fn take_item(&mut self, rest: &[u8]) -> Result<Option<(ParsedLine, usize)>, DecodeError> {
         if let Some((kind, len)) = self.bulk {
             let Some(text) = self.take_bulk(rest, len)? else {
                 return Ok(None);
             };
             self.bulk = None;
-            return Ok(Some((Item::Value(bulk_value(kind, text)?), len + 2)));
+            return Ok(Some((ParsedLine::Value(bulk_value(kind, text)?), len + 2)));
         }
         let Some((&kind, line)) = rest.split_first() else {
             return Ok(None);
@@ -239,7 +239,7 @@ impl ReplyDecoder {
         }
     }
 
-    fn read_line(&self, kind: u8, line: &[u8]) -> Result<Item, DecodeError> {
+    fn read_line(&self, kind: u8, line: &[u8]) -> Result<ParsedLine, DecodeError> {
         let text = || Bytes::copy_from_slice(line);
         let value = match kind {
             b'+' => Value::Simple(text()),
@@ -251,20 +251,20 @@ impl ReplyDecoder {
             b'#' if line == b"t" => Value::Boolean(true),
             b'#' if line == b"f" => Value::Boolean(false),
             b'$' | b'*' if line == b"-1" => Value::Null,
-            b'$' => return self.bulk(BulkKind::Bulk, line),
-            b'!' => return self.bulk(BulkKind::Error, line),
-            b'=' => return self.bulk(BulkKind::Verbatim, line),
-            b'*' => return Ok(Item::Aggregate(OpenKind::Array, parse_length(line)?)),
-            b'~' => return Ok(Item::Aggregate(OpenKind::Set, parse_length(line)?)),
-            b'>' => return Ok(Item::Aggregate(OpenKind::Push, parse_length(line)?)),
-            b'%' => return pairs(OpenKind::Map, line),
-            b'|' => return pairs(OpenKind::Attributes, line),
+            b'$' => return self.parse_bulk_header(BulkKind::Bulk, line),
+            b'!' => return self.parse_bulk_header(BulkKind::Error, line),
+            b'=' => return self.parse_bulk_header(BulkKind::Verbatim, line),
+            b'*' => return Ok(ParsedLine::Aggregate(AggregateKind::Array, parse_length(line)?)),
+            b'~' => return Ok(ParsedLine::Aggregate(AggregateKind::Set, parse_length(line)?)),
+            b'>' => return Ok(ParsedLine::Aggregate(AggregateKind::Push, parse_length(line)?)),
+            b'%' => return parse_map_header(AggregateKind::Map, line),
+            b'|' => return parse_map_header(AggregateKind::Attributes, line),
             _ => return Err(DecodeError::InvalidValue),
         };
-        Ok(Item::Value(value))
+        Ok(ParsedLine::Value(value))
     }
 
-    fn bulk(&self, kind: BulkKind, line: &[u8]) -> Result<Item, DecodeError> {
+    fn parse_bulk_header(&self, kind: BulkKind, line: &[u8]) -> Result<ParsedLine, DecodeError> {
         let len = parse_length(line)?;
         if len > self.limits.bulk_len_max || len > usize::MAX - 2 {
             return Err(DecodeError::BulkTooLong);
@@ -273,11 +273,11 @@ impl ReplyDecoder {
         if self.reply_len.saturating_add(len) > self.limits.reply_len_max {
             return Err(DecodeError::ReplyTooLong);
         }
-        Ok(Item::Bulk(kind, len))
+        Ok(ParsedLine::Bulk(kind, len))
     }
 
     /// Opens an aggregate. Memory for its values is allocated as they arrive, not as they are announced.
-    fn open(&mut self, kind: OpenKind, left: usize) -> Result<(), DecodeError> {
+    fn open_aggregate(&mut self, kind: AggregateKind, left: usize) -> Result<(), DecodeError> {
         if self.open.len() >= self.limits.depth_max {
             return Err(DecodeError::TooDeep);
         }
@@ -285,38 +285,38 @@ impl ReplyDecoder {
         if self.elements > self.limits.elements_max {
             return Err(DecodeError::TooManyElements);
         }
-        self.open.push(Open { kind, values: Vec::new(), left });
+        self.open.push(PartialAggregate { kind, values: Vec::new(), left });
         Ok(())
     }
 
     /// Puts a value into the innermost open aggregate, and closes every aggregate that is full then. Returns the reply
     /// if none is open any more.
-    fn place(&mut self, mut value: Value) -> Option<Value> {
+    fn push_value(&mut self, mut value: Value) -> Option<Value> {
         loop {
             let Some(innermost) = self.open.last_mut() else {
                 return Some(value);
             };
             innermost.values.push(value);
             innermost.left -= 1;
-            value = self.close_full()?;
+            value = self.close_aggregate_if_full()?;
         }
     }
 
     /// Closes the innermost aggregate if it is full. Full attributes stay open until their value arrives.
-    fn close_full(&mut self) -> Option<Value> {
+    fn close_aggregate_if_full(&mut self) -> Option<Value> {
         let full = self.open.pop_if(|innermost| innermost.left == 0)?;
         Some(match full.kind {
-            OpenKind::Array => Value::Array(full.values),
-            OpenKind::Set => Value::Set(full.values),
-            OpenKind::Push => Value::Push(full.values),
-            OpenKind::Map => Value::Map(paired(full.values)),
-            OpenKind::Attributed(attributes) => {
+            AggregateKind::Array => Value::Array(full.values),
+            AggregateKind::Set => Value::Set(full.values),
+            AggregateKind::Push => Value::Push(full.values),
+            AggregateKind::Map => Value::Map(into_pairs(full.values)),
+            AggregateKind::Attributed(attributes) => {
                 let value = full.values.into_iter().next().unwrap_or(Value::Null);
                 Value::Attributed { attributes, value: Box::new(value) }
             }
-            OpenKind::Attributes => {
-                let kind = OpenKind::Attributed(paired(full.values));
-                self.open.push(Open { kind, values: Vec::new(), left: 1 });
+            AggregateKind::Attributes => {
+                let kind = AggregateKind::Attributed(into_pairs(full.values));
+                self.open.push(PartialAggregate { kind, values: Vec::new(), left: 1 });
                 return None;
             }
         })
@@ -334,7 +334,7 @@ fn bulk_value(kind: BulkKind, text: &[u8]) -> Result<Value, DecodeError> {
     })
 }
 
-fn paired(values: Vec<Value>) -> Vec<(Value, Value)> {
+fn into_pairs(values: Vec<Value>) -> Vec<(Value, Value)> {
     let mut pairs = Vec::with_capacity(values.len() / 2);
     let mut values = values.into_iter();
     while let (Some(key), Some(value)) = (values.next(), values.next()) {
@@ -343,9 +343,9 @@ fn paired(values: Vec<Value>) -> Vec<(Value, Value)> {
     pairs
 }
 
-fn pairs(kind: OpenKind, line: &[u8]) -> Result<Item, DecodeError> {
+fn parse_map_header(kind: AggregateKind, line: &[u8]) -> Result<ParsedLine, DecodeError> {
     let values = parse_length(line)?.checked_mul(2).ok_or(DecodeError::TooManyElements)?;
-    Ok(Item::Aggregate(kind, values))
+    Ok(ParsedLine::Aggregate(kind, values))
 }
 
 fn parse_length(line: &[u8]) -> Result<usize, DecodeError> {

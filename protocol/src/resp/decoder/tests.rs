@@ -140,7 +140,7 @@ fn bytes_wanted_follows_from_a_known_length() {
     assert_eq!((decoded.consumed, decoded.value, decoder.bytes_wanted()), (7, None, 999));
 }
 
-fn leaf() -> impl Strategy<Value = Value> {
+fn any_scalar_value() -> impl Strategy<Value = Value> {
     let line = || "[ -~]{0,12}".prop_map(Bytes::from);
     let lines = "[a-z\r\n]{0,12}".prop_map(Bytes::from);
     let bytes = || prop::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from);
@@ -157,8 +157,8 @@ fn leaf() -> impl Strategy<Value = Value> {
     ]
 }
 
-fn reply() -> impl Strategy<Value = Value> {
-    leaf().prop_recursive(4, 40, 5, |inner| {
+fn any_reply() -> impl Strategy<Value = Value> {
+    any_scalar_value().prop_recursive(4, 40, 5, |inner| {
         let values = || prop::collection::vec(inner.clone(), 0..5);
         let pairs = || prop::collection::vec((inner.clone(), inner.clone()), 0..3);
         prop_oneof![
@@ -175,7 +175,7 @@ fn reply() -> impl Strategy<Value = Value> {
 proptest! {
     #[test]
     fn replies_are_decoded_unchanged_from_any_pieces(
-        replies in prop::collection::vec(reply(), 0..5),
+        replies in prop::collection::vec(any_reply(), 0..5),
         cuts in prop::collection::vec(any::<usize>(), 0..24),
     ) {
         let mut stream = Vec::new();
@@ -186,7 +186,7 @@ proptest! {
     }
 
     #[test]
-    fn resp2_replies_are_read_without_an_error(reply in reply()) {
+    fn resp2_replies_are_read_without_an_error(reply in any_reply()) {
         let mut stream = Vec::new();
         reply.write_to(&mut ReplyWriter::new(&mut stream, RespVersion::V2));
         let (values, error) = decode_in_pieces(&stream, &[], &ReplyLimits::default());

@@ -19,7 +19,7 @@ impl ArgRange {
     /// The argument's bytes in the parsed buffer. Empty if `buf` is another, shorter buffer.
     #[inline]
     #[must_use]
-    pub fn of<'a>(&self, buf: &'a [u8]) -> &'a [u8] {
+    pub fn bytes_in<'a>(&self, buf: &'a [u8]) -> &'a [u8] {
         buf.get(self.start as usize..self.end as usize).unwrap_or_default()
     }
 }
@@ -59,7 +59,7 @@ impl RequestLimits {
         self.bulk_len_max <= UNAUTHENTICATED_BULK_LEN_MAX && self.args_max <= UNAUTHENTICATED_ARGS_MAX
     }
 
-    fn args_error(&self) -> ProtocolError {
+    fn too_many_args_error(&self) -> ProtocolError {
         if self.are_unauthenticated() {
             ProtocolError::UnauthenticatedMultibulkLength
         } else {
@@ -67,7 +67,7 @@ impl RequestLimits {
         }
     }
 
-    fn bulk_error(&self) -> ProtocolError {
+    fn bulk_too_long_error(&self) -> ProtocolError {
         if self.are_unauthenticated() {
             ProtocolError::UnauthenticatedBulkLength
         } else {
@@ -109,7 +109,7 @@ pub enum ProtocolError {
     #[error("invalid CRLF in request")]
     InvalidLineEnd,
     /// An argument begins with this byte instead of `$`.
-    #[error("expected '$', got '{}'", printable(*.0))]
+    #[error("expected '$', got '{}'", line_end_to_space(*.0))]
     ExpectedDollar(u8),
     /// The line doesn't end within [`RequestLimits::inline_len_max`].
     #[error("too big inline request")]
@@ -128,7 +128,7 @@ impl ProtocolError {
 }
 
 /// A line end inside an error reply would end the reply. Redis replaces it with a space.
-fn printable(byte: u8) -> char {
+fn line_end_to_space(byte: u8) -> char {
     match byte {
         b'\r' | b'\n' => ' ',
         other => char::from(other),
@@ -137,7 +137,7 @@ fn printable(byte: u8) -> char {
 
 /// The result of [`RequestParser::next`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ParseStep {
     /// A request of `argc` arguments. Their ranges were appended to the list. Zero arguments are legal (an empty line,
     /// `*0`): skip the request.
     Request {
@@ -226,7 +226,7 @@ impl RequestParser {
 
     /// Removes the parsed part of an incomplete request from `buf`, which begins with that request.
     /// [`next`](Self::next) then still finds the request's end, but not its arguments.
-    pub fn discard(&mut self, buf: &mut Vec<u8>) {
+    pub fn discard_parsed_part(&mut self, buf: &mut Vec<u8>) {
         let Cursor { pos: pos @ 1.., bulk_len, args_left, .. } = self.place else { return };
         let of_bulk = bulk_len.unwrap_or(0).min(buf.len().saturating_sub(pos));
         // One byte stays, because position 0 means that a request begins.
@@ -237,19 +237,19 @@ impl RequestParser {
 
     /// Parses the next request of `buf`, which begins at offset `from`.
     ///
-    /// On [`Step::Request`] the ranges of the arguments (offsets in `buf`) were appended to `args`. On
-    /// [`Step::Incomplete`] `args` is unchanged, and the parser keeps its position relative to `from`. The next call
-    /// must pass a buffer that holds the same unconsumed bytes, and more of them, at its `from`. So a request that
+    /// On [`ParseStep::Request`] the ranges of the arguments (offsets in `buf`) were appended to `args`. On
+    /// [`ParseStep::Incomplete`] `args` is unchanged, and the parser keeps its position relative to `from`. The next
+    /// call must pass a buffer that holds the same unconsumed bytes, and more of them, at its `from`. So a request that
     /// arrives in many reads is parsed only once.
     ///
     /// # Errors
     /// A [`ProtocolError`] ends the stream. Send it, close the connection, and drop the parser.
     #[inline(always)]
-    pub fn next(&mut self, buf: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<Step, ProtocolError> {
+    pub fn next(&mut self, buf: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<ParseStep, ProtocolError> {
         let rest = buf.get(from..).unwrap_or_default();
         if self.place.pos == 0
             && self.place.scanned == 0
-            && let Some((argc, header_len)) = short_header(b'*', rest)
+            && let Some((argc, header_len)) = parse_short_header(b'*', rest)
             && argc.wrapping_sub(1) < self.limits.args_max
             && buf.len() <= u32::MAX as usize
         {
@@ -257,11 +257,11 @@ impl RequestParser {
             let mut place = Cursor { pos: header_len, args_left: argc, ..Cursor::default() };
             self.take_short_bulks(rest, from, &mut place, args);
             if place.args_left == 0 {
-                return Ok(Step::Request { argc, end: from + place.pos });
+                return Ok(ParseStep::Request { argc, end: from + place.pos });
             }
-            self.suspend(place, from, args, before);
+            self.save_partial_request(place, from, args, before);
         }
-        self.resume(buf, from, args)
+        self.parse_general_path(buf, from, args)
     }
 
     /// The fast path: takes arguments that are complete and have headers of up to four digits, which is nearly all of
@@ -272,7 +272,7 @@ impl RequestParser {
         let (mut pos, mut left) = (place.pos, place.args_left);
         let mut unread = rest.get(pos..).unwrap_or_default();
         while left > 0 {
-            let Some((len, header_len)) = short_header(b'$', unread) else { break };
+            let Some((len, header_len)) = parse_short_header(b'$', unread) else { break };
             let Some((b"\r\n", behind)) = unread.get(header_len + len..).and_then(<[u8]>::split_first_chunk) else {
                 break;
             };
@@ -291,7 +291,7 @@ impl RequestParser {
 
     /// Stores the position in a request that the fast path could not finish.
     #[cold]
-    fn suspend(&mut self, place: Cursor, from: usize, args: &mut Vec<ArgRange>, before: usize) {
+    fn save_partial_request(&mut self, place: Cursor, from: usize, args: &mut Vec<ArgRange>, before: usize) {
         let from = from as u32;
         let taken = args.drain(before..);
         self.partial.extend(taken.map(|arg| ArgRange { start: arg.start - from, end: arg.end - from }));
@@ -299,7 +299,12 @@ impl RequestParser {
     }
 
     /// The general path: starts or continues a request of any kind.
-    fn resume(&mut self, buf: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<Step, ProtocolError> {
+    fn parse_general_path(
+        &mut self,
+        buf: &[u8],
+        from: usize,
+        args: &mut Vec<ArgRange>,
+    ) -> Result<ParseStep, ProtocolError> {
         let rest = buf.get(from..).unwrap_or_default();
         if buf.len() > u32::MAX as usize {
             return Err(ProtocolError::InvalidBulkLength);
@@ -307,22 +312,22 @@ impl RequestParser {
         self.bytes_wanted = 0;
         if self.place.pos == 0 {
             match rest.first() {
-                None => return Ok(Step::Incomplete),
+                None => return Ok(ParseStep::Incomplete),
                 Some(b'*') => {}
                 Some(_) => return self.take_inline(rest, from),
             }
             let Some((count, behind)) = self.take_header(rest, 0, ProtocolError::TooBigMultibulkCount)? else {
-                return Ok(Step::Incomplete);
+                return Ok(ParseStep::Incomplete);
             };
             let count = number::parse_i64(count).ok_or(ProtocolError::InvalidMultibulkLength)?;
             // Redis ignores negative counts, too.
             let argc = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
             if argc == 0 {
                 self.place = Cursor::default();
-                return Ok(Step::Request { argc: 0, end: from + behind });
+                return Ok(ParseStep::Request { argc: 0, end: from + behind });
             }
             if argc > self.limits.args_max {
-                return Err(self.limits.args_error());
+                return Err(self.limits.too_many_args_error());
             }
             self.place = Cursor { pos: behind, args_left: argc, ..Cursor::default() };
         }
@@ -330,13 +335,13 @@ impl RequestParser {
     }
 
     /// Continues with the arguments of the stored request.
-    fn take_bulks(&mut self, rest: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<Step, ProtocolError> {
+    fn take_bulks(&mut self, rest: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<ParseStep, ProtocolError> {
         while self.place.args_left > 0 {
             let bulk_len = match self.place.bulk_len {
                 Some(bulk_len) => bulk_len,
                 None => match self.take_bulk_header(rest)? {
                     Some(bulk_len) => bulk_len,
-                    None => return Ok(Step::Incomplete),
+                    None => return Ok(ParseStep::Incomplete),
                 },
             };
             let start = self.place.pos;
@@ -347,7 +352,7 @@ impl RequestParser {
             }
             if end + 2 > rest.len() {
                 self.bytes_wanted = end + 2 - rest.len();
-                return Ok(Step::Incomplete);
+                return Ok(ParseStep::Incomplete);
             }
             if rest.get(end..end + 2) != Some(b"\r\n") {
                 return Err(ProtocolError::InvalidLineEnd);
@@ -361,7 +366,7 @@ impl RequestParser {
         self.partial.shrink_to(PARTIAL_CAPACITY_KEPT);
         let end = from + self.place.pos;
         self.place = Cursor::default();
-        Ok(Step::Request { argc, end })
+        Ok(ParseStep::Request { argc, end })
     }
 
     /// Reads the header of the next argument.
@@ -378,7 +383,7 @@ impl RequestParser {
         let length = number::parse_i64(length).ok_or(ProtocolError::InvalidBulkLength)?;
         let length = usize::try_from(length).map_err(|_| ProtocolError::InvalidBulkLength)?;
         if length > self.limits.bulk_len_max {
-            return Err(self.limits.bulk_error());
+            return Err(self.limits.bulk_too_long_error());
         }
         self.place.pos = behind;
         self.place.bulk_len = Some(length);
@@ -428,16 +433,16 @@ impl RequestParser {
 
     /// Reads an inline request.
     #[cold]
-    fn take_inline(&mut self, rest: &[u8], from: usize) -> Result<Step, ProtocolError> {
+    fn take_inline(&mut self, rest: &[u8], from: usize) -> Result<ParseStep, ProtocolError> {
         let Some(newline) = self.find_line_end(rest, 0, b'\n', ProtocolError::TooBigInline)? else {
-            return Ok(Step::Incomplete);
+            return Ok(ParseStep::Incomplete);
         };
         let line = rest.get(..newline).unwrap_or_default();
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let args = inline::split_words(line)?;
         self.place = Cursor::default();
         let end = from + newline + 1;
-        if args.is_empty() { Ok(Step::Request { argc: 0, end }) } else { Ok(Step::Inline { args, end }) }
+        if args.is_empty() { Ok(ParseStep::Request { argc: 0, end }) } else { Ok(ParseStep::Inline { args, end }) }
     }
 }
 
@@ -445,7 +450,7 @@ impl RequestParser {
 /// the general path must parse it, not that it is malformed. Reading five bytes is safe, because no whole request is
 /// shorter.
 #[inline(always)]
-fn short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
+fn parse_short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
     let [first, a, b, c, d] = rest.first_chunk::<5>()?;
     let high = a.wrapping_sub(b'0');
     if *first != kind || high > 9 {

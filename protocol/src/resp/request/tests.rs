@@ -1,10 +1,10 @@
-use super::{ArgRange, ProtocolError, RequestLimits, RequestParser, Step};
+use super::{ArgRange, ParseStep, ProtocolError, RequestLimits, RequestParser};
 use proptest::prelude::*;
 
 type Request = Vec<Vec<u8>>;
 
-/// Parses `stream` in pieces of the given lengths, as a connection does, and drops the consumed bytes after each. The
-/// buffer always starts with `JUNK`, so that a test fails if offsets and positions are confused.
+/// Parses `stream` in pieces that end at the offsets `cuts`, as a connection does, and sometimes drops the consumed
+/// bytes. The buffer always starts with `JUNK`, so that a test fails if offsets and positions are confused.
 fn parse_in_pieces(stream: &[u8], cuts: &[usize], limits: &RequestLimits) -> (Vec<Request>, Option<ProtocolError>) {
     const JUNK: &[u8] = b"*1\r\n";
     let mut parser = RequestParser::new(limits.clone());
@@ -21,18 +21,18 @@ fn parse_in_pieces(stream: &[u8], cuts: &[usize], limits: &RequestLimits) -> (Ve
             args.clear();
             args.push(ArgRange { start: 0, end: 1 });
             match parser.next(&buf, from, &mut args) {
-                Ok(Step::Request { argc, end }) => {
+                Ok(ParseStep::Request { argc, end }) => {
                     assert_eq!(args.len(), argc + 1);
                     if argc > 0 {
-                        requests.push(args[1..].iter().map(|arg| arg.of(&buf).to_vec()).collect());
+                        requests.push(args[1..].iter().map(|arg| arg.bytes_in(&buf).to_vec()).collect());
                     }
                     from = end;
                 }
-                Ok(Step::Inline { args, end }) => {
+                Ok(ParseStep::Inline { args, end }) => {
                     requests.push(args);
                     from = end;
                 }
-                Ok(Step::Incomplete) => {
+                Ok(ParseStep::Incomplete) => {
                     assert_eq!(args.len(), 1, "an incomplete request leaves no arguments behind");
                     break;
                 }
@@ -51,7 +51,7 @@ fn parse(stream: &[u8]) -> (Vec<Request>, Option<ProtocolError>) {
     parse_in_pieces(stream, &[], &RequestLimits::default())
 }
 
-fn refusal(stream: &[u8], limits: &RequestLimits) -> String {
+fn parse_error_text(stream: &[u8], limits: &RequestLimits) -> String {
     let (_, error) = parse_in_pieces(stream, &[], limits);
     error.map(|error| error.to_string()).unwrap_or_default()
 }
@@ -107,27 +107,27 @@ fn errors_have_the_wording_of_redis() {
         (&line(""), "too big inline request"),
     ];
     for (stream, text) in cases {
-        assert_eq!(refusal(stream.as_bytes(), &limits), text);
+        assert_eq!(parse_error_text(stream.as_bytes(), &limits), text);
     }
 }
 
 #[test]
 fn unauthenticated_clients_get_their_own_errors() {
     let limits = RequestLimits::unauthenticated();
-    assert_eq!(refusal(b"*11\r\n", &limits), "unauthenticated multibulk length");
-    assert_eq!(refusal(b"*100\r\n", &limits), "unauthenticated multibulk length");
-    assert_eq!(refusal(b"*1\r\n$16385\r\n", &limits), "unauthenticated bulk length");
-    assert_eq!(refusal(b"*10\r\n$16384\r\n", &limits), "");
+    assert_eq!(parse_error_text(b"*11\r\n", &limits), "unauthenticated multibulk length");
+    assert_eq!(parse_error_text(b"*100\r\n", &limits), "unauthenticated multibulk length");
+    assert_eq!(parse_error_text(b"*1\r\n$16385\r\n", &limits), "unauthenticated bulk length");
+    assert_eq!(parse_error_text(b"*10\r\n$16384\r\n", &limits), "");
 }
 
 #[test]
 fn bytes_wanted_follows_from_a_known_length() {
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut args = Vec::new();
-    assert_eq!(parser.next(b"*2\r\n$3\r\nGET\r\n$1000\r\nabc", 0, &mut args), Ok(Step::Incomplete));
+    assert_eq!(parser.next(b"*2\r\n$3\r\nGET\r\n$1000\r\nabc", 0, &mut args), Ok(ParseStep::Incomplete));
     assert_eq!(parser.bytes_wanted(), 999);
     let whole = [b"*2\r\n$3\r\nGET\r\n$1000\r\n".as_slice(), &[b'a'; 1000], b"\r\n"].concat();
-    assert_eq!(parser.next(&whole, 0, &mut args), Ok(Step::Request { argc: 2, end: whole.len() }));
+    assert_eq!(parser.next(&whole, 0, &mut args), Ok(ParseStep::Request { argc: 2, end: whole.len() }));
     assert_eq!(parser.bytes_wanted(), 0);
 }
 
@@ -135,18 +135,18 @@ fn bytes_wanted_follows_from_a_known_length() {
 fn announced_count_allocates_nothing() {
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut args = Vec::new();
-    assert_eq!(parser.next(b"*1048576\r\n$1\r\na\r\n", 0, &mut args), Ok(Step::Incomplete));
+    assert_eq!(parser.next(b"*1048576\r\n$1\r\na\r\n", 0, &mut args), Ok(ParseStep::Incomplete));
     assert!(parser.partial.capacity() < 64 && args.capacity() < 64);
 }
 
 #[test]
 fn buffer_that_ends_before_the_offset_is_incomplete() {
     let mut parser = RequestParser::default();
-    assert_eq!(parser.next(b"PING\r\n", 100, &mut Vec::new()), Ok(Step::Incomplete));
+    assert_eq!(parser.next(b"PING\r\n", 100, &mut Vec::new()), Ok(ParseStep::Incomplete));
 }
 
 /// Requests as clients send them: mostly arrays, of lengths with one, two and three digits, and inline lines.
-fn request() -> impl Strategy<Value = (Vec<u8>, Option<Request>)> {
+fn any_request() -> impl Strategy<Value = (Vec<u8>, Option<Request>)> {
     let arg = prop_oneof![
         8 => prop::collection::vec(any::<u8>(), 0..14),
         1 => prop::collection::vec(any::<u8>(), 90..130),
@@ -180,7 +180,7 @@ fn parser_keeps_nothing_between_requests() {
 proptest! {
     #[test]
     fn requests_are_parsed_unchanged_from_any_pieces(
-        parts in prop::collection::vec(request(), 0..8),
+        parts in prop::collection::vec(any_request(), 0..8),
         cuts in prop::collection::vec(any::<usize>(), 0..24),
     ) {
         let stream: Vec<u8> = parts.iter().flat_map(|(bytes, _)| bytes.clone()).collect();
@@ -204,7 +204,7 @@ proptest! {
     fn memory_stays_proportional_to_received_bytes(stream in prop::collection::vec(any::<u8>(), 0..600)) {
         let mut parser = RequestParser::default();
         let (mut from, mut args) = (0, Vec::new());
-        while let Ok(Step::Request { end, .. } | Step::Inline { end, .. }) = parser.next(&stream, from, &mut args) {
+        while let Ok(ParseStep::Request { end, .. } | ParseStep::Inline { end, .. }) = parser.next(&stream, from, &mut args) {
             prop_assert!(end > from && end <= stream.len());
             from = end;
         }
@@ -232,8 +232,8 @@ fn end_of_a_discarded_request_is_found_however_it_is_cut() {
         for (nth, piece) in request.as_bytes().chunks(len).enumerate() {
             buf.extend_from_slice(piece);
             match parser.next(&buf, 0, &mut Vec::new()).unwrap() {
-                Step::Request { end, .. } => ends.push((nth + 1, end)),
-                _ => parser.discard(&mut buf),
+                ParseStep::Request { end, .. } => ends.push((nth + 1, end)),
+                _ => parser.discard_parsed_part(&mut buf),
             }
             assert!(buf.len() < len + 8);
         }

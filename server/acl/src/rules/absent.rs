@@ -3,7 +3,7 @@
 
 use super::is_one_word;
 
-const NAMES: &str = "\
+const UNSUPPORTED_NAMES: &str = "\
     bgrewriteaof digest failover migrate psync replconf restore-asking sentinel sync trimslots \
     waitaof xcfgset xidmprecord xnack \
     client|import-source hotkeys|start hotkeys|stop module|load module|loadex module|unload \
@@ -15,13 +15,13 @@ const NAMES: &str = "\
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
 
 /// The command prefixes of the modules that ship with Redis and Valkey.
-const PREFIXES: &str = "bf. cf. cms. ft. _ft. json. search. tdigest. timeseries. topk. ts.";
+const MODULE_COMMAND_PREFIXES: &str = "bf. cf. cms. ft. _ft. json. search. tdigest. timeseries. topk. ts.";
 
-/// Whether `name`, which follows the `+` or `-` of a rule, is such a missing command or category.
-pub fn is_absent(name: &str) -> bool {
+/// Whether `name`, which follows the `+` or `-` of a rule, is a command or category that only Redis or Valkey has.
+pub fn is_unsupported_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     // A command without subcommands may be followed by its first argument.
     let command = name.split('|').next().unwrap_or_default();
-    let is_listed = NAMES.split(' ').any(|absent| absent == name || absent == command);
-    is_one_word(&name) && (is_listed || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)))
+    let is_listed = UNSUPPORTED_NAMES.split(' ').any(|absent| absent == name || absent == command);
+    is_one_word(&name) && (is_listed || MODULE_COMMAND_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)))
 }

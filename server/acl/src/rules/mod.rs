@@ -12,7 +12,7 @@ pub mod absent;
 use std::fmt::{self, Write as _};
 
 use crate::{
-    selector::{Databases, KeyPattern, Named, Pattern, Rights, Selector, category},
+    selector::{AllowedDatabases, KeyPattern, KeyRights, Pattern, ResolvedCommand, Selector, category},
     user::{PasswordHash, User},
 };
 
@@ -72,16 +72,16 @@ pub enum RulesError {
 ///
 /// # Errors
 /// The first rule that is wrong.
-pub fn change(user: &mut User, rules: &[&[u8]], all_channels: bool) -> Result<(), RulesError> {
-    for rule in joined(rules)? {
-        apply(user, &rule, all_channels)
+pub fn apply_rules(user: &mut User, rules: &[&[u8]], all_channels: bool) -> Result<(), RulesError> {
+    for rule in join_split_selectors(rules)? {
+        apply_user_rule(user, &rule, all_channels)
             .map_err(|error| RulesError::Rule { rule: String::from_utf8_lossy(&rule).into_owned(), error })?;
     }
     Ok(())
 }
 
 /// Rejoins each parenthesised selector that was split into several arguments at its spaces.
-fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
+fn join_split_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
     let mut joined: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<&[u8]> = None;
     for &rule in rules {
@@ -105,7 +105,7 @@ fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
     }
 }
 
-fn apply(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
+fn apply_user_rule(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
     match rule {
         [] => return Ok(()),
         [b'>', password @ ..] => add_password(user, PasswordHash::of(password)),
@@ -130,7 +130,7 @@ fn apply(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleErr
                 "reset" => *user = User::new(&user.name, all_channels),
                 // Accepted without effect: RESTORE always validates its payload.
                 "sanitize-payload" | "skip-sanitize-payload" => {}
-                _ => apply_to(&mut user.root, rule)?,
+                _ => apply_selector_rule(&mut user.root, rule)?,
             }
         }
     }
@@ -158,13 +158,13 @@ fn read_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError
         if rule.ends_with(')') {
             return Err(RuleError::Syntax);
         }
-        apply_to(&mut selector, rule)?;
+        apply_selector_rule(&mut selector, rule)?;
     }
     Ok(selector)
 }
 
 /// Applies a rule that selectors can have, too.
-fn apply_to(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
+fn apply_selector_rule(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
     match rule.to_ascii_lowercase().as_str() {
         "allkeys" | "~*" => (selector.all_keys, selector.keys) = (true, Vec::new()),
         "resetkeys" => (selector.all_keys, selector.keys) = (false, Vec::new()),
@@ -172,15 +172,15 @@ fn apply_to(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
         "resetchannels" => (selector.all_channels, selector.channels) = (false, Vec::new()),
         "allcommands" | "+@all" => selector.set_all_commands(true),
         "nocommands" | "-@all" => selector.set_all_commands(false),
-        "alldbs" => selector.databases = Databases::All,
-        "resetdbs" => selector.databases = Databases::Only(Vec::new()),
+        "alldbs" => selector.databases = AllowedDatabases::All,
+        "resetdbs" => selector.databases = AllowedDatabases::Only(Vec::new()),
         lower => match (lower.as_bytes(), rule.get(1..)) {
-            ([b'~', ..], Some(pattern)) => add_keys(selector, Rights::all(), pattern)?,
+            ([b'~', ..], Some(pattern)) => add_key_pattern(selector, KeyRights::all(), pattern)?,
             ([b'%', ..], Some(rest)) => {
                 let (rights, pattern) = rest.split_once('~').unwrap_or((rest, ""));
-                add_keys(selector, read_rights(rights)?, pattern)?;
+                add_key_pattern(selector, read_rights(rights)?, pattern)?;
             }
-            ([b'&', ..], Some(pattern)) => add_channels(selector, pattern)?,
+            ([b'&', ..], Some(pattern)) => add_channel_pattern(selector, pattern)?,
             ([b'+', ..], Some(name)) => apply_command(selector, name, true)?,
             ([b'-', ..], Some(name)) => apply_command(selector, name, false)?,
             _ => match lower.strip_prefix("db=") {
@@ -193,12 +193,12 @@ fn apply_to(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
 }
 
 /// Parses `R`, `W` or both, in any case.
-fn read_rights(text: &str) -> Result<Rights, RuleError> {
-    let mut rights = Rights::empty();
+fn read_rights(text: &str) -> Result<KeyRights, RuleError> {
+    let mut rights = KeyRights::empty();
     for letter in text.chars() {
         let right = match letter.to_ascii_uppercase() {
-            'R' => Rights::READ,
-            'W' => Rights::WRITE,
+            'R' => KeyRights::READ,
+            'W' => KeyRights::WRITE,
             _ => return Err(RuleError::Syntax),
         };
         if rights.contains(right) {
@@ -215,7 +215,7 @@ pub(crate) fn is_one_word(text: &str) -> bool {
     !text.contains(|char: char| char.is_ascii_whitespace() || matches!(char, '\0' | '\x0b'))
 }
 
-fn add_keys(selector: &mut Selector, rights: Rights, pattern: &str) -> Result<(), RuleError> {
+fn add_key_pattern(selector: &mut Selector, rights: KeyRights, pattern: &str) -> Result<(), RuleError> {
     if selector.all_keys {
         return Err(RuleError::AfterAllKeys);
     }
@@ -226,13 +226,13 @@ fn add_keys(selector: &mut Selector, rights: Rights, pattern: &str) -> Result<()
         Some(known) => known.rights |= rights,
         None => selector.keys.push(KeyPattern { rights, pattern: Pattern::new(pattern) }),
     }
-    if selector.keys.iter().any(|known| known.pattern.is_any() && known.rights.is_all()) {
+    if selector.keys.iter().any(|known| known.pattern.matches_everything() && known.rights.is_all()) {
         (selector.all_keys, selector.keys) = (true, Vec::new());
     }
     Ok(())
 }
 
-fn add_channels(selector: &mut Selector, pattern: &str) -> Result<(), RuleError> {
+fn add_channel_pattern(selector: &mut Selector, pattern: &str) -> Result<(), RuleError> {
     if selector.all_channels {
         return Err(RuleError::AfterAllChannels);
     }
@@ -245,7 +245,7 @@ fn add_channels(selector: &mut Selector, pattern: &str) -> Result<(), RuleError>
     Ok(())
 }
 
-fn read_databases(list: &str) -> Result<Databases, RuleError> {
+fn read_databases(list: &str) -> Result<AllowedDatabases, RuleError> {
     let mut databases = Vec::new();
     for number in list.split(',') {
         let is_number = number.strip_prefix('-').unwrap_or(number).bytes().all(|byte| byte.is_ascii_digit());
@@ -257,21 +257,21 @@ fn read_databases(list: &str) -> Result<Databases, RuleError> {
     }
     databases.sort_unstable();
     databases.dedup();
-    Ok(Databases::Only(databases))
+    Ok(AllowedDatabases::Only(databases))
 }
 
 /// Applies what follows `+` or `-`.
 fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<(), RuleError> {
-    if absent::is_absent(name) {
+    if absent::is_unsupported_name(name) {
         // The rule is kept for ACL LIST, and has no other effect.
     } else if let Some(of) = name.strip_prefix('@') {
         selector.set_category(category(of).ok_or(RuleError::UnknownCommand)?, allows);
-    } else if let Some(named) = Named::find(name) {
+    } else if let Some(named) = ResolvedCommand::find(name) {
         selector.set_command(&named, allows);
     } else {
         // A command without subcommands can be allowed with one first argument.
         let (command, argument) = name.rsplit_once('|').filter(|_| allows).ok_or(RuleError::UnknownCommand)?;
-        let named = Named::find(command).ok_or(RuleError::UnknownCommand)?;
+        let named = ResolvedCommand::find(command).ok_or(RuleError::UnknownCommand)?;
         if named.is_subcommand {
             return Err(RuleError::FirstArgOfSubcommand);
         }
@@ -283,22 +283,22 @@ fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<()
         }
         selector.allow_first_arg(&named, argument);
     }
-    selector.note_rule(name, allows);
+    selector.record_command_rule(name, allows);
     Ok(())
 }
 
 /// Creates a user from rules that are separated by spaces.
 ///
 /// # Errors
-/// As [`change`].
-pub fn read(name: &str, rules: &str, all_channels: bool) -> Result<User, RulesError> {
+/// As [`apply_rules`].
+pub fn parse_user(name: &str, rules: &str, all_channels: bool) -> Result<User, RulesError> {
     let mut user = User::new(name, all_channels);
     let rules: Vec<&[u8]> = rules.split_ascii_whitespace().map(str::as_bytes).collect();
-    change(&mut user, &rules, all_channels)?;
+    apply_rules(&mut user, &rules, all_channels)?;
     Ok(user)
 }
 
-/// The rules about a user's state.
+/// The user's flags as rules: `on` or `off`, and `nopass` if it is set.
 pub fn flags(user: &User) -> impl Iterator<Item = &'static str> {
     let state = if user.is_on { "on" } else { "off" };
     let nopass = user.accepts_any.then_some("nopass");
@@ -306,7 +306,7 @@ pub fn flags(user: &User) -> impl Iterator<Item = &'static str> {
 }
 
 /// The hashes of a user's passwords.
-pub fn hashes(user: &User) -> impl Iterator<Item = String> {
+pub fn password_hashes(user: &User) -> impl Iterator<Item = String> {
     user.passwords.iter().map(PasswordHash::to_string)
 }
 
@@ -317,9 +317,9 @@ pub fn describe(user: &User) -> String {
     for hash in &user.passwords {
         push(&mut text, format_args!(" #{hash}"));
     }
-    push(&mut text, format_args!(" {}", Shown(&user.root)));
+    push(&mut text, format_args!(" {}", SelectorDisplay(&user.root)));
     for selector in &user.selectors {
-        push(&mut text, format_args!(" ({})", Shown(selector)));
+        push(&mut text, format_args!(" ({})", SelectorDisplay(selector)));
     }
     text
 }
@@ -330,11 +330,11 @@ fn push(text: &mut String, part: fmt::Arguments<'_>) {
 }
 
 /// Displays a selector as its rules.
-struct Shown<'a>(&'a Selector);
+struct SelectorDisplay<'a>(&'a Selector);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for SelectorDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let facts = Facts::of(self.0);
+        let facts = SelectorFields::of(self.0);
         if !facts.keys.is_empty() {
             write!(f, "{} ", facts.keys)?;
         }
@@ -345,9 +345,9 @@ impl fmt::Display for Shown<'_> {
             write!(f, "{} ", facts.channels)?;
         }
         match &self.0.databases {
-            Databases::All => {}
-            Databases::Only(none) if none.is_empty() => f.write_str("resetdbs ")?,
-            Databases::Only(_) => write!(f, "{} ", facts.databases)?,
+            AllowedDatabases::All => {}
+            AllowedDatabases::Only(none) if none.is_empty() => f.write_str("resetdbs ")?,
+            AllowedDatabases::Only(_) => write!(f, "{} ", facts.databases)?,
         }
         f.write_str(&facts.commands)
     }
@@ -355,7 +355,7 @@ impl fmt::Display for Shown<'_> {
 
 /// The fields of a selector in the reply of ACL GETUSER.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct SelectorFields {
     /// Rules such as `-@all +get`.
     pub commands: String,
     /// Patterns such as `~*` or `~a %R~b`.
@@ -366,7 +366,7 @@ pub struct Facts {
     pub databases: String,
 }
 
-impl Facts {
+impl SelectorFields {
     /// The fields of the user's permissions outside of parentheses, followed by those of each selector.
     pub fn of_user(user: &User) -> impl Iterator<Item = Self> {
         std::iter::once(&user.root).chain(&user.selectors).map(Self::of)
@@ -378,15 +378,15 @@ impl Facts {
             push(&mut commands, format_args!(" {}{}", if rule.allows { '+' } else { '-' }, rule.name));
         }
         let keys = selector.keys.iter().map(|known| match known.rights {
-            Rights::READ => format!("%R~{}", known.pattern.text()),
-            Rights::WRITE => format!("%W~{}", known.pattern.text()),
+            KeyRights::READ => format!("%R~{}", known.pattern.text()),
+            KeyRights::WRITE => format!("%W~{}", known.pattern.text()),
             _ => format!("~{}", known.pattern.text()),
         });
         let channels = selector.channels.iter().map(|known| format!("&{}", known.text()));
         let databases = match &selector.databases {
-            Databases::All => "alldbs".to_owned(),
-            Databases::Only(none) if none.is_empty() => String::new(),
-            Databases::Only(some) => {
+            AllowedDatabases::All => "alldbs".to_owned(),
+            AllowedDatabases::Only(none) if none.is_empty() => String::new(),
+            AllowedDatabases::Only(some) => {
                 format!("db={}", some.iter().map(u32::to_string).collect::<Vec<_>>().join(","))
             }
         };

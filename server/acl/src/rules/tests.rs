@@ -3,21 +3,20 @@ use rondache_protocol::command::AclCategories;
 
 use super::*;
 
-const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+const SHA256_OF_SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
 
-/// Applies rules, separated by blanks, to a new user. Returns its description without the flag that every user has, or
-/// the error.
-fn described(rules: &str) -> String {
-    match read("u", rules, false) {
+/// Applies rules, separated by blanks, to a new user. Returns the user's description, or the error's text.
+fn description_or_error(rules: &str) -> String {
+    match parse_user("u", rules, false) {
         Ok(user) => describe(&user),
         Err(error) => error.to_string(),
     }
 }
 
 /// The part of the description about commands.
-fn commands(rules: &str) -> String {
-    let user = read("u", rules, false).unwrap_or_else(|error| panic!("{rules}: {error}"));
-    Facts::of_user(&user).next().unwrap().commands
+fn described_command_rules(rules: &str) -> String {
+    let user = parse_user("u", rules, false).unwrap_or_else(|error| panic!("{rules}: {error}"));
+    SelectorFields::of_user(&user).next().unwrap().commands
 }
 
 #[test]
@@ -27,7 +26,7 @@ fn user_is_described_in_one_order() {
         ("on nopass +@all allkeys allchannels", "on nopass ~* &* +@all"),
         (
             "+get db=1,0,1 &b &a ~y %R~x >secret on",
-            format!("on #{HASH} ~y %R~x resetchannels &b &a db=0,1 -@all +get").as_str(),
+            format!("on #{SHA256_OF_SECRET} ~y %R~x resetchannels &b &a db=0,1 -@all +get").as_str(),
         ),
         (
             "( +get  ~a ) resetdbs (db=3)",
@@ -40,10 +39,13 @@ fn user_is_described_in_one_order() {
         ("(+get) clearselectors ~a resetkeys &a resetchannels db=1 alldbs", "off resetchannels -@all"),
         (">secret nopass", "off nopass resetchannels -@all"),
         ("nopass resetpass", "off resetchannels -@all"),
-        (format!("nopass >secret #{HASH}").as_str(), format!("off #{HASH} resetchannels -@all").as_str()),
-        (format!(">secret !{HASH} >x <x").as_str(), "off resetchannels -@all"),
+        (
+            format!("nopass >secret #{SHA256_OF_SECRET}").as_str(),
+            format!("off #{SHA256_OF_SECRET} resetchannels -@all").as_str(),
+        ),
+        (format!(">secret !{SHA256_OF_SECRET} >x <x").as_str(), "off resetchannels -@all"),
     ] {
-        assert_eq!(described(rules), described_as, "{rules}");
+        assert_eq!(description_or_error(rules), described_as, "{rules}");
     }
 }
 
@@ -62,7 +64,7 @@ fn rules_about_commands_are_kept_in_their_order_without_loss() {
         ("+@all +client|id", "+@all +client|id"),
         ("allcommands nocommands", "-@all"),
     ] {
-        assert_eq!(commands(rules), kept, "{rules}");
+        assert_eq!(described_command_rules(rules), kept, "{rules}");
     }
 }
 
@@ -92,42 +94,43 @@ fn errors_are_those_of_valkey() {
         ("db=", RuleError::Syntax),
         ("(on)", RuleError::Syntax),
     ] {
-        assert_eq!(described(rules), RulesError::Rule { rule: rules.to_owned(), error }.to_string());
+        assert_eq!(description_or_error(rules), RulesError::Rule { rule: rules.to_owned(), error }.to_string());
     }
-    assert!(described("~* ~a").contains("'~a': Adding a pattern after the * pattern"));
-    assert!(described("(&* &a)").contains("start with an empty list of channels"));
+    assert!(description_or_error("~* ~a").contains("'~a': Adding a pattern after the * pattern"));
+    assert!(description_or_error("(&* &a)").contains("start with an empty list of channels"));
 }
 
 #[test]
 fn selector_must_end_where_it_is_closed() {
-    assert_eq!(described("(+ping (+select"), "Unmatched parenthesis in acl selector starting at '(+ping'.");
+    assert_eq!(description_or_error("(+ping (+select"), "Unmatched parenthesis in acl selector starting at '(+ping'.");
     assert!(
-        described("(+ping (+select (+del ) ) )").starts_with("Error in ACL SETUSER modifier '(+ping (+select (+del )'")
+        description_or_error("(+ping (+select (+del ) ) )")
+            .starts_with("Error in ACL SETUSER modifier '(+ping (+select (+del )'")
     );
     let mut user = User::new("u", false);
-    assert!(change(&mut user, &[b"(~a) +get)"], false).is_err(), "read again, it would end at the first one");
+    assert!(apply_rules(&mut user, &[b"(~a) +get)"], false).is_err(), "read again, it would end at the first one");
 }
 
 #[test]
 fn patterns_are_text_without_blanks() {
     for rule in [&b"~a b"[..], b"~a\0", b"&a\tb", b"~\xff", b"\xff"] {
         let mut user = User::new("u", false);
-        let error = change(&mut user, &[rule], false).unwrap_err();
+        let error = apply_rules(&mut user, &[rule], false).unwrap_err();
         assert!(error.to_string().ends_with("Syntax error"), "{error}");
     }
     let mut user = User::new("u", false);
-    change(&mut user, &[b">\xff a\0"], false).unwrap();
+    apply_rules(&mut user, &[b">\xff a\0"], false).unwrap();
     assert!(user.passwords.contains(&PasswordHash::of(b"\xff a\0")), "a password can be anything");
 }
 
 #[test]
 fn new_users_and_selectors_have_the_channels_of_the_setting() {
-    let user = read("u", "(+get)", true).unwrap();
+    let user = parse_user("u", "(+get)", true).unwrap();
     assert_eq!(describe(&user), "off &* -@all (&* -@all +get)");
 }
 
 /// Rules that are valid in any order after `resetkeys resetchannels`.
-fn rule() -> impl Strategy<Value = String> {
+fn any_rule() -> impl Strategy<Value = String> {
     let categories: Vec<String> = AclCategories::all().reply_names().collect();
     let commands = ["get", "config", "config|get", "client|id", "acl", "hset", "debug", "select"];
     prop_oneof![
@@ -151,8 +154,8 @@ fn sign(allows: bool) -> String {
 proptest! {
     #[test]
     fn described_user_is_read_unchanged(
-        rules in prop::collection::vec(rule(), 0..12),
-        selectors in prop::collection::vec(prop::collection::vec(rule(), 0..4), 0..3),
+        rules in prop::collection::vec(any_rule(), 0..12),
+        selectors in prop::collection::vec(prop::collection::vec(any_rule(), 0..4), 0..3),
         all_channels: bool,
     ) {
         let mut text = rules.join(" ");
@@ -160,8 +163,8 @@ proptest! {
             text += &format!(" ({} )", selector.join(" "));
         }
         // Some rules are not allowed in selectors. Skip these cases.
-        if let Ok(user) = read("u", &text, all_channels) {
-            let again = read("u", &describe(&user), !all_channels);
+        if let Ok(user) = parse_user("u", &text, all_channels) {
+            let again = parse_user("u", &describe(&user), !all_channels);
             prop_assert_eq!(again.as_ref(), Ok(&user), "{}", describe(&user));
         }
     }
@@ -170,9 +173,9 @@ proptest! {
     fn any_rules_are_applied_or_refused(rules: Vec<Vec<u8>>, all_channels: bool) {
         let mut user = User::new("u", all_channels);
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
-        let _ = change(&mut user, &rules, all_channels);
+        let _ = apply_rules(&mut user, &rules, all_channels);
         let described = describe(&user);
-        let again = read("u", &described, all_channels);
+        let again = parse_user("u", &described, all_channels);
         prop_assert_eq!(again.as_ref(), Ok(&user), "{}", described);
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 use rondache_node::{
-    advice::{Level, count},
+    advice::{Severity, format_count},
     peers::{
         status::{ClusterStatus, MemberState},
         survey::RecentTraffic,
@@ -18,7 +18,7 @@ const EVENTS_MAX: usize = 50;
 
 /// The traffic of the whole cluster. Counts are per second.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Point {
+pub(super) struct TrafficPoint {
     at_ms: u64,
     requests: f32,
     hit_ratio: Option<f32>,
@@ -32,7 +32,7 @@ pub(super) struct Point {
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Event {
     at_ms: u64,
-    level: Level,
+    level: Severity,
     text: String,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Event {
 #[derive(Debug, Default)]
 pub struct History {
     /// The chart points, oldest first.
-    pub(super) points: Mutex<VecDeque<Point>>,
+    pub(super) points: Mutex<VecDeque<TrafficPoint>>,
     /// The events, newest first.
     pub(super) events: Mutex<VecDeque<Event>>,
     seen: Mutex<Option<Arc<ClusterStatus>>>,
@@ -59,7 +59,7 @@ impl History {
         if points.len() == POINTS_MAX {
             points.pop_front();
         }
-        points.push_back(Point {
+        points.push_back(TrafficPoint {
             at_ms,
             requests: rate(|it| it.commands),
             hit_ratio: (hits + loads > 0.0).then(|| hits / (hits + loads)),
@@ -71,11 +71,11 @@ impl History {
     }
 
     /// Records how the status differs from the last one.
-    pub fn note_changes(&self, status: &Arc<ClusterStatus>, at_ms: u64) {
+    pub fn record_status_changes(&self, status: &Arc<ClusterStatus>, at_ms: u64) {
         let name = status.me().map_or("", |me| &me.name);
         let changes = match self.seen.lock().replace(status.clone()) {
-            None => vec![(Level::Ok, format!("{name} has started. It knows nothing of earlier events."))],
-            Some(before) => changes(&before, status),
+            None => vec![(Severity::Ok, format!("{name} has started. It knows nothing of earlier events."))],
+            Some(before) => describe_status_changes(&before, status),
         };
         let mut events = self.events.lock();
         changes.into_iter().for_each(|(level, text)| events.push_front(Event { at_ms, level, text }));
@@ -83,37 +83,37 @@ impl History {
     }
 }
 
-fn changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(Level, String)> {
+fn describe_status_changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(Severity, String)> {
     use MemberState::{Active, Dead, Joining, Leaving, Left, Suspect};
     let mut changes = Vec::new();
     for member in &now.members {
         let was = before.members.iter().find(|known| known.id == member.id).map(|known| known.state);
         let (level, text) = match (was, member.state) {
             _ if was == Some(member.state) => continue,
-            (None, _) if before.is_searching() => continue,
-            (None, Joining | Active) => (Level::Ok, "has joined"),
-            (Some(Dead | Suspect), Joining | Active) => (Level::Ok, "is back"),
-            (_, Suspect) => (Level::Warn, "does not answer"),
-            (_, Dead) => (Level::Bad, "is dead, frozen or cut off"),
-            (_, Leaving) => (Level::Ok, "is leaving"),
-            (Some(Dead), Left) => (Level::Ok, "is replaced or forgotten"),
-            (Some(_), Left) => (Level::Ok, "has left"),
+            (None, _) if before.is_searching_for_cluster() => continue,
+            (None, Joining | Active) => (Severity::Ok, "has joined"),
+            (Some(Dead | Suspect), Joining | Active) => (Severity::Ok, "is back"),
+            (_, Suspect) => (Severity::Warn, "does not answer"),
+            (_, Dead) => (Severity::Bad, "is dead, frozen or cut off"),
+            (_, Leaving) => (Severity::Ok, "is leaving"),
+            (Some(Dead), Left) => (Severity::Ok, "is replaced or forgotten"),
+            (Some(_), Left) => (Severity::Ok, "has left"),
             _ => continue,
         };
         changes.push((level, format!("{} {text}.", member.name)));
     }
     match (before.has_majority, now.has_majority) {
-        (true, false) => changes.push((Level::Bad, "This node has lost its quorum.".to_owned())),
-        (false, true) => changes.push((Level::Ok, "This node has a quorum again.".to_owned())),
+        (true, false) => changes.push((Severity::Bad, "This node has lost its quorum.".to_owned())),
+        (false, true) => changes.push((Severity::Ok, "This node has a quorum again.".to_owned())),
         _ => {}
     }
     let (was_moving, left) = (before.rebalancing.slots_left > 0, now.rebalancing.slots_left);
     if !was_moving && left > 0 {
-        changes.push((Level::Ok, format!("{} slots begin to move, or to get replicas.", count(left.into()))));
+        changes.push((Severity::Ok, format!("{} slots begin to move, or to get replicas.", format_count(left.into()))));
     } else if was_moving && left == 0 {
-        changes.push((Level::Ok, "All slots are in their places.".to_owned()));
+        changes.push((Severity::Ok, "All slots are in their places.".to_owned()));
     }
     let new = now.problems.iter().filter(|problem| !before.problems.contains(problem));
-    changes.extend(new.map(|problem| (Level::Warn, super::as_sentence(&problem.what))));
+    changes.extend(new.map(|problem| (Severity::Warn, super::as_sentence(&problem.what))));
     changes
 }

@@ -15,7 +15,7 @@ use axum::{
 };
 use rondache_node::{
     Node,
-    advice::{Advice, Level},
+    advice::{Advice, Severity},
     peers::{
         obstacles, problems,
         problems::Problem,
@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 
 use self::{
     history::History,
-    login::{Logins, Visitor},
+    login::{Logins, RequestUser},
 };
 
 /// The path, the content type and the text of each file.
@@ -41,7 +41,7 @@ macro_rules! files {
     };
 }
 
-const FILES: &[(&str, &str, &str)] = &files! {
+const STATIC_FILES: &[(&str, &str, &str)] = &files! {
     "text/html; charset=utf-8": "index.html";
     "text/css; charset=utf-8": "console.css" "vendor/uPlot.min.css";
     "text/javascript; charset=utf-8": "main.js" "dom.js" "charts.js" "overview.js" "ring.js" "size.js" "keys.js" "vendor/uPlot.iife.min.js";
@@ -50,16 +50,16 @@ const FILES: &[(&str, &str, &str)] = &files! {
 };
 
 /// Security headers. The page may load and run only its own files, so a key's name cannot inject a script.
-const HEADERS: [(header::HeaderName, &str); 3] = [
+const SECURITY_HEADERS: [(header::HeaderName, &str); 3] = [
     (header::CONTENT_SECURITY_POLICY, "default-src 'self'; frame-ancestors 'none'"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::CACHE_CONTROL, "no-store"),
 ];
 
 /// The polling interval while the members' answers are gathered.
-const GATHER_PAUSE: Duration = Duration::from_millis(10);
+const MEMBER_DETAILS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The largest number of hot keys, and of slow commands.
-const LISTED_MAX: usize = 20;
+const TABLE_ROWS_MAX: usize = 20;
 
 struct Console {
     node: Arc<Node>,
@@ -68,9 +68,9 @@ struct Console {
 }
 
 /// The response to a request that is not served.
-struct Refusal(StatusCode, &'static str);
+struct ErrorResponse(StatusCode, &'static str);
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         (self.0, Json(json!({ "error": self.1 }))).into_response()
     }
@@ -80,27 +80,27 @@ impl IntoResponse for Refusal {
 pub(crate) fn router(node: Arc<Node>, history: Arc<History>) -> Router {
     let api = Router::new()
         .route("/api/session", post(login::log_in).delete(login::log_out))
-        .route("/api/overview", get(overview))
-        .route("/api/advice", get(advice))
-        .route("/api/keys", get(keys))
-        .route("/api/key", get(key));
+        .route("/api/overview", get(serve_overview))
+        .route("/api/advice", get(serve_advice))
+        .route("/api/keys", get(serve_key_statistics))
+        .route("/api/key", get(serve_key_lookup));
     let with_file = |router: Router<_>, &(path, kind, text): &(&'static str, &'static str, &'static str)| {
         let path = if path.ends_with("index.html") { "/" } else { path };
         router.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], text) }))
     };
     let secure = async |mut response: Response| {
-        response.headers_mut().extend(HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        response.headers_mut().extend(SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
         response
     };
     let console = Arc::new(Console { node, history, logins: Logins::default() });
-    FILES.iter().fold(api, with_file).layer(middleware::map_response(secure)).with_state(console)
+    STATIC_FILES.iter().fold(api, with_file).layer(middleware::map_response(secure)).with_state(console)
 }
 
-async fn gather(node: &Node) -> GatheredDetails {
+async fn gather_member_details(node: &Node) -> GatheredDetails {
     loop {
-        match node.try_gather() {
+        match node.poll_member_details() {
             Some(gathered) => return gathered,
-            None => tokio::time::sleep(GATHER_PAUSE).await,
+            None => tokio::time::sleep(MEMBER_DETAILS_POLL_INTERVAL).await,
         }
     }
 }
@@ -113,15 +113,16 @@ fn as_sentence(clause: &str) -> String {
 }
 
 /// Whether the cluster has a quorum and no suspect or dead member, so that any trouble comes from a join or a leave.
-fn is_planned(status: &ClusterStatus) -> bool {
+fn has_quorum_and_no_failed_member(status: &ClusterStatus) -> bool {
     let is_well = |member: &MemberStatus| !matches!(member.state, MemberState::Suspect | MemberState::Dead);
-    status.has_majority && !status.is_searching() && status.members.iter().all(is_well)
+    status.has_majority && !status.is_searching_for_cluster() && status.members.iter().all(is_well)
 }
 
-fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
+fn health_summary(status: &ClusterStatus, problems: usize) -> (Severity, String) {
     let dead = status.members.iter().filter(|member| member.state == MemberState::Dead).count();
     let live = status.members.iter().filter(|member| !member.state.is_gone()).count();
-    let is_serving = status.has_majority && !status.is_searching() && status.slots_served() == u32::from(SLOTS);
+    let is_serving =
+        status.has_majority && !status.is_searching_for_cluster() && status.slots_served() == u32::from(SLOTS);
     let replicas = status.replicas.min(live.saturating_sub(1));
     let well = match (live, replicas) {
         (1, _) => "One node serves all keys, without a replica".to_owned(),
@@ -129,33 +130,34 @@ fn health(status: &ClusterStatus, problems: usize) -> (Level, String) {
         (_, 1) => format!("All {live} nodes are up, and every key has a replica"),
         _ => format!("All {live} nodes are up, and every key has {replicas} replicas"),
     };
-    match status.trouble() {
-        Some(trouble) if !is_serving => (Level::Bad, as_sentence(&trouble)),
+    match status.unhealthy_reason() {
+        Some(trouble) if !is_serving => (Severity::Bad, as_sentence(&trouble)),
         trouble if dead > 0 => {
             let rest = trouble.map_or("the others serve all keys".to_owned(), |trouble| {
                 format!("all keys are served, but {trouble}")
             });
             (
-                Level::Warn,
+                Severity::Warn,
                 format!("{dead} of {} nodes {} down; {rest}.", dead + live, if dead == 1 { "is" } else { "are" }),
             )
         }
-        Some(_) if is_planned(status) && problems == 0 => {
-            (Level::Ok, "All keys are served while slots move to their places.".to_owned())
+        Some(_) if has_quorum_and_no_failed_member(status) && problems == 0 => {
+            (Severity::Ok, "All keys are served while slots move to their places.".to_owned())
         }
-        Some(trouble) => (Level::Warn, format!("All keys are served, but {trouble}.")),
-        None if problems == 1 => (Level::Warn, format!("{well}, but there is a problem.")),
-        None if problems > 1 => (Level::Warn, format!("{well}, but there are {problems} problems.")),
-        None => (Level::Ok, format!("{well}.")),
+        Some(trouble) => (Severity::Warn, format!("All keys are served, but {trouble}.")),
+        None if problems == 1 => (Severity::Warn, format!("{well}, but there is a problem.")),
+        None if problems > 1 => (Severity::Warn, format!("{well}, but there are {problems} problems.")),
+        None => (Severity::Ok, format!("{well}.")),
     }
 }
 
 /// The problems that `rondache doctor` reports, except its checks of the members' ports.
 fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value> {
-    let mut found =
-        BTreeMap::<Problem, Vec<&str>>::from_iter(problems::of_cluster(status).into_iter().map(|it| (it, Vec::new())));
+    let mut found = BTreeMap::<Problem, Vec<&str>>::from_iter(
+        problems::diagnose_cluster(status).into_iter().map(|it| (it, Vec::new())),
+    );
     // A planned join or leave is not a problem, and the health summary already mentions it.
-    let passing = status.trouble().filter(|_| is_planned(status));
+    let passing = status.unhealthy_reason().filter(|_| has_quorum_and_no_failed_member(status));
     found.retain(|problem, _| Some(&problem.what) != passing.as_ref());
     for member in &gathered.members {
         member.problems.iter().for_each(|problem| found.entry(problem.clone()).or_default().push(&member.name));
@@ -166,15 +168,15 @@ fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value>
         .collect()
 }
 
-async fn overview(State(console): State<Arc<Console>>, visitor: Visitor) -> Json<Value> {
+async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUser) -> Json<Value> {
     let (node, history) = (&console.node, &console.history);
-    let gathered = gather(node).await;
-    let mut status = node.cluster_status_with(node.count_keys().owned);
+    let gathered = gather_member_details(node).await;
+    let mut status = node.cluster_status_with_own_stats(node.count_keys().owned);
     // Hide the headroom if all members evict: such a cache is meant to be full. The advice says whether it is too
     // small.
     status.headroom_bytes.take_if(|_| gathered.members.iter().all(|member| member.observed.evicts));
     let problems = problems_of(&status, &gathered);
-    let (level, sentence) = health(&status, problems.len());
+    let (level, sentence) = health_summary(&status, problems.len());
     let members = status.members.iter().zip(0..).map(|(member, place)| {
         json!({
             "name": member.name, "address": member.addrs.client, "admin": member.addrs.admin, "zone": member.zone,
@@ -192,18 +194,21 @@ async fn overview(State(console): State<Arc<Console>>, visitor: Visitor) -> Json
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
-        "growth": status.obstacles.as_ref().map(|all| json!({ "answer": obstacles::answer(all), "obstacles": all })),
+        "growth": status.obstacles.as_ref().map(|all| json!({ "answer": obstacles::can_add_node_text(all), "obstacles": all })),
         "members": Vec::from_iter(members), "owners": owners, "moving": moving,
         "history": *history.points.lock(), "events": *history.events.lock(),
     }))
 }
 
-async fn advice(State(console): State<Arc<Console>>, visitor: Visitor) -> Json<Advice> {
-    Json(console.node.advise(&gather(&console.node).await, &visitor.user))
+async fn serve_advice(State(console): State<Arc<Console>>, visitor: RequestUser) -> Json<Advice> {
+    Json(console.node.advise(&gather_member_details(&console.node).await, &visitor.user))
 }
 
-async fn keys(State(console): State<Arc<Console>>, Visitor { user, .. }: Visitor) -> Json<Value> {
-    let gathered = gather(&console.node).await;
+async fn serve_key_statistics(
+    State(console): State<Arc<Console>>,
+    RequestUser { user, .. }: RequestUser,
+) -> Json<Value> {
+    let gathered = gather_member_details(&console.node).await;
     let advice = console.node.advise(&gathered, &user);
     let mut hides_names = advice.hidden_families > 0;
     let mut may_see = |db, name: &[u8]| {
@@ -225,10 +230,10 @@ async fn keys(State(console): State<Arc<Console>>, Visitor { user, .. }: Visitor
     let mut hot = Vec::from_iter(hot);
     hot.sort_by_key(|(_, reads_per_s)| std::cmp::Reverse(*reads_per_s));
     slow.sort_by_key(|(command, _)| std::cmp::Reverse(command.at_ms));
-    let hot = hot.into_iter().take(LISTED_MAX).map(|((db, name), reads_per_s)| {
+    let hot = hot.into_iter().take(TABLE_ROWS_MAX).map(|((db, name), reads_per_s)| {
         json!({ "db": db, "name": String::from_utf8_lossy(name), "reads_per_s": reads_per_s })
     });
-    let slow = Vec::from_iter(slow.into_iter().take(LISTED_MAX).map(|(slow, member)| {
+    let slow = Vec::from_iter(slow.into_iter().take(TABLE_ROWS_MAX).map(|(slow, member)| {
         let key = slow.key.as_deref().filter(|key| may_see(None, key)).map(String::from_utf8_lossy);
         json!({ "at_ms": slow.at_ms, "member": member, "duration_us": slow.duration_us, "command": slow.command, "key": key })
     }));
@@ -238,21 +243,24 @@ async fn keys(State(console): State<Arc<Console>>, Visitor { user, .. }: Visitor
     }))
 }
 
-async fn key(
+async fn serve_key_lookup(
     State(console): State<Arc<Console>>,
-    visitor: Visitor,
+    visitor: RequestUser,
     RawQuery(query): RawQuery,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, ErrorResponse> {
     let (node, query) = (&console.node, query.unwrap_or_default().replace('+', " "));
     let field = |name| query.split('&').find_map(|pair| pair.strip_prefix(name));
     let db = field("db=").map_or(Some(0), |db| db.parse().ok()).filter(|db| *db < DATABASES);
-    let db = db.ok_or(Refusal(StatusCode::BAD_REQUEST, "The database must be a number from 0 to 15."))?;
-    let name = field("name=").ok_or(Refusal(StatusCode::BAD_REQUEST, "The key's name is missing."))?;
+    let db = db.ok_or(ErrorResponse(StatusCode::BAD_REQUEST, "The database must be a number from 0 to 15."))?;
+    let name = field("name=").ok_or(ErrorResponse(StatusCode::BAD_REQUEST, "The key's name is missing."))?;
     let name: Vec<u8> = percent_encoding::percent_decode_str(name).collect();
     if !may_read(&visitor.user, Some(db), &name) {
-        return Err(Refusal(StatusCode::FORBIDDEN, "This user may not read that key."));
+        return Err(ErrorResponse(StatusCode::FORBIDDEN, "This user may not read that key."));
     }
-    let found = node.look_up(db, &name).await.map_err(|reason| Refusal(StatusCode::SERVICE_UNAVAILABLE, reason))?;
+    let found = node
+        .fetch_key_facts(db, &name)
+        .await
+        .map_err(|reason| ErrorResponse(StatusCode::SERVICE_UNAVAILABLE, reason))?;
     let (status, settings, slot) = (node.cluster_status(), node.settings.load(), node.store.key(db, &name).slot);
     let range = status.ranges.iter().find(|range| range.last >= slot);
     let name_of = |place: &u16| status.member(*place).map(|member| &member.name);
@@ -262,6 +270,6 @@ async fn key(
         "replicas": Vec::from_iter(range.into_iter().flat_map(|range| &range.replicas).filter_map(name_of)),
         "exists": found.is_some(), "type": found.as_ref().map(|key| &key.kind),
         "ttl_ms": found.as_ref().and_then(|key| key.ttl_ms), "bytes": found.as_ref().map(|key| key.bytes),
-        "rule": settings.shield.of(&name).map(|rule| String::from_utf8_lossy(&rule.prefix)),
+        "rule": settings.shield.matching_rule(&name).map(|rule| String::from_utf8_lossy(&rule.prefix)),
     })))
 }

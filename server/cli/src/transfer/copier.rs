@@ -16,8 +16,8 @@ use rondache_protocol::{resp::value::Value, slot::slot_of};
 use rondache_store::{
     DATABASES,
     rdb::{
-        self, Checks, Format,
-        file::{self, Record, shown},
+        self, Format, RestoreChecks,
+        file::{self, Record, quote_key},
     },
     types::limits::EncodingLimits,
 };
@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     Result, Transfer, TransferError,
-    peer::{DumpedKey, Peer},
+    peer::{DumpedKey, ServerConnection},
     report::Report,
 };
 use crate::{Target, client::Requests};
@@ -36,10 +36,10 @@ pub(super) const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 1024 * 1024;
 
 /// The clocks of the servers may differ, so keys and fields that expire within this time may be absent.
-const SKEW_MS: u64 = 1000;
+const CLOCK_SKEW_TOLERANCE_MS: u64 = 1000;
 /// After this many bytes, the copier checks whether the destination's compression keeps up.
-const PACED_BYTES: usize = 512 * 1024;
-const PACE_PAUSE: Duration = Duration::from_millis(5);
+const BYTES_PER_COMPRESSION_CHECK: usize = 512 * 1024;
+const COMPRESSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state of a transfer that the copiers of all its sources share.
 pub(super) struct Job<'a> {
@@ -51,12 +51,12 @@ pub(super) struct Job<'a> {
 
 impl Job<'_> {
     /// Fails if a signal has interrupted the transfer, or the copy of another source has failed.
-    pub(super) fn check(&self) -> Result<()> {
-        if self.is_stopped.load(Relaxed) { Err(TransferError::Interrupted) } else { self.check_others() }
+    pub(super) fn check_not_aborted(&self) -> Result<()> {
+        if self.is_stopped.load(Relaxed) { Err(TransferError::Interrupted) } else { self.check_no_copier_failed() }
     }
 
     /// Fails if the copy of another source has failed.
-    pub(super) fn check_others(&self) -> Result<()> {
+    pub(super) fn check_no_copier_failed(&self) -> Result<()> {
         if self.has_failed.load(Relaxed) { Err(TransferError::Interrupted) } else { Ok(()) }
     }
 }
@@ -64,8 +64,8 @@ impl Job<'_> {
 pub(super) struct Copier<'a> {
     pub(super) job: &'a Job<'a>,
     /// `None`: the source is a file.
-    source: Option<Peer>,
-    pub(super) destination: Peer,
+    source: Option<ServerConnection>,
+    pub(super) destination: ServerConnection,
     /// The source's slots, if it is a master of a cluster.
     slots: Option<SlotBits>,
     /// The destination's RDB format. `None` for Rondache, which reads all formats.
@@ -84,9 +84,10 @@ pub(super) struct Copier<'a> {
 
 impl<'a> Copier<'a> {
     pub(super) fn new(job: &'a Job<'a>, from: Option<&Target>, to: &Target, slots: Option<SlotBits>) -> Result<Self> {
-        let (source, mut destination) = (from.map(Peer::connect).transpose()?, Peer::connect(to)?);
+        let (source, mut destination) =
+            (from.map(ServerConnection::connect).transpose()?, ServerConnection::connect(to)?);
         let format = match job.transfer.format {
-            None if job.transfer.is_export => Some(if destination.info("server", "valkey_version")?.is_some() {
+            None if job.transfer.is_export => Some(if destination.info_field("server", "valkey_version")?.is_some() {
                 Format::Valkey
             } else {
                 Format::Redis
@@ -107,7 +108,7 @@ impl<'a> Copier<'a> {
         })
     }
 
-    pub(super) fn source(&mut self) -> Result<&mut Peer> {
+    pub(super) fn source(&mut self) -> Result<&mut ServerConnection> {
         self.source.as_mut().ok_or_else(|| TransferError::Other("the source is a file".to_owned()))
     }
 
@@ -124,52 +125,55 @@ impl<'a> Copier<'a> {
     }
 
     /// Whether the destination has database `db`. If not, reports the key as left out.
-    fn has_database(&self, db: usize, key: &[u8]) -> bool {
+    fn check_db_or_report_key(&self, db: usize, key: &[u8]) -> bool {
         if db >= DATABASES {
-            self.job.report.leave_out(&format!("they are in a database beyond {}", DATABASES - 1), key);
+            self.job.report.record_skipped_key(&format!("they are in a database beyond {}", DATABASES - 1), key);
         }
         db < DATABASES
     }
 
     /// Pauses while the destination's compression is behind, because it would evict keys otherwise. Only the connected
     /// node is checked.
-    fn pace(&mut self, bytes: usize) {
+    fn throttle_for_compression(&mut self, bytes: usize) {
         self.unpaced_bytes += bytes;
-        if self.unpaced_bytes >= PACED_BYTES && !self.job.transfer.is_export {
+        if self.unpaced_bytes >= BYTES_PER_COMPRESSION_CHECK && !self.job.transfer.is_export {
             self.unpaced_bytes = 0;
             // Ignore errors: the user may lack the permission for INFO. The loop needs no timeout, because compression
             // is never behind for more than a few seconds.
-            while self.destination.info("memory", "compression_behind").is_ok_and(|field| field.as_deref() == Some("1"))
+            while self
+                .destination
+                .info_field("memory", "compression_behind")
+                .is_ok_and(|field| field.as_deref() == Some("1"))
             {
-                thread::sleep(PACE_PAUSE);
+                thread::sleep(COMPRESSION_POLL_INTERVAL);
             }
         }
     }
 
     /// Writes keys to the destination, and deletes those without a payload. Returns how many it has written.
-    pub(super) fn store(&mut self, db: usize, mut keys: &[DumpedKey]) -> Result<u64> {
+    pub(super) fn write_keys(&mut self, db: usize, mut keys: &[DumpedKey]) -> Result<u64> {
         let mut written = 0;
         while !keys.is_empty() {
             let mut bytes = 0;
             let fills = |key: &DumpedKey| {
                 bytes += key.payload.as_ref().map_or(0, Bytes::len);
-                bytes >= PACED_BYTES
+                bytes >= BYTES_PER_COMPRESSION_CHECK
             };
             let (some, rest) = keys.split_at(keys.iter().position(fills).map_or(keys.len(), |last| last + 1));
-            self.pace(bytes);
-            (written, keys) = (written + self.store_at_once(db, some)?, rest);
+            self.throttle_for_compression(bytes);
+            (written, keys) = (written + self.write_keys_in_one_pipeline(db, some)?, rest);
         }
         Ok(written)
     }
 
-    fn store_at_once(&mut self, db: usize, keys: &[DumpedKey]) -> Result<u64> {
+    fn write_keys_in_one_pipeline(&mut self, db: usize, keys: &[DumpedKey]) -> Result<u64> {
         let (report, transfer) = (&self.job.report, self.job.transfer);
         let (mut requests, mut sent) = (Requests::default(), Vec::new());
         for DumpedKey { key, payload, deadline_ms } in keys {
-            if payload.is_some() && !self.has_database(db, key) {
+            if payload.is_some() && !self.check_db_or_report_key(db, key) {
                 continue;
             }
-            match payload.as_ref().and_then(|payload| self.converted(payload)) {
+            match payload.as_ref().and_then(|payload| self.to_destination_format(payload)) {
                 Some(payload) => {
                     let deadline = deadline_ms.to_string();
                     let words: [&[u8]; 6] = [b"RESTORE", key, deadline.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
@@ -182,7 +186,8 @@ impl<'a> Copier<'a> {
             self.streams.extend(payload.as_deref().is_some_and(rdb::is_stream).then(|| key.clone()));
         }
         let mut written = 0;
-        for (key, reply) in sent.into_iter().zip(self.destination.send(db.min(DATABASES - 1), &requests)?) {
+        for (key, reply) in sent.into_iter().zip(self.destination.send_with_retries(db.min(DATABASES - 1), &requests)?)
+        {
             match reply.as_error() {
                 None if matches!(reply, Value::Integer(_)) => self.set_written(db, key, false),
                 None => {
@@ -191,12 +196,12 @@ impl<'a> Copier<'a> {
                 }
                 Some(error) if error.starts_with(b"BUSYKEY") => report.count_existing(),
                 Some(error) if error.starts_with(b"ERR Bad data") || error.starts_with(b"ERR DUMP payload") => {
-                    report.leave_out("the destination does not know their type", key);
+                    report.record_skipped_key("the destination does not know their type", key);
                 }
                 Some(error) => {
                     return Err(self
                         .destination
-                        .refusal(&[error, b" (for the key ", shown(key).as_bytes(), b")"].concat()));
+                        .refusal_error(&[error, b" (for the key ", quote_key(key).as_bytes(), b")"].concat()));
                 }
             }
         }
@@ -206,7 +211,7 @@ impl<'a> Copier<'a> {
     /// Fails if the source is empty after a broken link. It may have restarted without its keys, and a resync would
     /// then delete the only copy.
     pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
-        if self.written.is_empty() || !self.source()?.databases()?.is_empty() {
+        if self.written.is_empty() || !self.source()?.key_counts_by_db()?.is_empty() {
             return Ok(());
         }
         let node = &self.source()?.target.node;
@@ -216,16 +221,16 @@ impl<'a> Copier<'a> {
     }
 
     /// Converts a DUMP payload to the destination's format. `None`: it is a hash whose fields have all expired.
-    fn converted(&self, payload: &Bytes) -> Option<Bytes> {
-        let decoded = self.format.and_then(|format| Some((format, decode(payload)?)));
+    fn to_destination_format(&self, payload: &Bytes) -> Option<Bytes> {
+        let decoded = self.format.and_then(|format| Some((format, decode_dump_payload(payload)?)));
         decoded.map_or(Some(payload.clone()), |(format, it)| {
-            rdb::dump_for(format, it.as_value(), clock::unix_ms()).map(Bytes::from)
+            rdb::dump_in_format(format, it.as_value(), clock::unix_ms()).map(Bytes::from)
         })
     }
 
-    fn store_counted(&mut self, db: usize, keys: &[DumpedKey]) -> Result<()> {
-        self.job.check()?;
-        let written = self.store(db, keys)?;
+    fn write_and_count_keys(&mut self, db: usize, keys: &[DumpedKey]) -> Result<()> {
+        self.job.check_not_aborted()?;
+        let written = self.write_keys(db, keys)?;
         self.counted += written;
         self.job.report.count_copied(written, keys.len() as u64);
         Ok(())
@@ -234,7 +239,7 @@ impl<'a> Copier<'a> {
     /// Writes the function libraries, and deletes any other libraries that this copier wrote earlier.
     fn store_libraries(&mut self, texts: Vec<Vec<u8>>) -> Result<()> {
         for (_, name) in std::mem::take(&mut self.libraries).iter().filter(|(text, _)| !texts.contains(text)) {
-            match self.destination.ask(&[b"FUNCTION", b"DELETE", name]) {
+            match self.destination.query(&[b"FUNCTION", b"DELETE", name]) {
                 // The copier of another master has already deleted the library.
                 Err(error) if error.to_string().contains("not found") => {}
                 reply => drop(reply?),
@@ -242,8 +247,8 @@ impl<'a> Copier<'a> {
         }
         for text in texts {
             let loaded = match self.job.transfer.replaces || self.job.transfer.follows {
-                true => self.destination.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &text]),
-                false => self.destination.ask(&[b"FUNCTION", b"LOAD", &text]),
+                true => self.destination.query(&[b"FUNCTION", b"LOAD", b"REPLACE", &text]),
+                false => self.destination.query(&[b"FUNCTION", b"LOAD", &text]),
             };
             let name = match loaded {
                 // The destination already had this library. Record no name, so that this copier never deletes it.
@@ -264,15 +269,15 @@ impl<'a> Copier<'a> {
 
     /// Copies the content of an RDB file. Returns the bytes that were read beyond its end, and the database in which a
     /// replication stream continues.
-    pub(super) fn take_rdb(&mut self, rdb: &mut dyn Read) -> Result<(Vec<u8>, usize)> {
+    pub(super) fn import_rdb(&mut self, rdb: &mut dyn Read) -> Result<(Vec<u8>, usize)> {
         let (mut libraries, mut stream_db, job) = (Vec::new(), None, self.job);
         let other = |record: Record<'_>| match record {
             Record::Library(text) => libraries.push(text.to_vec()),
             Record::Module { name, key: Some(key) } => {
-                job.report.leave_out(&format!("they have a module's type, '{name}'"), key)
+                job.report.record_skipped_key(&format!("they have a module's type, '{name}'"), key)
             }
             Record::Module { name, key: None } => {
-                job.report.note(&format!("The module's data of the type '{name}' is left out."))
+                job.report.print_unless_repeated(&format!("The module's data of the type '{name}' is left out."))
             }
             Record::Key { .. } => job.report.count_expired(),
             // If the source is a replica, it relays its master's stream without an initial SELECT. This field names the
@@ -280,26 +285,29 @@ impl<'a> Copier<'a> {
             Record::Aux { name: b"repl-stream-db", value } => stream_db = String::from_utf8_lossy(value).parse().ok(),
             Record::Aux { .. } | Record::Size { .. } => {}
         };
-        let rest = in_batches(rdb, other, |db, keys| self.store_counted(db, keys))?;
+        let rest = read_rdb_in_batches(rdb, other, |db, keys| self.write_and_count_keys(db, keys))?;
         self.store_libraries(libraries)?;
         Ok((rest, stream_db.unwrap_or(0)))
     }
 
     /// Calls `visit` with the names of all keys of the source, or of the destination's keys that belong to this source.
     /// `only` limits it to one database.
-    fn walk(
+    fn scan_key_names(
         &mut self,
         of_source: bool,
         only: Option<usize>,
         mut visit: impl FnMut(&mut Self, usize, Vec<Bytes>) -> Result<()>,
     ) -> Result<()> {
-        for (db, _) in
-            self.side(of_source)?.databases()?.into_iter().filter(|(db, _)| only.is_none_or(|only| only == *db))
+        for (db, _) in self
+            .source_or_destination(of_source)?
+            .key_counts_by_db()?
+            .into_iter()
+            .filter(|(db, _)| only.is_none_or(|only| only == *db))
         {
             let mut next = Some(Bytes::from_static(b"0"));
             while let Some(cursor) = next {
                 let mut keys;
-                (keys, next) = self.side(of_source)?.scan(db, &cursor)?;
+                (keys, next) = self.source_or_destination(of_source)?.scan(db, &cursor)?;
                 keys.retain(|key| self.slots.as_ref().is_none_or(|slots| slots.contains(slot_of(key))));
                 visit(self, db, keys)?;
             }
@@ -309,9 +317,12 @@ impl<'a> Copier<'a> {
 
     /// Calls `visit` with all keys of the source. Uses smaller batches after large values, because servers buffer the
     /// replies.
-    fn walk_values(&mut self, mut visit: impl FnMut(&mut Self, usize, &[DumpedKey]) -> Result<()>) -> Result<()> {
+    fn scan_source_values(
+        &mut self,
+        mut visit: impl FnMut(&mut Self, usize, &[DumpedKey]) -> Result<()>,
+    ) -> Result<()> {
         let mut count = 1;
-        self.walk(true, None, |this, db, mut keys| {
+        self.scan_key_names(true, None, |this, db, mut keys| {
             while !keys.is_empty() {
                 let dumped = this.source()?.dump(db, &keys.split_off(keys.len().saturating_sub(count)))?;
                 let bytes: usize = dumped.iter().filter_map(|it| it.payload.as_ref()).map(Bytes::len).sum();
@@ -322,34 +333,34 @@ impl<'a> Copier<'a> {
         })
     }
 
-    fn side(&mut self, is_source: bool) -> Result<&mut Peer> {
+    fn source_or_destination(&mut self, is_source: bool) -> Result<&mut ServerConnection> {
         if is_source { self.source() } else { Ok(&mut self.destination) }
     }
 
     /// Starts a step of the progress report, with the source's number of keys as its total.
-    pub(super) fn begin(&mut self, step: &'static str) -> Result<()> {
-        let keys = self.source()?.databases()?.iter().map(|(_, keys)| keys).sum();
-        self.job.report.begin(step, keys);
+    pub(super) fn begin_progress_step(&mut self, step: &'static str) -> Result<()> {
+        let keys = self.source()?.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum();
+        self.job.report.begin_step(step, keys);
         Ok(())
     }
 
     /// Copies all keys by SCAN, and the libraries. Calls `between` after each batch.
     pub(super) fn copy_all(&mut self, mut between: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
-        self.begin("copying")?;
-        self.walk_values(|this, db, dumped| {
-            this.store_counted(db, dumped)?;
+        self.begin_progress_step("copying")?;
+        self.scan_source_values(|this, db, dumped| {
+            this.write_and_count_keys(db, dumped)?;
             between(this)
         })?;
         self.copy_libraries()
     }
 
     /// Deletes the keys that this copier has written, in one database or in all.
-    pub(super) fn clear(&mut self, only: Option<usize>) -> Result<()> {
+    pub(super) fn delete_written_keys(&mut self, only: Option<usize>) -> Result<()> {
         if only.is_none() {
             self.job.report.uncount_copied(std::mem::take(&mut self.counted));
         }
-        self.walk(false, only, |this, db, keys| {
-            this.store(
+        self.scan_key_names(false, only, |this, db, keys| {
+            this.write_keys(
                 db,
                 &Vec::from_iter(keys.into_iter().map(|key| DumpedKey { key, payload: None, deadline_ms: 0 })),
             )
@@ -362,7 +373,11 @@ impl<'a> Copier<'a> {
 
     /// Compares the keys of an RDB file with the destination's.
     pub(super) fn compare_rdb(&mut self, rdb: &mut dyn Read) -> Result<()> {
-        in_batches(rdb, |_| {}, |db, keys| self.job.check().and_then(|()| self.compare(db, keys)))?;
+        read_rdb_in_batches(
+            rdb,
+            |_| {},
+            |db, keys| self.job.check_not_aborted().and_then(|()| self.compare(db, keys)),
+        )?;
         self.compare_libraries()
     }
 
@@ -370,22 +385,26 @@ impl<'a> Copier<'a> {
     pub(super) fn compare_all(&mut self) -> Result<()> {
         let job = self.job;
         // With `--follow` a signal is the normal end, and must not abort the comparison.
-        let check = || if job.transfer.follows { job.check_others() } else { job.check() };
-        self.begin("verifying")?;
-        self.walk_values(|this, db, dumped| check().and_then(|()| this.compare(db, dumped)))?;
-        let databases = self.source()?.databases()?;
-        self.walk(false, None, |this, db, mut keys| {
+        let check = || if job.transfer.follows { job.check_no_copier_failed() } else { job.check_not_aborted() };
+        self.begin_progress_step("verifying")?;
+        self.scan_source_values(|this, db, dumped| check().and_then(|()| this.compare(db, dumped)))?;
+        let databases = self.source()?.key_counts_by_db()?;
+        self.scan_key_names(false, None, |this, db, mut keys| {
             check()?;
             keys.retain(|key| job.transfer.follows || this.has_written(db, key));
             // Query only databases in which the source has keys. It may refuse to select any other.
             if databases.iter().any(|(used, _)| *used == db) {
-                keys = this.source()?.absent(db, keys)?;
+                keys = this.source()?.missing_keys(db, keys)?;
             }
             // A key may have expired on both sides since the SCAN.
-            for DumpedKey { key, .. } in this.destination.dump(db, &keys)?.iter().filter(|it| is_alive(it)) {
+            for DumpedKey { key, .. } in
+                this.destination.dump(db, &keys)?.iter().filter(|it| exists_and_not_expiring_soon(it))
+            {
                 let is_own = this.has_written(db, key);
-                job.report
-                    .differs(if is_own { "the source lacks them" } else { "another client has written them" }, key);
+                job.report.record_differing_key(
+                    if is_own { "the source lacks them" } else { "another client has written them" },
+                    key,
+                );
             }
             Ok(())
         })?;
@@ -398,24 +417,28 @@ impl<'a> Copier<'a> {
     fn compare_libraries(&mut self) -> Result<()> {
         let found = if self.libraries.is_empty() { Vec::new() } else { self.destination.libraries()? };
         self.libraries.iter().find(|(text, _)| !found.contains(text)).map_or(Ok(()), |(_, name)| {
-            Err(TransferError::Other(format!("the library {} differs at the destination", shown(name))))
+            Err(TransferError::Other(format!("the library {} differs at the destination", quote_key(name))))
         })
     }
 
     fn compare(&mut self, db: usize, wanted: &[DumpedKey]) -> Result<()> {
         if db >= DATABASES {
-            wanted.iter().for_each(|it| _ = self.has_database(db, &it.key));
+            wanted.iter().for_each(|it| _ = self.check_db_or_report_key(db, &it.key));
             return Ok(());
         }
         let found = self.destination.dump(db, &Vec::from_iter(wanted.iter().map(|dumped| dumped.key.clone())))?;
-        let soon_ms = clock::unix_ms() + SKEW_MS;
-        let digest = |dumped: &DumpedKey| decode(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
+        let soon_ms = clock::unix_ms() + CLOCK_SKEW_TOLERANCE_MS;
+        let digest =
+            |dumped: &DumpedKey| decode_dump_payload(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
         // Before Redis 7 a deadline can only be computed from the TTL.
-        let slack_ms =
-            self.source.as_ref().map_or(0, Peer::deadline_slack_ms).max(self.destination.deadline_slack_ms());
+        let slack_ms = self
+            .source
+            .as_ref()
+            .map_or(0, ServerConnection::deadline_slack_ms)
+            .max(self.destination.deadline_slack_ms());
         for (wanted, found) in wanted.iter().zip(&found).filter(|(wanted, _)| wanted.payload.is_some()) {
             let difference = match () {
-                () if !is_alive(wanted) && !is_alive(found) => continue,
+                () if !exists_and_not_expiring_soon(wanted) && !exists_and_not_expiring_soon(found) => continue,
                 () if found.payload.is_none() => "the destination lacks them",
                 () if wanted.payload != found.payload && digest(wanted).is_none_or(|it| Some(it) != digest(found)) => {
                     "their values differ"
@@ -423,7 +446,7 @@ impl<'a> Copier<'a> {
                 () if wanted.deadline_ms.abs_diff(found.deadline_ms) > slack_ms => "their deadlines differ",
                 () => continue,
             };
-            self.job.report.differs(difference, &wanted.key);
+            self.job.report.record_differing_key(difference, &wanted.key);
         }
         self.job.report.count_compared(wanted.len() as u64);
         Ok(())
@@ -436,21 +459,21 @@ fn name_hash(db: usize, key: &[u8]) -> u128 {
 }
 
 /// Whether a key exists, and is not about to expire.
-fn is_alive(dumped: &DumpedKey) -> bool {
-    let soon_ms = clock::unix_ms() + SKEW_MS;
+fn exists_and_not_expiring_soon(dumped: &DumpedKey) -> bool {
+    let soon_ms = clock::unix_ms() + CLOCK_SKEW_TOLERANCE_MS;
     let has_fields = |payload: &Bytes| {
         !rdb::has_field_deadlines(payload)
-            || decode(payload).is_some_and(|hash| rdb::dump(hash.as_value(), soon_ms).is_some())
+            || decode_dump_payload(payload).is_some_and(|hash| rdb::dump(hash.as_value(), soon_ms).is_some())
     };
     dumped.payload.as_ref().is_some_and(has_fields) && (dumped.deadline_ms == 0 || dumped.deadline_ms > soon_ms)
 }
 
-pub(super) fn decode(payload: &[u8]) -> Option<rdb::Restored<'static>> {
-    rdb::restore(payload, &EncodingLimits::default(), Checks::ALL).ok()
+pub(super) fn decode_dump_payload(payload: &[u8]) -> Option<rdb::RestoredValue<'static>> {
+    rdb::restore(payload, &EncodingLimits::default(), RestoreChecks::ALL).ok()
 }
 
 /// Calls `visit` with the live keys of an RDB file, and `other` with all other records.
-fn in_batches(
+fn read_rdb_in_batches(
     rdb: &mut dyn Read,
     mut other: impl FnMut(Record<'_>),
     mut visit: impl FnMut(usize, &[DumpedKey]) -> Result<()>,

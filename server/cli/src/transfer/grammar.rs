@@ -7,11 +7,11 @@ use percent_encoding::percent_decode_str;
 use rondache_config::ports::Endpoint;
 use rondache_store::rdb::Format;
 
-use super::{End, Transfer};
+use super::{FileOrServer, Transfer};
 use crate::{Target, TargetTls};
 
 /// The usual paths of the operating system's CA bundle.
-const AUTHORITIES: [&str; 3] =
+const SYSTEM_CA_BUNDLE_PATHS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The definitions of `import` and `export`, without the arguments that name the node.
@@ -58,15 +58,15 @@ pub(crate) fn commands() -> [Command; 2] {
 pub(crate) fn parse(is_export: bool, node: Target, matches: &ArgMatches) -> Result<Transfer, String> {
     let other = matches.get_one::<String>("other").map_or("", String::as_str);
     let other = match other.split_once("://") {
-        Some(("redis" | "valkey", rest)) => End::Server(server(rest, false, matches)?),
-        Some(("rediss" | "valkeys", rest)) => End::Server(server(rest, true, matches)?),
+        Some(("redis" | "valkey", rest)) => FileOrServer::Server(parse_server_url(rest, false, matches)?),
+        Some(("rediss" | "valkeys", rest)) => FileOrServer::Server(parse_server_url(rest, true, matches)?),
         Some(_) => return Err("a URL must begin with redis:// or rediss://".to_owned()),
         None if !Path::new(other).exists()
             && other.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) =>
         {
-            End::Server(server(other, false, matches)?)
+            FileOrServer::Server(parse_server_url(other, false, matches)?)
         }
-        None => End::File(other.into()),
+        None => FileOrServer::File(other.into()),
     };
     let format = is_export.then(|| matches.get_one::<String>("format")).flatten();
     Ok(Transfer {
@@ -82,7 +82,7 @@ pub(crate) fn parse(is_export: bool, node: Target, matches: &ArgMatches) -> Resu
 }
 
 /// Parses a server's URL. `rest` is the URL without its scheme.
-fn server(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<Target, String> {
+fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<Target, String> {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = |name| text(name).map(PathBuf::from);
     let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -93,7 +93,7 @@ fn server(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<Target, St
         return Err("all databases are copied, so the URL must end after its port".to_owned());
     }
     let place: Endpoint = place.parse().map_err(|_| "the URL has no valid HOST:PORT")?;
-    let system = || AUTHORITIES.iter().map(PathBuf::from).find(|path| path.exists()).unwrap_or_default();
+    let system = || SYSTEM_CA_BUNDLE_PATHS.iter().map(PathBuf::from).find(|path| path.exists()).unwrap_or_default();
     let tls = (uses_tls || text("server-cacert").is_some()).then(|| TargetTls {
         authorities: path("server-cacert").unwrap_or_else(system),
         identity: path("server-cert").zip(path("server-key")),

@@ -42,14 +42,14 @@ use rondache_store::{
 
 use self::{
     copier::{Copier, Job},
-    peer::Peer,
+    peer::ServerConnection,
     report::Report,
 };
 use crate::{Target, client::ClientError};
 
 /// Where keys come from, or go to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum FileOrServer {
     /// An RDB file.
     File(PathBuf),
     /// A Redis, a Valkey or a Rondache.
@@ -62,7 +62,7 @@ pub struct Transfer {
     /// A node of the cluster.
     pub node: Target,
     /// The source of an import, or the destination of an export.
-    pub other: End,
+    pub other: FileOrServer,
     /// Whether the keys leave the cluster.
     pub is_export: bool,
     /// `--follow`: keep copying the source's changes until a signal arrives.
@@ -73,7 +73,7 @@ pub struct Transfer {
     pub replaces: bool,
     /// `--scan`: read the source by SCAN, not as its replica.
     pub scans: bool,
-    /// `--format`
+    /// `--format`: whether to export in the RDB format of Redis or of Valkey.
     pub format: Option<Format>,
 }
 
@@ -96,7 +96,7 @@ pub enum TransferError {
 
 type Result<T> = std::result::Result<T, TransferError>;
 
-fn about(path: &Path, error: impl std::fmt::Display) -> TransferError {
+fn file_error(path: &Path, error: impl std::fmt::Display) -> TransferError {
     TransferError::Other(format!("{}: {error}", path.display()))
 }
 
@@ -106,53 +106,53 @@ fn about(path: &Path, error: impl std::fmt::Display) -> TransferError {
 /// The copy has failed, has left out keys, or differs from its source.
 pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<(), TransferError> {
     let job = Job { transfer, report: Report::new(), is_stopped, has_failed: AtomicBool::new(false) };
-    let copied = check_node(&transfer.node).and_then(|()| match (&transfer.other, transfer.is_export) {
-        (End::File(_), _) if transfer.follows => {
+    let copied = check_is_rondache(&transfer.node).and_then(|()| match (&transfer.other, transfer.is_export) {
+        (FileOrServer::File(_), _) if transfer.follows => {
             Err(TransferError::Other("--follow needs a server, not a file".into()))
         }
-        (End::File(path), false) => import_file(&job, path),
-        (End::File(path), true) => export::to_file(&job, path),
-        (End::Server(server), false) => copy_between(&job, server, &transfer.node),
-        (End::Server(server), true) => copy_between(&job, &transfer.node, server),
+        (FileOrServer::File(path), false) => import_file(&job, path),
+        (FileOrServer::File(path), true) => export::to_file(&job, path),
+        (FileOrServer::Server(server), false) => copy_between(&job, server, &transfer.node),
+        (FileOrServer::Server(server), true) => copy_between(&job, &transfer.node, server),
     });
     job.report.finish(copied)
 }
 
 /// Checks that `--node` is a Rondache node. Its default is also Redis's default address, so a forgotten flag or swapped
 /// addresses would otherwise write to Redis.
-fn check_node(node: &Target) -> Result<()> {
+fn check_is_rondache(node: &Target) -> Result<()> {
     let problem = "is no Rondache node: --node names the Rondache side, and the URL the other server";
-    let version = Peer::connect(node)?.info("server", "rondache_version")?;
+    let version = ServerConnection::connect(node)?.info_field("server", "rondache_version")?;
     version.map(drop).ok_or_else(|| TransferError::Other(format!("{} {problem}", node.node)))
 }
 
-fn open(path: &Path, report: &Report, step: &'static str) -> Result<impl io::Read> {
-    let file = File::open(path).map_err(|error| about(path, error))?;
-    Ok(report.reading(step, file.metadata().map_or(0, |file| file.len()), file))
+fn open_with_progress(path: &Path, report: &Report, step: &'static str) -> Result<impl io::Read> {
+    let file = File::open(path).map_err(|error| file_error(path, error))?;
+    Ok(report.begin_file_step(step, file.metadata().map_or(0, |file| file.len()), file))
 }
 
 fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
     let mut copier = Copier::new(job, None, &job.transfer.node, None)?;
-    let in_file = |error| if let TransferError::Rdb(error) = error { about(path, error) } else { error };
+    let in_file = |error| if let TransferError::Rdb(error) = error { file_error(path, error) } else { error };
     // Read the whole file once before importing: its checksum is at the end, and no damaged value may reach the
     // cluster.
-    let mut whole = open(path, &job.report, "checking")?;
-    let rest = file::read(&mut whole, &EncodingLimits::default(), |_| job.check()).map_err(in_file)?;
+    let mut whole = open_with_progress(path, &job.report, "checking")?;
+    let rest = file::read(&mut whole, &EncodingLimits::default(), |_| job.check_not_aborted()).map_err(in_file)?;
     if !rest.is_empty() || whole.read(&mut [0]).is_ok_and(|len| len > 0) {
-        return Err(about(
+        return Err(file_error(
             path,
             "commands follow its keys, as in an append-only file. Start its server, and import from that",
         ));
     }
-    copier.take_rdb(&mut open(path, &job.report, "copying")?).map_err(in_file)?;
-    copier.compare_rdb(&mut open(path, &job.report, "verifying")?).map_err(in_file)
+    copier.import_rdb(&mut open_with_progress(path, &job.report, "copying")?).map_err(in_file)?;
+    copier.compare_rdb(&mut open_with_progress(path, &job.report, "verifying")?).map_err(in_file)
 }
 
 fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
-    let (mut source, mut destination) = (Peer::connect(from)?, Peer::connect(to)?);
+    let (mut source, mut destination) = (ServerConnection::connect(from)?, ServerConnection::connect(to)?);
     if source
-        .info("server", "run_id")?
-        .is_some_and(|id| destination.info("server", "run_id").ok().flatten() == Some(id))
+        .info_field("server", "run_id")?
+        .is_some_and(|id| destination.info_field("server", "run_id").ok().flatten() == Some(id))
     {
         return Err(TransferError::Other(format!("{} and {} are the same server", from.node, to.node)));
     }
@@ -161,11 +161,11 @@ fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
             "redirects clients, so it cannot be the destination. Use a single server, or the main port of a node";
         return Err(TransferError::Other(format!("{} {problem}", to.node)));
     }
-    if job.transfer.follows && !destination.databases()?.is_empty() {
+    if job.transfer.follows && !destination.key_counts_by_db()?.is_empty() {
         let problem = "has keys, but after --follow it must be equal to the source. Send it FLUSHALL first";
         return Err(TransferError::Other(format!("{} {problem}", to.node)));
     }
-    let sources = masters(&mut source, from)?;
+    let sources = masters_with_slots(&mut source, from)?;
     if sources.is_empty() {
         return Err(TransferError::Other(format!("{} knows no master that has slots", from.node)));
     }
@@ -183,7 +183,7 @@ fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     let errors = results.into_iter().filter_map(std::result::Result::err);
     errors.min_by_key(|error| matches!(error, TransferError::Interrupted)).map_or(Ok(()), Err)?;
     // Each copier has compared only the slots that its master had at the start.
-    if !masters(&mut source, from)?.iter().all(|(_, now)| sources.iter().any(|(_, before)| before == now)) {
+    if !masters_with_slots(&mut source, from)?.iter().all(|(_, now)| sources.iter().any(|(_, before)| before == now)) {
         return Err(TransferError::Other(format!("slots of {} have moved, so the copy may lack keys", from.node)));
     }
     Ok(())
@@ -199,13 +199,13 @@ fn copy_server(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
 }
 
 /// The masters of a Redis Cluster, each with its slots. For any other server, returns just that server.
-fn masters(source: &mut Peer, target: &Target) -> Result<Vec<(Target, Option<SlotBits>)>> {
+fn masters_with_slots(source: &mut ServerConnection, target: &Target) -> Result<Vec<(Target, Option<SlotBits>)>> {
     if !source.is_cluster() {
         return Ok(vec![(target.clone(), None)]);
     }
     let mut masters: Vec<(String, Vec<std::ops::RangeInclusive<i64>>)> = Vec::new();
     let (own_host, _) = target.node.rsplit_once(':').unwrap_or_default();
-    let Value::Array(ranges) = source.ask(&[b"CLUSTER", b"SLOTS"])? else { return Ok(Vec::new()) };
+    let Value::Array(ranges) = source.query(&[b"CLUSTER", b"SLOTS"])? else { return Ok(Vec::new()) };
     for range in ranges {
         let Value::Array(range) = range else { continue };
         let [Value::Integer(first), Value::Integer(last), Value::Array(master), ..] = &range[..] else { continue };
@@ -223,7 +223,7 @@ fn masters(source: &mut Peer, target: &Target) -> Result<Vec<(Target, Option<Slo
     let masters = masters.into_iter().map(|(node, ranges)| {
         (
             Target { node, ..target.clone() },
-            Some(SlotBits::of(|slot| ranges.iter().any(|it| it.contains(&slot.into())))),
+            Some(SlotBits::from_predicate(|slot| ranges.iter().any(|it| it.contains(&slot.into())))),
         )
     });
     Ok(masters.collect())

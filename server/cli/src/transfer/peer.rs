@@ -23,7 +23,7 @@ const RETRY_FOR_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for a server's reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two attempts.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The COUNT argument of SCAN.
 const SCAN_COUNT: &[u8] = b"256";
 
@@ -37,7 +37,7 @@ pub(super) struct DumpedKey {
     pub(super) deadline_ms: u64,
 }
 
-pub(super) struct Peer {
+pub(super) struct ServerConnection {
     pub(super) target: Target,
     /// The connection, and the database that it has selected.
     client: Option<(Client, usize)>,
@@ -49,13 +49,13 @@ pub(super) struct Peer {
     cluster_id: String,
 }
 
-impl Peer {
+impl ServerConnection {
     /// Connects, without retrying if the server is unreachable.
     pub(super) fn connect(target: &Target) -> Result<Self> {
-        let mut client = Client::connect(target).map_err(with_remedy)?;
+        let mut client = Client::connect(target).map_err(with_tls_hint)?;
         // This is the first request, so it also shows whether the two sides agree on TLS.
         let (members, cluster_id) = match client.status() {
-            Err(error) if error.is_unreachable() => return Err(with_remedy(error)),
+            Err(error) if error.is_unreachable() => return Err(with_tls_hint(error)),
             status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
         };
         let addrs = members.iter().filter_map(|member| member.addrs.for_clients(target.tls.is_some()));
@@ -63,10 +63,10 @@ impl Peer {
         let client = Some((client.with_timeout(REPLY_TIMEOUT), 0));
         let mut peer =
             Self { target: target.clone(), client, has_pexpiretime: true, is_cluster: false, members, cluster_id };
-        let version = peer.info("server", "redis_version")?;
+        let version = peer.info_field("server", "redis_version")?;
         peer.has_pexpiretime =
             version.and_then(|it| it.split('.').next()?.parse().ok()).is_none_or(|major: u32| major >= 7);
-        peer.is_cluster = peer.info("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
+        peer.is_cluster = peer.info_field("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
         Ok(peer)
     }
 
@@ -80,7 +80,7 @@ impl Peer {
         if self.has_pexpiretime { 0 } else { 1000 }
     }
 
-    pub(super) fn refusal(&self, text: &[u8]) -> TransferError {
+    pub(super) fn refusal_error(&self, text: &[u8]) -> TransferError {
         let advice = if text.starts_with(b"MOVED") || text.starts_with(b"ASK") {
             "; slots must not move during a copy"
         } else {
@@ -94,7 +94,7 @@ impl Peer {
     }
 
     /// Reconnects. If a Rondache node is unreachable, tries another member of its cluster.
-    fn connect_again(&mut self) -> std::result::Result<Client, ClientError> {
+    fn reconnect(&mut self) -> std::result::Result<Client, ClientError> {
         Client::connect(&self.target).or_else(|error| {
             self.members.rotate_left(self.members.len().min(1));
             let Some(node) = self.members.front().cloned() else { return Err(error) };
@@ -108,10 +108,10 @@ impl Peer {
     pub(super) fn send_once(&mut self, db: usize, requests: &Requests) -> std::result::Result<Vec<Value>, ClientError> {
         let (mut client, selected) = match self.client.take() {
             Some(connected) => connected,
-            None => (self.connect_again()?.with_timeout(REPLY_TIMEOUT), 0),
+            None => (self.reconnect()?.with_timeout(REPLY_TIMEOUT), 0),
         };
         if selected != db {
-            client.ask(&["SELECT", &db.to_string()])?;
+            client.query(&["SELECT", &db.to_string()])?;
         }
         client.send(requests)?;
         let replies = (0..requests.len()).map(|_| client.receive()).collect::<std::result::Result<_, _>>()?;
@@ -120,13 +120,13 @@ impl Peer {
     }
 
     /// Sends requests, and retries them after transient errors. The requests must be safe to run twice.
-    pub(super) fn send(&mut self, db: usize, requests: &Requests) -> Result<Vec<Value>> {
+    pub(super) fn send_with_retries(&mut self, db: usize, requests: &Requests) -> Result<Vec<Value>> {
         let (began, mut is_told) = (Instant::now(), false);
         loop {
             let failure = match self.send_once(db, requests) {
                 Ok(replies) => match replies.iter().filter_map(Value::as_error).find(|error| is_transient(error)) {
                     None => return Ok(replies),
-                    Some(error) => self.refusal(error),
+                    Some(error) => self.refusal_error(error),
                 },
                 Err(error) if error.is_transient() => error.into(),
                 Err(error) => return Err(error.into()),
@@ -139,22 +139,22 @@ impl Peer {
                 // If the output is closed, the copy goes on.
                 let _ = writeln!(io::stderr(), "Trying again for {RETRY_FOR_MAX:?}: {failure}");
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_PAUSE);
         }
     }
 
-    /// As [`Peer::send`] for one request. An error reply is an error.
-    pub(super) fn ask_in(&mut self, db: usize, words: &[&[u8]]) -> Result<Value> {
-        let reply = self.send(db, &Requests::of(words))?.pop().unwrap_or(Value::Null);
-        reply.as_error().map(|error| self.refusal(error)).map_or(Ok(reply), Err)
+    /// As [`ServerConnection::send_with_retries`] for one request. An error reply is an error.
+    pub(super) fn query_in_db(&mut self, db: usize, words: &[&[u8]]) -> Result<Value> {
+        let reply = self.send_with_retries(db, &Requests::single(words))?.pop().unwrap_or(Value::Null);
+        reply.as_error().map(|error| self.refusal_error(error)).map_or(Ok(reply), Err)
     }
 
-    pub(super) fn ask(&mut self, words: &[&[u8]]) -> Result<Value> {
-        self.ask_in(self.client.as_ref().map_or(0, |(_, db)| *db), words)
+    pub(super) fn query(&mut self, words: &[&[u8]]) -> Result<Value> {
+        self.query_in_db(self.client.as_ref().map_or(0, |(_, db)| *db), words)
     }
 
-    fn fields(&mut self, section: &str) -> Result<Vec<(String, String)>> {
-        let reply = self.ask(&[b"INFO", section.as_bytes()])?;
+    fn info_fields(&mut self, section: &str) -> Result<Vec<(String, String)>> {
+        let reply = self.query(&[b"INFO", section.as_bytes()])?;
         let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
         Ok(text
             .lines()
@@ -164,50 +164,50 @@ impl Peer {
     }
 
     /// A field of INFO.
-    pub(super) fn info(&mut self, section: &str, field: &str) -> Result<Option<String>> {
-        Ok(self.fields(section)?.into_iter().find(|(name, _)| name == field).map(|(_, value)| value))
+    pub(super) fn info_field(&mut self, section: &str, field: &str) -> Result<Option<String>> {
+        Ok(self.info_fields(section)?.into_iter().find(|(name, _)| name == field).map(|(_, value)| value))
     }
 
     /// The databases that have keys, each with its number of keys.
-    pub(super) fn databases(&mut self) -> Result<Vec<(usize, u64)>> {
+    pub(super) fn key_counts_by_db(&mut self) -> Result<Vec<(usize, u64)>> {
         let parse = |(name, value): (String, String)| {
             Some((
                 name.strip_prefix("db")?.parse().ok()?,
                 value.strip_prefix("keys=")?.split(',').next()?.parse().ok()?,
             ))
         };
-        Ok(self.fields("keyspace")?.into_iter().filter_map(parse).filter(|(_, keys)| *keys > 0).collect())
+        Ok(self.info_fields("keyspace")?.into_iter().filter_map(parse).filter(|(_, keys)| *keys > 0).collect())
     }
 
     /// Runs one SCAN. Returns key names and the next cursor, which is `None` at the end. The first cursor is 0.
     pub(super) fn scan(&mut self, db: usize, cursor: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
-        let Value::Array(reply) = self.ask_in(db, &[b"SCAN", cursor, b"COUNT", SCAN_COUNT])? else {
-            return Err(self.refusal(b"an unknown reply to SCAN"));
+        let Value::Array(reply) = self.query_in_db(db, &[b"SCAN", cursor, b"COUNT", SCAN_COUNT])? else {
+            return Err(self.refusal_error(b"an unknown reply to SCAN"));
         };
         let [Value::Bulk(next), Value::Array(keys)] = &reply[..] else {
-            return Err(self.refusal(b"an unknown reply to SCAN"));
+            return Err(self.refusal_error(b"an unknown reply to SCAN"));
         };
         let keys = keys.iter().filter_map(|key| if let Value::Bulk(key) = key { Some(key.clone()) } else { None });
         Ok((keys.collect(), Some(next.clone()).filter(|next| next != "0")))
     }
 
     /// Returns the keys that do not exist.
-    pub(super) fn absent(&mut self, db: usize, keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
+    pub(super) fn missing_keys(&mut self, db: usize, keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
         let mut requests = Requests::default();
         keys.iter().for_each(|key| requests.push(&[b"EXISTS", key]));
-        let replies = self.send(db, &requests)?;
+        let replies = self.send_with_retries(db, &requests)?;
         if let Some(error) = replies.iter().find_map(Value::as_error) {
-            return Err(self.refusal(error));
+            return Err(self.refusal_error(error));
         }
         Ok(keys.into_iter().zip(replies).filter(|(_, reply)| *reply == Value::Integer(0)).map(|(key, _)| key).collect())
     }
 
-    /// Reads keys.
+    /// Reads the DUMP payload and the deadline of each key, in one pipeline.
     pub(super) fn dump(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<DumpedKey>> {
         let mut requests = Requests::default();
         keys.iter().for_each(|key| self.push_dump(&mut requests, key));
-        let replies = self.send(db, &requests)?;
-        keys.iter().zip(replies.chunks(2)).map(|(key, replies)| self.dumped(key, replies)).collect()
+        let replies = self.send_with_retries(db, &requests)?;
+        keys.iter().zip(replies.chunks(2)).map(|(key, replies)| self.parse_dump_replies(key, replies)).collect()
     }
 
     /// Reads keys, each with the offset of the replication stream at that moment.
@@ -219,19 +219,21 @@ impl Peer {
             requests.push(&[b"ROLE"]);
             requests.push(&[b"EXEC"]);
         }
-        let replies = self.send(db, &requests)?;
+        let replies = self.send_with_retries(db, &requests)?;
         let read = |(key, replies): (&Bytes, &[Value])| match replies {
             [.., Value::Array(replies)] if replies.len() == 3 => {
-                Ok((self.dumped(key, &replies[..2])?, offset_in(&replies[2])))
+                Ok((self.parse_dump_replies(key, &replies[..2])?, offset_from_role_reply(&replies[2])))
             }
-            _ => Err(self.refusal(replies.iter().find_map(Value::as_error).unwrap_or(b"an unknown reply to EXEC"))),
+            _ => {
+                Err(self.refusal_error(replies.iter().find_map(Value::as_error).unwrap_or(b"an unknown reply to EXEC")))
+            }
         };
         keys.iter().zip(replies.chunks(5)).map(read).collect()
     }
 
     /// The offset of the replication stream.
-    pub(super) fn offset(&mut self) -> Result<u64> {
-        self.ask(&[b"ROLE"]).map(|role| offset_in(&role))
+    pub(super) fn replication_offset(&mut self) -> Result<u64> {
+        self.query(&[b"ROLE"]).map(|role| offset_from_role_reply(&role))
     }
 
     fn push_dump(&self, requests: &mut Requests, key: &[u8]) {
@@ -239,7 +241,7 @@ impl Peer {
         requests.push(&[if self.has_pexpiretime { b"PEXPIRETIME" } else { b"PTTL" }, key]);
     }
 
-    fn dumped(&self, key: &Bytes, replies: &[Value]) -> Result<DumpedKey> {
+    fn parse_dump_replies(&self, key: &Bytes, replies: &[Value]) -> Result<DumpedKey> {
         let (payload, deadline_ms) = match replies {
             // Valkey dumps a hash whose fields have all expired: a type that is not a string, no elements, and the footer.
             [Value::Bulk(payload), _] if matches!(payload[..], [1..=255, 0, _, _, _, _, _, _, _, _, _, _]) => (None, 0),
@@ -248,22 +250,21 @@ impl Peer {
                 (Some(payload.clone()), ms.unsigned_abs() + if self.has_pexpiretime { 0 } else { clock::unix_ms() })
             }
             _ => match replies.iter().find_map(Value::as_error) {
-                Some(error) => return Err(self.refusal(error)),
+                Some(error) => return Err(self.refusal_error(error)),
                 None => (None, 0),
             },
         };
-        Ok(DumpedKey { key: key.clone(), payload: payload.map(readable), deadline_ms })
+        Ok(DumpedKey { key: key.clone(), payload: payload.map(with_known_rdb_version), deadline_ms })
     }
 
     /// The source code of the server's function libraries. If the server refuses FUNCTION DUMP, that is an error only
     /// if INFO shows libraries.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
-        match self.send(0, &Requests::of(&[b"FUNCTION", b"DUMP"]))?.pop() {
-            Some(Value::Bulk(payload)) => {
-                libraries::restore(&readable(payload)).map_err(|error| self.refusal(error.to_string().as_bytes()))
-            }
-            _ if self.info("memory", "number_of_libraries")?.is_some_and(|count| count != "0") => {
-                Err(self.refusal(b"FUNCTION DUMP, which is needed for its functions"))
+        match self.send_with_retries(0, &Requests::single(&[b"FUNCTION", b"DUMP"]))?.pop() {
+            Some(Value::Bulk(payload)) => libraries::restore(&with_known_rdb_version(payload))
+                .map_err(|error| self.refusal_error(error.to_string().as_bytes())),
+            _ if self.info_field("memory", "number_of_libraries")?.is_some_and(|count| count != "0") => {
+                Err(self.refusal_error(b"FUNCTION DUMP, which is needed for its functions"))
             }
             _ => Ok(Vec::new()),
         }
@@ -272,12 +273,12 @@ impl Peer {
 
 /// Gives a DUMP payload a known RDB version. RESTORE would refuse the version of a later Redis or Valkey, even for a
 /// type that it can read.
-fn readable(payload: Bytes) -> Bytes {
+fn with_known_rdb_version(payload: Bytes) -> Bytes {
     rdb::with_known_version(&payload).map_or(payload, Bytes::from)
 }
 
 /// In the reply to ROLE, the offset is the second element for a master, and the last for a replica.
-fn offset_in(role: &Value) -> u64 {
+fn offset_from_role_reply(role: &Value) -> u64 {
     match role {
         Value::Array(role) => match &role[..] {
             [_, Value::Integer(offset), ..] | [.., Value::Integer(offset)] => u64::try_from(*offset).unwrap_or(0),
@@ -287,7 +288,7 @@ fn offset_in(role: &Value) -> u64 {
     }
 }
 
-fn with_remedy(error: ClientError) -> TransferError {
+fn with_tls_hint(error: ClientError) -> TransferError {
     let text = error.to_string();
     let remedy = match () {
         () if text.contains("CaUsedAsEndEntity") => {

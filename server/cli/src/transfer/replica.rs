@@ -24,13 +24,13 @@ use rondache_protocol::{
 };
 use rondache_store::{
     DATABASES,
-    rdb::file::{Fault, FileError},
+    rdb::file::{FileError, FileErrorKind},
 };
 
 use super::{
     Result, TransferError,
     copier::{BATCH_KEYS, Copier},
-    peer::{PAUSE, REPLY_TIMEOUT},
+    peer::{REPLY_TIMEOUT, RETRY_PAUSE},
 };
 use crate::{
     Target,
@@ -38,21 +38,21 @@ use crate::{
 };
 
 /// The length of the mark that ends a snapshot of unknown length.
-const MARK_LEN: usize = 40;
+const EOF_MARK_LEN: usize = 40;
 /// The time between two acknowledgements, which keep the link alive.
 const ACK_EVERY: Duration = Duration::from_millis(250);
-/// Dirty keys are copied again after this many times the duration of the last round, so that large ones leave the source
-/// time for its clients.
-const REST_FACTOR: u32 = 4;
+/// After a round of copying dirty keys, the next round waits this many times as long as that one took. So large keys
+/// leave the source time for its clients.
+const RECOPY_PAUSE_FACTOR: u32 = 4;
 /// A key with a shorter TTL may expire at the destination between the PTTL check and the write.
-const TTL_MS_MIN: i64 = 1000;
+const SAFE_REPLAY_TTL_MS_MIN: i64 = 1000;
 
 /// Commands of the stream that change no key.
-const IGNORED: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
+const IGNORED_COMMANDS: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
 /// Commands that are not replayed; their keys are copied again instead. Their result depends on more than the keys that
 /// they name, or on the server: fields may have expired early, and equal HyperLogLogs may have different bytes. Before
 /// Redis 7 the stream has relative TTLs, which would start late and get jitter.
-const COPIED: [&str; 17] = [
+const UNREPLAYABLE_COMMANDS: [&str; 17] = [
     "expire",
     "pexpire",
     "setex",
@@ -72,41 +72,46 @@ const COPIED: [&str; 17] = [
     "hexpireat",
 ];
 
-type Name = (usize, Bytes);
+type DbAndKey = (usize, Bytes);
 
 /// Copies the source, and follows it if that was asked for. Returns `false` if it has to be read by SCAN.
 pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
-    let mut replica = Replica { copier, source, position: None, is_clean: true, keys: Keys::default() };
+    let mut replica = Replica { copier, source, position: None, is_clean: true, keys: OutOfSyncKeys::default() };
     let mut heard = Instant::now();
     loop {
         let before = replica.position.clone();
-        let reason = match replica.run() {
+        let reason = match replica.run_psync_session() {
             Ok(None) => return Ok(true),
-            Ok(Some(refusal)) => return replica.give_up(&format!("it refuses PSYNC ({refusal})")),
+            Ok(Some(refusal)) => return replica.fall_back_to_scan(&format!("it refuses PSYNC ({refusal})")),
             Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
-            Err(TransferError::Rdb(error @ FileError { fault: Fault::Cut | Fault::Io(_), .. })) => error.to_string(),
-            Err(TransferError::Rdb(error)) => return replica.give_up(&format!("its snapshot cannot be read: {error}")),
+            Err(TransferError::Rdb(error @ FileError { fault: FileErrorKind::Cut | FileErrorKind::Io(_), .. })) => {
+                error.to_string()
+            }
+            Err(TransferError::Rdb(error)) => {
+                return replica.fall_back_to_scan(&format!("its snapshot cannot be read: {error}"));
+            }
             Err(error) => return Err(error),
         };
         let job = replica.copier.job;
         if replica.position != before {
             heard = Instant::now();
         }
-        job.report.note(&format!("The link to {} is broken, and is made again ({reason}).", source.node));
-        if heard.elapsed() > REPLY_TIMEOUT || job.is_stopped.load(Relaxed) && heard.elapsed() > 10 * PAUSE {
+        job.report
+            .print_unless_repeated(&format!("The link to {} is broken, and is made again ({reason}).", source.node));
+        if heard.elapsed() > REPLY_TIMEOUT || job.is_stopped.load(Relaxed) && heard.elapsed() > 10 * RETRY_PAUSE {
             return Err(TransferError::Other(format!(
                 "the copy may lack the last writes of {}: {reason}",
                 source.node
             )));
         }
-        job.check_others()?;
-        thread::sleep(PAUSE);
+        job.check_no_copier_failed()?;
+        thread::sleep(RETRY_PAUSE);
     }
 }
 
 /// How far the stream was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Position {
+struct ReplicationPosition {
     /// The source's replication id.
     id: String,
     offset: u64,
@@ -116,19 +121,19 @@ struct Position {
 
 /// The keys that are not in sync.
 #[derive(Default)]
-struct Keys {
+struct OutOfSyncKeys {
     /// The keys that must be copied again. Bound: the source's keys.
-    dirty: BTreeSet<Name>,
+    dirty: BTreeSet<DbAndKey>,
     /// Keys that were copied again, each with the stream offset that its copy already includes. Bound: the keys that
     /// were dirty within the stream's lag.
-    ahead: HashMap<Name, u64>,
+    ahead: HashMap<DbAndKey, u64>,
 }
 
 /// Writes for one database that wait to be passed on.
 #[derive(Default)]
 struct Batch {
     requests: Requests,
-    writes: Vec<(Vec<Name>, WriteKind)>,
+    writes: Vec<(Vec<DbAndKey>, WriteKind)>,
     db: usize,
 }
 
@@ -144,47 +149,51 @@ struct Replica<'r, 'a> {
     copier: &'r mut Copier<'a>,
     source: &'r Target,
     /// The position from which the stream resumes. `None`: a snapshot is needed.
-    position: Option<Position>,
+    position: Option<ReplicationPosition>,
     /// Whether the destination has nothing from an earlier snapshot.
     is_clean: bool,
-    keys: Keys,
+    keys: OutOfSyncKeys,
 }
 
 impl Replica<'_, '_> {
-    fn give_up(&mut self, reason: &str) -> Result<bool> {
-        self.copier.job.report.note(&format!("{} is read by SCAN, because {reason}.", self.source.node));
-        self.clear()?;
+    fn fall_back_to_scan(&mut self, reason: &str) -> Result<bool> {
+        self.copier
+            .job
+            .report
+            .print_unless_repeated(&format!("{} is read by SCAN, because {reason}.", self.source.node));
+        self.discard_earlier_copy()?;
         Ok(false)
     }
 
     /// Deletes what an earlier attempt has copied, because the source may have deleted it since.
-    fn clear(&mut self) -> Result<()> {
+    fn discard_earlier_copy(&mut self) -> Result<()> {
         if !std::mem::replace(&mut self.is_clean, true) && self.copier.job.transfer.follows {
-            self.copier.clear(None)?;
+            self.copier.delete_written_keys(None)?;
         }
-        self.keys = Keys::default();
+        self.keys = OutOfSyncKeys::default();
         Ok(())
     }
 
     /// Uses one connection until it breaks, or the copy is complete. Returns the error of a source that allows no replica.
-    fn run(&mut self) -> Result<Option<String>> {
+    fn run_psync_session(&mut self) -> Result<Option<String>> {
         let mut link = Client::connect(self.source)?.with_timeout(REPLY_TIMEOUT / 2);
         // Valkey sends hashes with field deadlines only to a replica that says it knows them. Other servers refuse that.
         for words in
             [&[&b"REPLCONF"[..], b"capa", b"eof", b"capa", b"psync2"][..], &[b"REPLCONF", b"version", b"9.1.0"]]
         {
-            link.send(&Requests::of(words))?;
+            link.send(&Requests::single(words))?;
             link.receive()?;
         }
         let (id, next) =
             self.position.as_ref().map_or(("?", "-1".to_owned()), |at| (&at.id, (at.offset + 1).to_string()));
-        link.send(&Requests::of(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
-        let reply = self.line(&mut link)?;
+        link.send(&Requests::single(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
+        let reply = self.read_nonempty_line(&mut link)?;
         match (reply.split(' ').collect::<Vec<_>>().as_slice(), &mut self.position) {
             (["+FULLRESYNC", id, offset], _) => {
                 self.position = None;
-                let db = self.take_snapshot(&mut link)?;
-                self.position = Some(Position { id: (*id).to_owned(), offset: offset.parse().unwrap_or(0), db });
+                let db = self.import_snapshot(&mut link)?;
+                self.position =
+                    Some(ReplicationPosition { id: (*id).to_owned(), offset: offset.parse().unwrap_or(0), db });
             }
             (["+CONTINUE", id @ ..], Some(position)) => id.iter().for_each(|id| (*id).clone_into(&mut position.id)),
             _ => {
@@ -201,32 +210,33 @@ impl Replica<'_, '_> {
     }
 
     /// The next line that is not empty. A source sends empty ones while it prepares its snapshot.
-    fn line(&self, link: &mut Client) -> Result<String> {
+    fn read_nonempty_line(&self, link: &mut Client) -> Result<String> {
         loop {
-            match link.line()? {
-                line if line.is_empty() => self.copier.job.check()?,
+            match link.read_line()? {
+                line if line.is_empty() => self.copier.job.check_not_aborted()?,
                 line => return Ok(line),
             }
         }
     }
 
     /// Copies the source's snapshot. Returns the database in which the replication stream begins.
-    fn take_snapshot(&mut self, link: &mut Client) -> Result<usize> {
+    fn import_snapshot(&mut self, link: &mut Client) -> Result<usize> {
         if !self.is_clean {
             self.copier.check_source_has_keys()?;
-            self.copier
-                .job
-                .report
-                .note(&format!("{} cannot continue its stream, so all is copied again.", self.source.node));
+            self.copier.job.report.print_unless_repeated(&format!(
+                "{} cannot continue its stream, so all is copied again.",
+                self.source.node
+            ));
         }
-        self.clear()?;
-        self.copier.begin("copying")?;
-        let has_mark = self.line(link)?.starts_with("$EOF:");
+        self.discard_earlier_copy()?;
+        self.copier.begin_progress_step("copying")?;
+        let has_mark = self.read_nonempty_line(link)?.starts_with("$EOF:");
         self.is_clean = false;
-        let (rest, db) = self.copier.take_rdb(link)?;
+        let (rest, db) = self.copier.import_rdb(link)?;
         link.put_back(&rest);
-        let mut mark = [0; MARK_LEN];
-        link.read_exact(&mut mark[..if has_mark { MARK_LEN } else { 0 }]).map_err(|error| link.unreachable(error))?;
+        let mut mark = [0; EOF_MARK_LEN];
+        link.read_exact(&mut mark[..if has_mark { EOF_MARK_LEN } else { 0 }])
+            .map_err(|error| link.unreachable_error(error))?;
         Ok(db)
     }
 
@@ -236,15 +246,16 @@ impl Replica<'_, '_> {
         job.report.begin_following(&self.source.node);
         let (mut end, mut acked, mut heard, mut rests_until) = (None, None::<Instant>, Instant::now(), Instant::now());
         loop {
-            job.check_others()?;
+            job.check_no_copier_failed()?;
             if end.is_none() && job.is_stopped.load(Relaxed) {
-                end = Some(self.copier.source()?.offset()?);
+                end = Some(self.copier.source()?.replication_offset()?);
             }
             let offset = self.position.as_ref().map_or(0, |position| position.offset);
             if acked.is_none_or(|at| at.elapsed() >= ACK_EVERY) {
                 acked = Some(Instant::now());
-                link.send(&Requests::of(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
-                job.report.set_lag(&self.source.node, self.copier.source()?.offset()?.saturating_sub(offset));
+                link.send(&Requests::single(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
+                job.report
+                    .set_lag(&self.source.node, self.copier.source()?.replication_offset()?.saturating_sub(offset));
                 self.keys.ahead.retain(|_, until| *until > offset);
             }
             if end.is_some_and(|end| offset >= end) {
@@ -253,26 +264,26 @@ impl Replica<'_, '_> {
             if end.is_none() && Instant::now() >= rests_until {
                 let began = Instant::now();
                 self.copy_dirty()?;
-                rests_until = Instant::now() + began.elapsed() * REST_FACTOR;
+                rests_until = Instant::now() + began.elapsed() * RECOPY_PAUSE_FACTOR;
             }
-            if self.pass_on(link)? {
+            if self.forward_received_writes(link)? {
                 heard = Instant::now();
             } else if heard.elapsed() > REPLY_TIMEOUT / 2 {
                 // A live source sends PING every ten seconds, so this silence means a broken link.
-                return Err(link.unreachable(std::io::ErrorKind::TimedOut.into()).into());
+                return Err(link.unreachable_error(std::io::ErrorKind::TimedOut.into()).into());
             }
         }
     }
 
     /// Handles the writes that have arrived. Returns whether there were any.
-    fn pass_on(&mut self, link: &mut Client) -> Result<bool> {
+    fn forward_received_writes(&mut self, link: &mut Client) -> Result<bool> {
         let (mut batch, mut count) = (Batch::default(), 0);
-        let waited = link.wait_briefly();
+        let waited = link.read_available();
         while let Some((Value::Array(words), len)) = link.take_value()? {
             count += 1;
             let words: Vec<Bytes> =
                 words.into_iter().filter_map(|it| if let Value::Bulk(it) = it { Some(it) } else { None }).collect();
-            self.take(&words, len, &mut batch)?;
+            self.handle_stream_command(&words, len, &mut batch)?;
         }
         self.flush(&mut batch)?;
         self.copier.job.report.count_writes(count);
@@ -280,7 +291,7 @@ impl Replica<'_, '_> {
         Ok(count > 0)
     }
 
-    fn take(&mut self, words: &[Bytes], len: u64, batch: &mut Batch) -> Result<()> {
+    fn handle_stream_command(&mut self, words: &[Bytes], len: u64, batch: &mut Batch) -> Result<()> {
         let (Some(position), Some(name)) = (&mut self.position, words.first()) else { return Ok(()) };
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let number = |at: usize| words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<usize>().ok());
@@ -288,10 +299,10 @@ impl Replica<'_, '_> {
         let (db, offset) = (position.db, position.offset);
         match name.as_str() {
             "select" => position.db = number(1).unwrap_or(db),
-            name if IGNORED.contains(&name) => {}
+            name if IGNORED_COMMANDS.contains(&name) => {}
             "flushall" | "flushdb" => {
                 self.flush(batch)?;
-                self.copier.clear((name == "flushdb").then_some(db))?;
+                self.copier.delete_written_keys((name == "flushdb").then_some(db))?;
                 self.keys.dirty.extend(self.keys.ahead.drain().map(|(key, _)| key));
             }
             "function" => self.copier.copy_libraries()?,
@@ -308,10 +319,16 @@ impl Replica<'_, '_> {
                 };
                 let member = words.get(3).filter(|_| name == "smove");
                 let removing = Vec::from_iter([&Bytes::from(removal), &words[1]].into_iter().chain(member).cloned());
-                self.take_write((removal, &removing), vec![(db, words[1].clone())], db < DATABASES, offset, batch)?;
-                self.take_write((&name, words), vec![(db, words[2].clone())], false, offset, batch)?;
+                self.queue_write_or_mark_dirty(
+                    (removal, &removing),
+                    vec![(db, words[1].clone())],
+                    db < DATABASES,
+                    offset,
+                    batch,
+                )?;
+                self.queue_write_or_mark_dirty((&name, words), vec![(db, words[2].clone())], false, offset, batch)?;
             }
-            "restore-asking" | "trimslots" => return Err(self.copier.source()?.refusal(b"MOVED")),
+            "restore-asking" | "trimslots" => return Err(self.copier.source()?.refusal_error(b"MOVED")),
             // Before Redis 7 the stream may have scripts, whose keys are unknown.
             "swapdb" | "eval" | "evalsha" => {
                 self.position = None;
@@ -330,14 +347,14 @@ impl Replica<'_, '_> {
                     (3..words.len()).find(has_db).and_then(|at| number(at + 1))
                 };
                 keys.extend(other.zip(keys.last().map(|(_, key)| key.clone())));
-                self.take_write((&name, words), keys, is_known && db < DATABASES, offset, batch)?;
+                self.queue_write_or_mark_dirty((&name, words), keys, is_known && db < DATABASES, offset, batch)?;
             }
         }
         Ok(())
     }
 
     /// Returns a command's keys, and whether the destination knows the command.
-    fn keys_of(&mut self, db: usize, words: &[Bytes]) -> Result<(Vec<Name>, bool)> {
+    fn keys_of(&mut self, db: usize, words: &[Bytes]) -> Result<(Vec<DbAndKey>, bool)> {
         let spec = command::lookup(&words[0]).map(command::spec);
         let word = |at: usize| words.get(at).map_or(&[][..], |word| word);
         if let Some(found) = spec.and_then(|spec| keys_of(spec, words.len(), word).ok()) {
@@ -345,26 +362,26 @@ impl Replica<'_, '_> {
         }
         let question: Vec<&[u8]> =
             [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(words.iter().map(|it| &it[..])).collect();
-        let Some(Value::Array(keys)) = self.copier.source()?.send(0, &Requests::of(&question))?.pop() else {
+        let Some(Value::Array(keys)) = self.copier.source()?.send_with_retries(0, &Requests::single(&question))?.pop()
+        else {
             // Do not print the command's name: the new name of a renamed command may be a secret.
-            self.copier
-                .job
-                .report
-                .note("An unknown command without keys is skipped. If it is a renamed flush, the copy will differ.");
+            self.copier.job.report.print_unless_repeated(
+                "An unknown command without keys is skipped. If it is a renamed flush, the copy will differ.",
+            );
             return Ok((Vec::new(), false));
         };
         Ok((keys.iter().filter_map(|key| Some((db, Bytes::copy_from_slice(key.as_bytes()?)))).collect(), false))
     }
 
-    fn take_write(
+    fn queue_write_or_mark_dirty(
         &mut self,
         (name, words): (&str, &[Bytes]),
-        keys: Vec<Name>,
+        keys: Vec<DbAndKey>,
         is_known: bool,
         offset: u64,
         batch: &mut Batch,
     ) -> Result<()> {
-        let is_ahead = |key: &Name| self.keys.ahead.get(key).is_some_and(|until| offset <= *until);
+        let is_ahead = |key: &DbAndKey| self.keys.ahead.get(key).is_some_and(|until| offset <= *until);
         if keys.iter().all(is_ahead) {
             return Ok(());
         }
@@ -378,9 +395,9 @@ impl Replica<'_, '_> {
         let has_relative_ttl =
             name == "set" && words.iter().skip(3).any(|it| is_option(it, "ex") || is_option(it, "px"));
         // `DEL a b` is in the stream even if the source had no `b`. The destination may have one from another client.
-        let may_be_foreign = |(db, key): &Name| kind != WriteKind::Replace && !self.copier.has_written(*db, key);
+        let may_be_foreign = |(db, key): &DbAndKey| kind != WriteKind::Replace && !self.copier.has_written(*db, key);
         let needs_copy = |key| is_ahead(key) || self.keys.dirty.contains(key) || may_be_foreign(key);
-        if !is_known || COPIED.contains(&name) || has_relative_ttl || keys.iter().any(needs_copy) {
+        if !is_known || UNREPLAYABLE_COMMANDS.contains(&name) || has_relative_ttl || keys.iter().any(needs_copy) {
             self.keys.dirty.extend(keys);
             return Ok(());
         }
@@ -409,7 +426,7 @@ impl Replica<'_, '_> {
         let mut replies = self.copier.destination.send_once(db, &requests).unwrap_or_default().into_iter();
         for (keys, kind) in writes {
             let ttls = replies.by_ref().take(if kind == WriteKind::Update { keys.len() } else { 0 });
-            let unsure = ttls.filter(|ttl| !matches!(ttl, Value::Integer(-1 | TTL_MS_MIN..))).count();
+            let unsure = ttls.filter(|ttl| !matches!(ttl, Value::Integer(-1 | SAFE_REPLAY_TTL_MS_MIN..))).count();
             let has_failed = replies.next().is_none_or(|reply| reply.as_error().is_some());
             keys.iter()
                 .for_each(|(db, key)| self.copier.set_written(*db, key, has_failed || kind != WriteKind::Delete));
@@ -417,7 +434,7 @@ impl Replica<'_, '_> {
                 self.keys.dirty.extend(keys);
             }
         }
-        self.copier.job.check_others()
+        self.copier.job.check_no_copier_failed()
     }
 
     fn copy_dirty(&mut self) -> Result<()> {
@@ -426,7 +443,7 @@ impl Replica<'_, '_> {
             let keys: Vec<Bytes> = of_db.map(|(_, key)| key.clone()).collect();
             let (dumped, offsets): (Vec<_>, Vec<_>) =
                 self.copier.source()?.dump_with_offsets(db, &keys)?.into_iter().unzip();
-            self.copier.store(db, &dumped)?;
+            self.copier.write_keys(db, &dumped)?;
             for (key, offset) in keys.into_iter().zip(offsets) {
                 self.keys.dirty.remove(&(db, key.clone()));
                 self.keys.ahead.insert((db, key), offset);

@@ -9,7 +9,7 @@ use std::{
 
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
-use rondache_store::rdb::file::shown;
+use rondache_store::rdb::file::quote_key;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Result, TransferError};
@@ -18,7 +18,7 @@ use super::{Result, TransferError};
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many example keys the summary lists for each reason.
 const EXAMPLES_MAX: usize = 3;
-const FOLLOWING: &str = "following";
+const FOLLOWING_STEP: &str = "following";
 
 pub(super) struct Report {
     bar: ProgressBar,
@@ -39,8 +39,8 @@ struct State {
     writes: u64,
     compared: u64,
     libraries: BTreeSet<u64>,
-    left_out: BTreeMap<String, Keys>,
-    different: BTreeMap<String, Keys>,
+    left_out: BTreeMap<String, ReportedKeys>,
+    different: BTreeMap<String, ReportedKeys>,
     /// The number of sources, and the lag in bytes of each that is being followed.
     sources: usize,
     lags: BTreeMap<String, u64>,
@@ -48,12 +48,12 @@ struct State {
 
 /// The keys reported for one reason: their hashes, so that each counts once, and the first few names as examples.
 #[derive(Default)]
-struct Keys(BTreeSet<u64>, Vec<String>);
+struct ReportedKeys(BTreeSet<u64>, Vec<String>);
 
-fn add(reasons: &mut BTreeMap<String, Keys>, reason: &str, key: &[u8]) {
-    let Keys(hashes, examples) = reasons.entry(reason.to_owned()).or_default();
+fn add_key_under_reason(reasons: &mut BTreeMap<String, ReportedKeys>, reason: &str, key: &[u8]) {
+    let ReportedKeys(hashes, examples) = reasons.entry(reason.to_owned()).or_default();
     if hashes.insert(xxh3_64(key)) && examples.len() < EXAMPLES_MAX {
-        examples.push(shown(key));
+        examples.push(quote_key(key));
     }
 }
 
@@ -70,8 +70,9 @@ impl Report {
         self.state.lock().sources = count;
     }
 
-    /// Adds keys to a step. The sources of a cluster share the bar.
-    pub(super) fn begin(&self, step: &'static str, keys: u64) {
+    /// Starts `step` unless it is running already, and adds `keys` to its total. The sources of a cluster share the
+    /// bar.
+    pub(super) fn begin_step(&self, step: &'static str, keys: u64) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.step, step) != step {
             self.bar.reset();
@@ -83,36 +84,36 @@ impl Report {
     }
 
     /// Begins a step that reads a file.
-    pub(super) fn reading<R: Read>(&self, step: &'static str, len: u64, file: R) -> impl Read + use<R> {
-        self.begin(step, len);
+    pub(super) fn begin_file_step<R: Read>(&self, step: &'static str, len: u64, file: R) -> impl Read + use<R> {
+        self.begin_step(step, len);
         self.state.lock().counts_bytes = true;
         self.bar.wrap_read(file)
     }
 
-    fn advance(&self, state: &mut State, keys: u64) {
+    fn advance_progress(&self, state: &mut State, keys: u64) {
         self.bar.inc(if state.counts_bytes { 0 } else { keys });
-        let message = (state.step == FOLLOWING).then(|| {
+        let message = (state.step == FOLLOWING_STEP).then(|| {
             let lag = HumanBytes(state.lags.values().sum());
-            format!("{FOLLOWING}: {} writes, {lag} behind", HumanCount(state.writes))
+            format!("{FOLLOWING_STEP}: {} writes, {lag} behind", HumanCount(state.writes))
         });
         if self.bar.is_hidden() && state.mentioned.unwrap_or(self.began).elapsed() >= PROGRESS_LINE_INTERVAL {
             state.mentioned = Some(Instant::now());
             let percent = (self.bar.position() * 100 / self.bar.length().unwrap_or(0).max(1)).min(100);
             let left = || format!("{}: {percent} %, {} left", state.step, HumanDuration(self.bar.eta()));
-            self.say(&message.clone().unwrap_or_else(left));
+            self.print_line(&message.clone().unwrap_or_else(left));
         }
         message.into_iter().for_each(|message| self.bar.set_message(message));
     }
 
-    fn say(&self, line: &str) {
+    fn print_line(&self, line: &str) {
         // If the output is closed, the copy goes on.
         let _ = self.bar.suspend(|| writeln!(io::stderr(), "{line}"));
     }
 
     /// Prints a line, unless it is the same as the last.
-    pub(super) fn note(&self, line: &str) {
+    pub(super) fn print_unless_repeated(&self, line: &str) {
         if std::mem::replace(&mut self.state.lock().last_note, line.to_owned()) != line {
-            self.say(line);
+            self.print_line(line);
         }
     }
 
@@ -120,16 +121,16 @@ impl Report {
         let mut state = self.state.lock();
         state.lags.insert(source.to_owned(), 0);
         state.last_note.clear();
-        if state.lags.len() >= state.sources && std::mem::replace(&mut state.step, FOLLOWING) != FOLLOWING {
+        if state.lags.len() >= state.sources && std::mem::replace(&mut state.step, FOLLOWING_STEP) != FOLLOWING_STEP {
             self.bar.set_style(style("{msg}"));
-            self.say("All keys are copied, and writes follow. To switch: stop the writers, and press Ctrl-C or send SIGTERM.");
+            self.print_line("All keys are copied, and writes follow. To switch: stop the writers, and press Ctrl-C or send SIGTERM.");
         }
     }
 
     pub(super) fn end_following(&self, source: &str) {
         let mut state = self.state.lock();
         if state.lags.remove(source).is_some() && state.lags.is_empty() {
-            self.say("The last writes are copied. All keys are compared now.");
+            self.print_line("The last writes are copied. All keys are compared now.");
         }
     }
 
@@ -140,14 +141,14 @@ impl Report {
     pub(super) fn count_writes(&self, writes: u64) {
         let state = &mut *self.state.lock();
         state.writes += writes;
-        self.advance(state, 0);
+        self.advance_progress(state, 0);
     }
 
     /// Records that `handled` keys were processed, of which `copied` were written.
     pub(super) fn count_copied(&self, copied: u64, handled: u64) {
         let state = &mut *self.state.lock();
         state.copied += copied;
-        self.advance(state, handled);
+        self.advance_progress(state, handled);
     }
 
     /// Subtracts keys that will be copied again, so that they do not count twice.
@@ -158,7 +159,7 @@ impl Report {
     pub(super) fn count_compared(&self, keys: u64) {
         let state = &mut *self.state.lock();
         state.compared += keys;
-        self.advance(state, keys);
+        self.advance_progress(state, keys);
     }
 
     pub(super) fn count_expired(&self) {
@@ -174,12 +175,12 @@ impl Report {
     }
 
     /// Records a key that was not copied. The summary prints `reason` after the word "because".
-    pub(super) fn leave_out(&self, reason: &str, key: &[u8]) {
-        add(&mut self.state.lock().left_out, reason, key);
+    pub(super) fn record_skipped_key(&self, reason: &str, key: &[u8]) {
+        add_key_under_reason(&mut self.state.lock().left_out, reason, key);
     }
 
-    pub(super) fn differs(&self, how: &str, key: &[u8]) {
-        add(&mut self.state.lock().different, how, key);
+    pub(super) fn record_differing_key(&self, how: &str, key: &[u8]) {
+        add_key_under_reason(&mut self.state.lock().different, how, key);
     }
 
     /// Prints the summary. A copy that has left out keys, or differs, has failed.
@@ -200,7 +201,7 @@ impl Report {
         let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
         lines.extend(counts.map(|(count, head, what)| format!("{head}: {} {what}", HumanCount(count))));
         for (head, reasons) in [("Not copied", &state.left_out), ("Different", &state.different)] {
-            lines.extend(reasons.iter().map(|(reason, Keys(hashes, examples))| {
+            lines.extend(reasons.iter().map(|(reason, ReportedKeys(hashes, examples))| {
                 format!(
                     "{head}: {} keys, because {reason} (such as {})",
                     HumanCount(hashes.len() as u64),

@@ -14,7 +14,7 @@ use rondache_protocol::resp::value::Value;
 use super::{
     Result, TransferError,
     copier::{BATCH_KEYS, Copier},
-    peer::{PAUSE, REPLY_TIMEOUT},
+    peer::{REPLY_TIMEOUT, RETRY_PAUSE},
 };
 use crate::{
     Target,
@@ -22,10 +22,10 @@ use crate::{
 };
 
 /// How long to wait for the invalidations of all nodes of a cluster.
-const SETTLING: Duration = Duration::from_millis(200);
-/// Dirty keys are copied again after this many times the duration of the last round, which leaves the source time for
-/// its clients.
-const REST_FACTOR: u32 = 2;
+const INVALIDATION_WAIT: Duration = Duration::from_millis(200);
+/// After a round of copying dirty keys, the pause is this many times as long as the round took (within bounds). That
+/// leaves the source time for its clients.
+const RECOPY_PAUSE_FACTOR: u32 = 2;
 
 /// The connection for invalidations, and what it has reported.
 struct Tracker {
@@ -39,14 +39,14 @@ struct Tracker {
 impl Tracker {
     fn connect(source: &Target) -> Result<Self> {
         let mut link = Client::connect(source)?.with_timeout(REPLY_TIMEOUT / 2);
-        link.ask(&["HELLO", "3"])?;
-        link.ask(&["CLIENT", "TRACKING", "ON", "BCAST"])?;
+        link.query(&["HELLO", "3"])?;
+        link.query(&["CLIENT", "TRACKING", "ON", "BCAST"])?;
         Ok(Self { link, dirty: BTreeSet::new(), is_flushed: false })
     }
 
     /// Takes all invalidations that the server has made so far.
-    fn catch_up(&mut self) -> Result<()> {
-        self.link.send(&Requests::of(&[b"PING"]))?;
+    fn drain_invalidations(&mut self) -> Result<()> {
+        self.link.send(&Requests::single(&[b"PING"]))?;
         while let Value::Push(push) = self.link.receive()? {
             match push.last() {
                 Some(Value::Array(keys)) => {
@@ -63,11 +63,11 @@ impl Tracker {
         if keys.is_empty() {
             return Ok(());
         }
-        let databases = copier.source()?.databases()?.into_iter().chain(copier.destination.databases()?);
+        let databases = copier.source()?.key_counts_by_db()?.into_iter().chain(copier.destination.key_counts_by_db()?);
         for db in databases.map(|(db, _)| db).collect::<BTreeSet<_>>() {
             for keys in keys.chunks(BATCH_KEYS) {
                 let dumped = copier.source()?.dump(db, keys)?;
-                copier.store(db, &dumped)?;
+                copier.write_keys(db, &dumped)?;
             }
         }
         copier.job.report.count_writes(keys.len() as u64);
@@ -80,46 +80,52 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     let (job, mut broken) = (copier.job, None::<Instant>);
     loop {
         let reason = match Tracker::connect(source)
-            .and_then(|mut tracker| run(copier, &mut tracker, source, broken.take().is_some()))
+            .and_then(|mut tracker| copy_and_track_changes(copier, &mut tracker, source, broken.take().is_some()))
         {
             Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
             ended => return ended,
         };
-        job.report.note(&format!("{} is copied again ({reason}).", source.node));
+        job.report.print_unless_repeated(&format!("{} is copied again ({reason}).", source.node));
         if broken.get_or_insert_with(Instant::now).elapsed() > REPLY_TIMEOUT {
             return Err(TransferError::Other(reason));
         }
-        job.check()?;
-        thread::sleep(PAUSE);
+        job.check_not_aborted()?;
+        thread::sleep(RETRY_PAUSE);
     }
 }
 
 /// Uses one connection until it breaks, or the copy is complete. `has_old`: the destination has an earlier copy.
-fn run(copier: &mut Copier<'_>, tracker: &mut Tracker, source: &Target, mut has_old: bool) -> Result<()> {
+fn copy_and_track_changes(
+    copier: &mut Copier<'_>,
+    tracker: &mut Tracker,
+    source: &Target,
+    mut has_old: bool,
+) -> Result<()> {
     let job = copier.job;
     if has_old {
         copier.check_source_has_keys()?;
     }
     // A cluster invalidates all keys once, when its nodes have begun to report to each other.
-    thread::sleep(SETTLING);
-    tracker.catch_up()?;
+    thread::sleep(INVALIDATION_WAIT);
+    tracker.drain_invalidations()?;
     tracker.is_flushed = true;
     loop {
         if std::mem::take(&mut tracker.is_flushed) {
             if std::mem::replace(&mut has_old, true) {
-                copier.clear(None)?;
+                copier.delete_written_keys(None)?;
             }
-            copier.copy_all(|_| tracker.catch_up())?;
+            copier.copy_all(|_| tracker.drain_invalidations())?;
             job.report.begin_following(&source.node);
         }
-        job.check_others()?;
+        job.check_no_copier_failed()?;
         let (is_last, began) = (job.is_stopped.load(Relaxed), Instant::now());
         if is_last {
-            thread::sleep(SETTLING);
+            thread::sleep(INVALIDATION_WAIT);
         }
-        tracker.catch_up()?;
+        tracker.drain_invalidations()?;
         if tracker.is_flushed {
-            job.report.note(&format!("{} is copied again, because any key may have changed.", source.node));
+            job.report
+                .print_unless_repeated(&format!("{} is copied again, because any key may have changed.", source.node));
             continue;
         }
         if is_last {
@@ -130,6 +136,6 @@ fn run(copier: &mut Copier<'_>, tracker: &mut Tracker, source: &Target, mut has_
         if is_last {
             return copier.copy_libraries();
         }
-        thread::sleep((began.elapsed() * REST_FACTOR).clamp(SETTLING / 10, SETTLING));
+        thread::sleep((began.elapsed() * RECOPY_PAUSE_FACTOR).clamp(INVALIDATION_WAIT / 10, INVALIDATION_WAIT));
     }
 }

@@ -13,22 +13,22 @@ use super::{
 use crate::{
     member::View,
     ownership::Input,
-    table::{Row, exchange::RANGES, supersedes},
+    table::{Row, exchange::DIGEST_RANGE_COUNT, supersedes},
 };
 
 /// The interval between table exchanges while some slot has no row yet.
-const DIGEST_WHILE_INCOMPLETE_MS: u64 = 200;
+const INCOMPLETE_TABLE_EXCHANGE_INTERVAL_MS: u64 = 200;
 /// The largest number of new members that this node exchanges tables with at once. Every node starts such exchanges, so
 /// a few are enough.
-const NEW_MEMBERS_MAX: usize = 3;
+const NEW_MEMBER_EXCHANGES_MAX: usize = 3;
 /// The number of ranges of rows in one message.
 const RANGES_PER_MESSAGE: usize = 8;
 
 impl Coordinator {
     /// Handles a row that another node has sent.
-    pub(super) fn learn(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
+    pub(super) fn apply_row_if_newer(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
         if self.table.row(row.slot).is_none_or(|known| supersedes(&row, &known)) {
-            self.input(io, row.slot, Input::Row(from, row));
+            self.apply_slot_input(io, row.slot, Input::Row(from, row));
         }
     }
 
@@ -37,8 +37,11 @@ impl Coordinator {
         if io.now_ms < self.exchange_due_ms {
             return;
         }
-        let wait_ms =
-            if self.table.is_complete() { self.settings.digest_interval_ms } else { DIGEST_WHILE_INCOMPLETE_MS };
+        let wait_ms = if self.table.is_complete() {
+            self.settings.digest_interval_ms
+        } else {
+            INCOMPLETE_TABLE_EXCHANGE_INTERVAL_MS
+        };
         self.exchange_due_ms = io.now_ms + wait_ms;
         if let Some(peer) = self.random.choice(&self.members.others).copied() {
             self.send_digest(io, peer);
@@ -46,9 +49,9 @@ impl Coordinator {
     }
 
     /// Exchanges tables with members that are new or back.
-    pub(super) fn exchange_with_new(&mut self, io: &mut Io<'_>, before: &View) {
+    pub(super) fn send_digest_to_new_members(&mut self, io: &mut Io<'_>, before: &View) {
         let new = self.members.others.iter().copied().filter(|member| !before.is_alive(member));
-        for peer in self.random.choose_multiple(new, NEW_MEMBERS_MAX) {
+        for peer in self.random.choose_multiple(new, NEW_MEMBER_EXCHANGES_MAX) {
             self.send_digest(io, peer);
         }
     }
@@ -59,24 +62,25 @@ impl Coordinator {
         {
             io.send(from, CoordinatorMessage::Placement(placement.clone()));
         }
-        if theirs.ranges.len() != RANGES {
+        if theirs.ranges.len() != DIGEST_RANGE_COUNT {
             return;
         }
         let mine = self.table.digests();
-        let differing: Vec<u8> = (0..RANGES).filter(|at| mine[*at] != theirs.ranges[*at]).map(|at| at as u8).collect();
+        let differing: Vec<u8> =
+            (0..DIGEST_RANGE_COUNT).filter(|at| mine[*at] != theirs.ranges[*at]).map(|at| at as u8).collect();
         for ranges in differing.chunks(RANGES_PER_MESSAGE) {
-            let slots = ranges.iter().flat_map(|range| self.table.range(usize::from(*range)));
-            let rows = self.table.batches(slots);
+            let slots = ranges.iter().flat_map(|range| self.table.slots_of_range(usize::from(*range)));
+            let rows = self.table.row_batches(slots);
             io.send(from, CoordinatorMessage::Ranges(Ranges { ranges: ranges.to_vec(), rows }));
         }
     }
 
     pub(super) fn on_ranges(&mut self, io: &mut Io<'_>, from: Identity, theirs: &Ranges) {
         let mut received = vec![None; usize::from(self.settings.slots)];
-        for row in theirs.rows.iter().take(RANGES).flat_map(|rows| rows.rows()) {
+        for row in theirs.rows.iter().take(DIGEST_RANGE_COUNT).flat_map(|rows| rows.rows()) {
             if let Some(place) = received.get_mut(usize::from(row.slot)) {
                 *place = Some(row.clone());
-                self.learn(io, from, row);
+                self.apply_row_if_newer(io, from, row);
             }
         }
         let is_newer = |slot: &u16| {
@@ -84,9 +88,10 @@ impl Coordinator {
                 .row(*slot)
                 .is_some_and(|mine| received[usize::from(*slot)].as_ref().is_none_or(|its| supersedes(&mine, its)))
         };
-        let ranges = theirs.ranges.iter().take(RANGES).map(|range| self.table.range(usize::from(*range)));
+        let ranges =
+            theirs.ranges.iter().take(DIGEST_RANGE_COUNT).map(|range| self.table.slots_of_range(usize::from(*range)));
         let newer: Vec<u16> = ranges.flatten().filter(is_newer).collect();
-        for rows in self.table.batches(newer) {
+        for rows in self.table.row_batches(newer) {
             io.send(from, CoordinatorMessage::Rows(rows));
         }
     }

@@ -55,7 +55,7 @@ pub struct Ranges {
 
 /// The receivers of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum To {
+pub enum Recipients {
     /// One member, in this generation.
     One(Identity),
     /// All live members except the sender.
@@ -66,7 +66,7 @@ pub enum To {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing {
     /// The receivers.
-    pub to: To,
+    pub to: Recipients,
     /// The message.
     pub message: CoordinatorMessage,
 }

@@ -35,7 +35,7 @@ use hashbrown::HashMap;
 use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use self::{
-    message::{CoordinatorMessage, Outgoing, To},
+    message::{CoordinatorMessage, Outgoing, Recipients},
     placement::{Placement, Placer},
     progress::Failovers,
     settings::Settings,
@@ -49,7 +49,7 @@ use crate::{
 
 /// Facts about the members, derived from a view once for all slots.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Members {
+struct MembershipSummary {
     /// Each member's generation and standing.
     standings: HashMap<NodeId, (u64, Standing)>,
     /// The live members except this node.
@@ -58,9 +58,9 @@ struct Members {
     misses_members: bool,
 }
 
-impl Members {
+impl MembershipSummary {
     fn of(view: &View, me: Identity) -> Self {
-        let (counted, live) = (view.counted(), view.live().map(|member| member.info.identity));
+        let (counted, live) = (view.quorum_population(), view.live().map(|member| member.info.identity));
         let others: Vec<Identity> = live.filter(|member| *member != me).collect();
         let standings = view.standings().map(|(member, standing)| (member.info.identity, standing));
         let standings = standings.map(|(node, standing)| (node.id, (node.generation, standing))).collect();
@@ -92,17 +92,17 @@ pub struct Io<'a> {
 
 impl Io<'_> {
     fn send(&mut self, to: Identity, message: CoordinatorMessage) {
-        self.out.push(Outgoing { to: To::One(to), message });
+        self.out.push(Outgoing { to: Recipients::One(to), message });
     }
 
     fn broadcast(&mut self, message: CoordinatorMessage) {
-        self.out.push(Outgoing { to: To::All, message });
+        self.out.push(Outgoing { to: Recipients::All, message });
     }
 }
 
 /// How a slot gets its first owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Founding {
+pub enum FirstClaimKind {
     /// The cluster is new.
     First,
     /// The cluster starts again, and the slot is empty. The claim loses to that of any living member.
@@ -121,15 +121,15 @@ pub struct Coordinator {
     /// Chooses the members with which tables are exchanged.
     random: fastrand::Rng,
     view: Arc<View>,
-    members: Members,
+    members: MembershipSummary,
     table: SlotTable,
-    slots: slots::Slots,
+    slots: slots::SlotStates,
     placement: Option<Placement>,
     publishing: placement::PublishSchedule,
     /// When tables are exchanged next.
     exchange_due_ms: u64,
-    thaw: thaw::Thaw,
-    reconcile: reconcile::Reconcile,
+    thaw: thaw::FreezeRecovery,
+    reconcile: reconcile::ReconcileState,
     is_leaving: bool,
     /// Whether this node has announced that it is gone. From then on it accepts no slot.
     has_departed: bool,
@@ -153,14 +153,14 @@ impl Coordinator {
             placer,
             random: fastrand::Rng::with_seed(seed),
             view: Arc::default(),
-            members: Members::default(),
+            members: MembershipSummary::default(),
             table: SlotTable::new(settings.slots),
-            slots: slots::Slots::new(settings.slots),
+            slots: slots::SlotStates::new(settings.slots),
             placement: None,
             publishing: placement::PublishSchedule::default(),
             exchange_due_ms: 0,
-            thaw: thaw::Thaw::default(),
-            reconcile: reconcile::Reconcile::default(),
+            thaw: thaw::FreezeRecovery::default(),
+            reconcile: reconcile::ReconcileState::default(),
             is_leaving: false,
             has_departed: false,
             failovers: Failovers::default(),
@@ -169,19 +169,19 @@ impl Coordinator {
     }
 
     /// Starts as a node that is about to join. Its requests wait until it knows the owners.
-    pub fn join(&mut self, io: &mut Io<'_>) {
+    pub fn start_as_joiner(&mut self, io: &mut Io<'_>) {
         for slot in 0..self.settings.slots {
-            io.storage.order(slot, Order::Follow { epoch: 0, owner: None, is_replica: false });
-            io.storage.order(slot, Order::Discard);
+            io.storage.execute_order(slot, Order::Follow { epoch: 0, owner: None, is_replica: false });
+            io.storage.execute_order(slot, Order::Discard);
         }
     }
 
     /// Makes this node the first owner of each of `slots` that has no row yet. The slots keep their local keys.
-    pub fn claim_vacant(&mut self, io: &mut Io<'_>, slots: impl Iterator<Item = u16>, founding: Founding) {
+    pub fn claim_vacant(&mut self, io: &mut Io<'_>, slots: impl Iterator<Item = u16>, founding: FirstClaimKind) {
         let claim = match founding {
-            Founding::First => Claim::firm(1),
-            Founding::Again | Founding::Restored => {
-                Claim { firm: 0, provisional: 1, is_empty: founding == Founding::Again }
+            FirstClaimKind::First => Claim::firm(1),
+            FirstClaimKind::Again | FirstClaimKind::Restored => {
+                Claim { firm: 0, provisional: 1, is_empty: founding == FirstClaimKind::Again }
             }
         };
         for slot in slots {
@@ -189,49 +189,49 @@ impl Coordinator {
                 self.claim_new_slot(io, &Row::first(slot, self.me, claim));
             }
         }
-        self.reconsider_all();
+        self.enqueue_all_owned_slots();
     }
 
     /// Replaces the view, which must contain this node, and schedules a new placement. If a member's standing has
     /// changed, also steps the affected slots and sends their messages.
     pub fn view_changed(&mut self, io: &mut Io<'_>, view: Arc<View>) {
-        let before = std::mem::replace(&mut self.members, Members::of(&view, self.me));
+        let before = std::mem::replace(&mut self.members, MembershipSummary::of(&view, self.me));
         let view_before = std::mem::replace(&mut self.view, view);
-        self.publishing.put_off(io.now_ms + self.settings.placement_debounce_ms);
+        self.publishing.schedule_at(io.now_ms + self.settings.placement_debounce_ms);
         if self.members == before {
             return;
         }
         self.delay_replicas_without_quorum(io.now_ms);
         self.publishing.expect_new_placement(io.now_ms + self.settings.placement_wait_ms);
         if self.members.others.iter().any(|node| !before.others.contains(node)) {
-            self.thaw.await_witnesses(io.now_ms);
+            self.thaw.restart_witness_wait(io.now_ms);
         }
-        self.exchange_with_new(io, &view_before);
+        self.send_digest_to_new_members(io, &view_before);
         let is_changed = |node: &&Identity| before.standing(node) != self.members.standing(node);
         let changed: Vec<Identity> = self.table.nodes().iter().filter(is_changed).copied().collect();
         self.notify_member_change(io, |node| changed.contains(node));
-        self.reconsider_all();
+        self.enqueue_all_owned_slots();
         self.flush(io);
     }
 
     /// Handles a message from another member's coordinator.
-    pub fn message(&mut self, io: &mut Io<'_>, from: Identity, message: CoordinatorMessage) {
+    pub fn on_message(&mut self, io: &mut Io<'_>, from: Identity, message: CoordinatorMessage) {
         match message {
-            CoordinatorMessage::Rows(rows) => rows.rows().for_each(|row| self.learn(io, from, row)),
+            CoordinatorMessage::Rows(rows) => rows.rows().for_each(|row| self.apply_row_if_newer(io, from, row)),
             CoordinatorMessage::Digest(digest) => self.on_digest(io, from, &digest),
             CoordinatorMessage::Ranges(ranges) => self.on_ranges(io, from, &ranges),
-            CoordinatorMessage::Placement(placement) => self.learn_placement(io, placement),
+            CoordinatorMessage::Placement(placement) => self.adopt_placement_if_newer(io, placement),
             CoordinatorMessage::Slots(messages) => {
                 messages.into_iter().for_each(|message| self.on_slot_message(io, from, message));
             }
             CoordinatorMessage::Fence { round } => self.on_fence(io, from, round),
-            CoordinatorMessage::Fenced { round } => self.on_fenced(io, from, round),
+            CoordinatorMessage::Fenced { round } => self.on_fence_reply(io, from, round),
         }
     }
 
     /// Handles an event of the storage.
-    pub fn storage_event(&mut self, io: &mut Io<'_>, slot: u16, event: Event) {
-        self.input(io, slot, Input::Event(event));
+    pub fn on_storage_event(&mut self, io: &mut Io<'_>, slot: u16, event: Event) {
+        self.apply_slot_input(io, slot, Input::Event(event));
     }
 
     /// Runs timers and periodic work. Call it every 10 to 50 ms: changed rows are broadcast then.
@@ -245,7 +245,8 @@ impl Coordinator {
         self.flush(io);
     }
 
-    /// Whether anything is under way. Otherwise one tick a second is enough, from some seconds after the last change on.
+    /// Whether the coordinator needs frequent ticks. Once this has been false for some seconds, one tick a second is
+    /// enough.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.slots.has_work() || self.reconcile.has_work() || !self.table.is_complete() || !self.is_stable()
@@ -265,7 +266,7 @@ impl Coordinator {
         is_well
             && !self.members.misses_members
             && !self.is_thawing()
-            && self.slots.open().all(|slot| self.is_moving(slot))
+            && self.slots.unsettled_slots().all(|slot| self.is_moving(slot))
     }
 
     /// Whether the slot is being handed off, or its handoff has not been accepted yet.
@@ -276,7 +277,7 @@ impl Coordinator {
     /// Whether a handoff of this node has begun, and is not accepted yet.
     #[must_use]
     pub fn is_handing_off(&self) -> bool {
-        self.slots.open().any(|slot| self.is_moving(slot))
+        self.slots.unsettled_slots().any(|slot| self.is_moving(slot))
     }
 
     /// Whether this node owns the slot, and has to ask another owner which of them keeps it.
@@ -287,26 +288,26 @@ impl Coordinator {
 
     /// Hands all slots off, as fast as other members can take them. The caller also tells the members, by
     /// [`super::member::MemberInfo::is_leaving`].
-    pub fn leave(&mut self, io: &mut Io<'_>) {
+    pub fn begin_leaving(&mut self, io: &mut Io<'_>) {
         self.is_leaving = true;
-        self.reconsider_all();
+        self.enqueue_all_owned_slots();
         self.tick(io);
     }
 
-    /// The number of slots that still need this node after [`Coordinator::leave`]: as owner, or as replica until it is
-    /// replaced. Replicas do not count if they cannot be replaced, for lack of a quorum or of a member with a weight.
-    /// The number may never reach 0, for example if no member can take slots, so the caller needs a timeout.
+    /// The number of slots that still need this node after [`Coordinator::begin_leaving`]: as owner, or as replica
+    /// until it is replaced. Replicas do not count if they cannot be replaced, for lack of a quorum or of a member with
+    /// a weight. The number may never reach 0, for example if no member can take slots, so the caller needs a timeout.
     #[must_use]
-    pub fn slots_held(&self) -> usize {
+    pub fn count_slots_blocking_leave(&self) -> usize {
         let is_replica = |slot| self.table.replicas(slot).any(|replica| replica == self.me);
-        let is_replaced = self.members.has_quorum() && self.other_holders() > 0;
+        let is_replaced = self.members.has_quorum() && self.count_other_eligible_members() > 0;
         let is_needed = |slot: &u16| is_replica(*slot) && (is_replaced || self.is_moving(*slot));
-        self.owned() + (0..self.settings.slots).filter(is_needed).count()
+        self.owned_slot_count() + (0..self.settings.slots).filter(is_needed).count()
     }
 
     /// Stops accepting slots. Call it before announcing this node's departure. If a handoff to this node is in
     /// progress, the former owner is still a replica and takes the slot back.
-    pub fn depart(&mut self) {
+    pub fn stop_accepting_slots(&mut self) {
         self.has_departed = true;
     }
 
@@ -320,22 +321,22 @@ impl Coordinator {
     /// How many replicas each slot can have with the present members. Returns 0 as long as no replicas are made:
     /// without a quorum, until some seconds have passed since the last change of members.
     #[must_use]
-    pub fn replicas_possible(&self) -> usize {
-        if !self.members.has_quorum() && !self.replicas_without_quorum() {
+    pub fn achievable_replica_count(&self) -> usize {
+        if !self.members.has_quorum() && !self.is_replicating_without_quorum() {
             return 0;
         }
-        self.other_holders().min(self.settings.replicas)
+        self.count_other_eligible_members().min(self.settings.replicas)
     }
 
     /// The number of other live members that can hold slots: they have a weight, and are not leaving.
-    fn other_holders(&self) -> usize {
+    fn count_other_eligible_members(&self) -> usize {
         let holds = |info: &MemberInfo| info.identity != self.me && !info.is_leaving && info.weight > 0;
         self.view.live().filter(|member| holds(&member.info)).count()
     }
 
     /// Makes the missing replicas of these slots first, because writes wait for them.
-    pub fn replicate_first(&mut self, io: &mut Io<'_>, slots: &[u16]) {
-        self.reconcile_first(io, slots);
+    pub fn prioritize_replication(&mut self, io: &mut Io<'_>, slots: &[u16]) {
+        self.reconcile_now(io, slots);
     }
 
     /// This node's identity.
@@ -359,7 +360,7 @@ impl Coordinator {
     /// Sets how many replicas each slot should have, and schedules a new placement.
     pub fn set_replicas(&mut self, now_ms: u64, replicas: usize) {
         self.settings.replicas = replicas;
-        self.publishing.put_off(now_ms);
+        self.publishing.schedule_at(now_ms);
     }
 
     /// Sets how many handoffs may begin in one tick.
@@ -368,7 +369,7 @@ impl Coordinator {
     }
 
     /// Sets which slots hold whole databases.
-    pub fn set_whole_slots(&mut self, slots: Vec<u16>) {
+    pub fn set_whole_database_slots(&mut self, slots: Vec<u16>) {
         self.settings.whole_slots = slots;
     }
 
@@ -382,7 +383,7 @@ impl Coordinator {
     }
 
     /// Whether the member can be given slots and replicas.
-    fn may_receive(&self, node: &Identity) -> bool {
+    fn may_receive_slots(&self, node: &Identity) -> bool {
         self.view.get(node).is_some_and(|member| member.may_serve() && !member.info.is_leaving)
     }
 }

@@ -26,27 +26,27 @@ pub struct Placement {
     number: u64,
     publisher: Identity,
     nodes: Vec<Identity>,
-    runs: Vec<Run>,
+    runs: Vec<SlotRun>,
     #[serde(skip)]
-    run_of_slot: RunOfSlot,
+    run_of_slot: RunIndexCache,
 }
 
 /// For each slot the index of its run, because owners look up their slots all the time. It follows from the runs, so it
 /// is not sent, and placements are compared without it.
 #[derive(Clone, Debug, Default)]
-struct RunOfSlot(OnceLock<Box<[u16]>>);
+struct RunIndexCache(OnceLock<Box<[u16]>>);
 
-impl PartialEq for RunOfSlot {
+impl PartialEq for RunIndexCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for RunOfSlot {}
+impl Eq for RunIndexCache {}
 
 /// Neighbouring slots with the same nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Run {
+struct SlotRun {
     /// The slot after the last one of the run.
     end: u16,
     /// Indexes into [`Placement::nodes`], the owner's first.
@@ -60,16 +60,16 @@ impl Placement {
         let mut names = BTreeSet::<Identity>::new();
         names.extend(slots.iter().flatten());
         let names = Vec::from_iter(names);
-        let mut runs: Vec<Run> = Vec::new();
+        let mut runs: Vec<SlotRun> = Vec::new();
         for (end, nodes) in (1u16..).zip(slots) {
             let nodes: Vec<u16> =
                 nodes.iter().filter_map(|node| names.binary_search(node).ok()).map(|at| at as u16).collect();
             match runs.last_mut() {
                 Some(last) if last.nodes == nodes => last.end = end,
-                _ => runs.push(Run { end, nodes }),
+                _ => runs.push(SlotRun { end, nodes }),
             }
         }
-        Self { number, publisher, nodes: names, runs, run_of_slot: RunOfSlot::default() }
+        Self { number, publisher, nodes: names, runs, run_of_slot: RunIndexCache::default() }
     }
 
     /// The placement's number.
@@ -124,7 +124,7 @@ impl Placement {
 
     /// Whether the node is the planned owner or a planned replica of any slot.
     #[must_use]
-    pub fn names(&self, node: &Identity) -> bool {
+    pub fn includes_node(&self, node: &Identity) -> bool {
         self.nodes.binary_search(node).is_ok()
     }
 
@@ -141,7 +141,7 @@ pub struct BalancedPlacer;
 impl Placer for BalancedPlacer {
     fn place(&self, members: &[&MemberInfo], table: &SlotTable, replicas: usize) -> Vec<Vec<Identity>> {
         let present = |slot| table.owner(slot).into_iter().chain(table.replicas(slot)).collect();
-        let division = memory::divide(members, present, replicas);
+        let division = memory::plan_by_memory(members, present, replicas);
         let candidate = |(info, weight): (&&MemberInfo, u32)| Candidate {
             identity: info.identity,
             weight,
@@ -176,7 +176,7 @@ pub(super) struct PublishSchedule {
 }
 
 impl PublishSchedule {
-    pub(super) fn put_off(&mut self, due_ms: u64) {
+    pub(super) fn schedule_at(&mut self, due_ms: u64) {
         self.due_ms = Some(due_ms);
     }
 
@@ -193,7 +193,7 @@ impl Coordinator {
     pub(super) fn tick_publishing(&mut self, io: &mut Io<'_>) {
         if io.now_ms >= self.publishing.check_due_ms {
             self.publishing.check_due_ms = io.now_ms + self.settings.placement_check_ms;
-            self.check_placement(io.now_ms);
+            self.replan_if_stuck(io.now_ms);
         }
         let is_mine = self.view.oldest().is_some_and(|oldest| oldest.info.identity == self.me);
         let is_due = self.publishing.due_ms.is_some_and(|due_ms| io.now_ms >= due_ms);
@@ -205,8 +205,11 @@ impl Coordinator {
 
     /// Whether slots belong to members that are not in the view yet. A new placement would treat them as dead.
     fn awaits_unknown_owners(&self) -> bool {
-        let mut owners = self.slots.open().filter_map(|slot| Some((self.slots.get(slot), self.table.owner(slot)?)));
-        owners.any(|(state, owner)| self.members.standing(&owner) == Standing::Unknown && state.waits_for_unknown())
+        let mut owners =
+            self.slots.unsettled_slots().filter_map(|slot| Some((self.slots.get(slot), self.table.owner(slot)?)));
+        owners.any(|(state, owner)| {
+            self.members.standing(&owner) == Standing::Unknown && state.is_in_unknown_node_grace_period()
+        })
     }
 
     /// Whether the placement leaves out a live member, so that slots should wait for the next placement. A node that
@@ -217,25 +220,26 @@ impl Coordinator {
             return false;
         };
         let counts = |info: &MemberInfo| !info.is_leaving && info.weight > 0;
-        self.view.live().any(|member| counts(&member.info) && !placement.names(&member.info.identity))
+        self.view.live().any(|member| counts(&member.info) && !placement.includes_node(&member.info.identity))
     }
 
     /// Adopts a placement that ranks higher than the current one. The oldest member recomputes a placement of any other
     /// publisher, which may have seen fewer members.
-    pub(super) fn learn_placement(&mut self, io: &mut Io<'_>, placement: Placement) {
+    pub(super) fn adopt_placement_if_newer(&mut self, io: &mut Io<'_>, placement: Placement) {
         let now_ms = io.now_ms;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {
             if placement.publisher() != self.me {
-                self.publishing.put_off(now_ms + self.settings.placement_debounce_ms);
+                self.publishing.schedule_at(now_ms + self.settings.placement_debounce_ms);
             }
-            if !placement.names(&self.me) {
+            if !placement.includes_node(&self.me) {
                 // The publisher may have been cut off so briefly that this node's view has not changed.
                 self.publishing.expect_new_placement(now_ms + self.settings.placement_wait_ms);
             }
             self.placement = Some(placement);
-            self.reconsider_all();
-            let orphans: Vec<u16> = self.slots.open().filter(|slot| self.slots.get(*slot).is_orphan()).collect();
-            orphans.into_iter().for_each(|slot| self.input(io, slot, Input::Members));
+            self.enqueue_all_owned_slots();
+            let orphans: Vec<u16> =
+                self.slots.unsettled_slots().filter(|slot| self.slots.get(*slot).is_orphan()).collect();
+            orphans.into_iter().for_each(|slot| self.apply_slot_input(io, slot, Input::Members));
         }
     }
 
@@ -248,14 +252,14 @@ impl Coordinator {
             return;
         }
         io.broadcast(CoordinatorMessage::Placement(placement.clone()));
-        self.learn_placement(io, placement);
+        self.adopt_placement_if_newer(io, placement);
     }
 
     /// Schedules a new placement if rebalancing is stuck: as many slots have the wrong owner as at the last check.
-    fn check_placement(&mut self, now_ms: u64) {
-        let misplaced_slots = self.survey().slots_to_move();
+    fn replan_if_stuck(&mut self, now_ms: u64) {
+        let misplaced_slots = self.placement_diff().slots_to_move();
         if misplaced_slots > 0 && misplaced_slots == self.publishing.misplaced_slots {
-            self.publishing.put_off(now_ms);
+            self.publishing.schedule_at(now_ms);
         }
         self.publishing.misplaced_slots = misplaced_slots;
     }

@@ -3,7 +3,7 @@
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Coordinator, placement::Placement};
-use crate::{storage::Start, table::SlotTable};
+use crate::{storage::EpochStartData, table::SlotTable};
 
 /// The slot table and the placement side by side, for walks over all slots.
 ///
@@ -27,32 +27,32 @@ impl PlacementDiff<'_> {
     }
 
     /// The planned owner and then the planned replicas.
-    pub fn planned(&self, slot: u16) -> impl Iterator<Item = u32> {
+    pub fn planned_holders(&self, slot: u16) -> impl Iterator<Item = u32> {
         let node_indexes = self.placement.map_or(&[][..], |placement| placement.node_indexes(slot));
         node_indexes.iter().filter_map(|place| self.node_indexes.get(usize::from(*place)).copied())
     }
 
     /// The owner and then the replicas.
-    pub fn holders(&self, slot: u16) -> impl Iterator<Item = u32> {
+    pub fn current_holders(&self, slot: u16) -> impl Iterator<Item = u32> {
         self.table.node_indexes(slot).map(u32::from)
     }
 
     /// Whether the placement wants another owner for the slot.
     #[must_use]
-    pub fn is_to_move(&self, slot: u16) -> bool {
-        self.planned(slot).next().is_some_and(|planned| self.holders(slot).next() != Some(planned))
+    pub fn needs_other_owner(&self, slot: u16) -> bool {
+        self.planned_holders(slot).next().is_some_and(|planned| self.current_holders(slot).next() != Some(planned))
     }
 
     /// Whether the slot's replicas are the planned ones.
     #[must_use]
     pub fn are_replicas_as_planned(&self, slot: u16) -> bool {
-        self.planned(slot).skip(1).eq(self.holders(slot).skip(1))
+        self.planned_holders(slot).skip(1).eq(self.current_holders(slot).skip(1))
     }
 
     /// Whether the slot's owner and replicas are the planned ones.
     #[must_use]
     pub fn is_as_planned(&self, slot: u16) -> bool {
-        self.planned(slot).eq(self.holders(slot))
+        self.planned_holders(slot).eq(self.current_holders(slot))
     }
 
     /// The number of slots whose owner or replicas are not the planned ones.
@@ -64,15 +64,15 @@ impl PlacementDiff<'_> {
     /// The number of slots for which the placement wants another owner.
     #[must_use]
     pub fn slots_to_move(&self) -> usize {
-        (0..self.table.slots()).filter(|slot| self.is_to_move(*slot)).count()
+        (0..self.table.slots()).filter(|slot| self.needs_other_owner(*slot)).count()
     }
 
     /// The number of owners that have to hand off at least one slot.
     #[must_use]
     pub fn owners_with_slots_to_move(&self) -> usize {
         let mut gives = vec![false; self.nodes.len()];
-        for slot in (0..self.table.slots()).filter(|slot| self.is_to_move(*slot)) {
-            if let Some(owner) = self.holders(slot).next() {
+        for slot in (0..self.table.slots()).filter(|slot| self.needs_other_owner(*slot)) {
+            if let Some(owner) = self.current_holders(slot).next() {
                 gives[owner as usize] = true;
             }
         }
@@ -83,7 +83,7 @@ impl PlacementDiff<'_> {
 impl Coordinator {
     /// Returns a comparison of the present table with the placement.
     #[must_use]
-    pub fn survey(&self) -> PlacementDiff<'_> {
+    pub fn placement_diff(&self) -> PlacementDiff<'_> {
         let mut nodes = self.table.nodes().to_vec();
         let mut place_of = |node: &Identity| {
             let known = nodes.iter().position(|known| known == node);
@@ -113,11 +113,11 @@ pub struct Failovers {
 }
 
 impl Failovers {
-    pub(super) fn count(&mut self, has_quorum: bool, start: Start) {
+    pub(super) fn record(&mut self, has_quorum: bool, start: EpochStartData) {
         let count = if has_quorum { &mut self.firm } else { &mut self.provisional };
-        *count += u64::from(start != Start::Continued);
-        self.cold += u64::from(start == Start::Empty);
-        self.unproven += u64::from(start == Start::WholeDatabase);
+        *count += u64::from(start != EpochStartData::Continued);
+        self.cold += u64::from(start == EpochStartData::Empty);
+        self.unproven += u64::from(start == EpochStartData::WholeDatabase);
     }
 }
 
@@ -151,7 +151,7 @@ pub struct Progress {
 impl Coordinator {
     /// How many slots this node owns.
     #[must_use]
-    pub fn owned(&self) -> usize {
+    pub fn owned_slot_count(&self) -> usize {
         self.slots.owned
     }
 
@@ -165,23 +165,23 @@ impl Coordinator {
     #[must_use]
     pub fn progress(&self) -> Progress {
         let mut progress = Progress {
-            copying: self.reconcile.copying(),
-            orphans: self.slots.open().filter(|slot| self.slots.get(*slot).is_orphan()).count(),
-            open: self.slots.open().count(),
+            copying: self.reconcile.copies_in_progress(),
+            orphans: self.slots.unsettled_slots().filter(|slot| self.slots.get(*slot).is_orphan()).count(),
+            open: self.slots.unsettled_slots().count(),
             failovers: self.failovers,
             placement: self.placement.as_ref().map_or(0, |placement| placement.number()),
             ..Progress::default()
         };
-        let survey = self.survey();
+        let survey = self.placement_diff();
         let me = survey.nodes().iter().position(|node| *node == self.me).map(|place| place as u32);
         for slot in 0..self.settings.slots {
             if self.owns(slot) {
                 progress.owned += 1;
-                progress.moving_out += usize::from(survey.is_to_move(slot));
+                progress.moving_out += usize::from(survey.needs_other_owner(slot));
                 progress.short_of_replicas += usize::from(!survey.are_replicas_as_planned(slot));
             }
-            progress.copied += usize::from(survey.holders(slot).skip(1).any(|replica| Some(replica) == me));
-            let planned = survey.planned(slot).next();
+            progress.copied += usize::from(survey.current_holders(slot).skip(1).any(|replica| Some(replica) == me));
+            let planned = survey.planned_holders(slot).next();
             progress.moving_in += usize::from(planned.is_some() && planned == me && !self.owns(slot));
         }
         progress.is_warm = self.table.is_complete() && progress.moving_in == 0 && self.knows_own_share(progress.owned);
@@ -190,7 +190,7 @@ impl Coordinator {
 
     /// Whether this node's share of the slots is known: it owns slots, the placement names it, or its weight is 0.
     fn knows_own_share(&self, owned: usize) -> bool {
-        let is_planned = || self.placement.as_ref().is_some_and(|placement| placement.names(&self.me));
+        let is_planned = || self.placement.as_ref().is_some_and(|placement| placement.includes_node(&self.me));
         let gets_none = || self.view.get(&self.me).is_some_and(|me| me.info.weight == 0);
         owned > 0 || is_planned() || gets_none()
     }
@@ -228,9 +228,9 @@ mod tests {
     fn a_slot_moves_where_its_owner_differs_and_is_left_where_any_holder_does() {
         let rows: [&[u128]; 4] = [&[1, 2], &[1, 2], &[2, 1], &[2, 1]];
         let coordinator = coordinator(&rows, &[&[1, 2], &[2, 1], &[2, 3], &[3, 2]]);
-        let survey = coordinator.survey();
+        let survey = coordinator.placement_diff();
         assert_eq!([0, 1, 2, 3].map(|slot| survey.is_as_planned(slot)), [true, false, false, false]);
-        assert_eq!([0, 1, 2, 3].map(|slot| survey.is_to_move(slot)), [false, true, false, true]);
+        assert_eq!([0, 1, 2, 3].map(|slot| survey.needs_other_owner(slot)), [false, true, false, true]);
         assert_eq!((survey.slots_left(), survey.slots_to_move(), survey.owners_with_slots_to_move()), (3, 2, 2));
     }
 
@@ -238,6 +238,9 @@ mod tests {
     fn nothing_has_to_move_without_a_placement() {
         let mut coordinator = coordinator(&[&[1], &[2]], &[&[2], &[1]]);
         coordinator.placement = None;
-        assert_eq!((coordinator.survey().slots_to_move(), coordinator.survey().owners_with_slots_to_move()), (0, 0));
+        assert_eq!(
+            (coordinator.placement_diff().slots_to_move(), coordinator.placement_diff().owners_with_slots_to_move()),
+            (0, 0)
+        );
     }
 }

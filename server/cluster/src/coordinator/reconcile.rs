@@ -21,13 +21,13 @@ use crate::{
 /// The interval at which this node recomputes its share of the cluster's handoff budget.
 const HANDOFF_BUDGET_INTERVAL_MS: u64 = 200;
 /// The lower bound of an owner's budget of handoffs per tick.
-const HANDOFFS_MIN: usize = 4;
+const HANDOFFS_PER_TICK_MIN: usize = 4;
 /// An owner begins no further handoff while this many of its slots are parked (paused for a handoff).
-const PARKED_MAX: usize = 768;
+const PARKED_SLOTS_MAX: usize = 768;
 
 /// The state of this owner's rebalancing work.
 #[derive(Debug, Default)]
-pub(super) struct Reconcile {
+pub(super) struct ReconcileState {
     /// Own slots to compare with the placement. Slots that wait for an event are not in it.
     todo: SlotSet,
     cursor: u16,
@@ -50,18 +50,18 @@ pub(super) struct Reconcile {
     copies_without_quorum: bool,
 }
 
-impl Reconcile {
+impl ReconcileState {
     pub(super) fn has_work(&self) -> bool {
         !self.todo.is_empty()
     }
 
-    /// Compares the slot with the placement at the next tick.
-    pub(super) fn consider(&mut self, slot: u16) {
+    /// Queues the slot, so that a later tick compares it with the placement.
+    pub(super) fn enqueue(&mut self, slot: u16) {
         self.todo.insert(slot);
     }
 
     /// How many replicas are being made.
-    pub(super) fn copying(&self) -> usize {
+    pub(super) fn copies_in_progress(&self) -> usize {
         self.fills_per_peer.values().sum()
     }
 
@@ -74,7 +74,7 @@ impl Reconcile {
     }
 
     /// Updates `fills_per_peer`. `before` and `after` are the nodes that a slot was being copied to before and after a step.
-    pub(super) fn count_fills(&mut self, before: &[Identity], after: &[Identity]) {
+    pub(super) fn update_fills_per_peer(&mut self, before: &[Identity], after: &[Identity]) {
         after.iter().for_each(|to| *self.fills_per_peer.entry(*to).or_default() += 1);
         for to in before {
             if self.fills_per_peer.get_mut(to).is_some_and(|count| std::mem::replace(count, *count - 1) == 1) {
@@ -86,10 +86,10 @@ impl Reconcile {
 
 impl Coordinator {
     /// Queues all own slots to be compared with the placement.
-    pub(super) fn reconsider_all(&mut self) {
+    pub(super) fn enqueue_all_owned_slots(&mut self) {
         for slot in 0..self.settings.slots {
             if self.owns(slot) {
-                self.reconcile.consider(slot);
+                self.reconcile.enqueue(slot);
             }
         }
     }
@@ -101,42 +101,42 @@ impl Coordinator {
             return;
         }
         if io.now_ms >= self.reconcile.handoffs_due_ms {
-            self.reconcile.handoffs_max = self.handoffs_max();
+            self.reconcile.handoffs_max = self.handoff_budget_per_tick();
             self.reconcile.handoffs_due_ms = io.now_ms + HANDOFF_BUDGET_INTERVAL_MS;
         }
-        let slots = self.reconcile.todo.some_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
+        let slots = self.reconcile.todo.list_wrapping_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
         for slot in slots {
             self.reconcile.cursor = slot.wrapping_add(1);
-            let filling = self.slots.get(slot).filling().len();
-            self.step_todo(io, slot);
-            if self.slots.get(slot).filling().len() > filling {
-                self.slots_of_shard(slot).for_each(|other| self.step_todo(io, other));
+            let filling = self.slots.get(slot).copy_targets().len();
+            self.reconcile_if_queued(io, slot);
+            if self.slots.get(slot).copy_targets().len() > filling {
+                self.slots_of_shard(slot).for_each(|other| self.reconcile_if_queued(io, other));
             }
         }
     }
 
     /// Moves these slots one step towards the placement now, ahead of the queue. Skips slots that are not queued.
-    pub(super) fn reconcile_first(&mut self, io: &mut Io<'_>, slots: &[u16]) {
-        slots.iter().take(self.settings.steps_per_tick_max).for_each(|slot| self.step_todo(io, *slot));
+    pub(super) fn reconcile_now(&mut self, io: &mut Io<'_>, slots: &[u16]) {
+        slots.iter().take(self.settings.steps_per_tick_max).for_each(|slot| self.reconcile_if_queued(io, *slot));
     }
 
     fn slots_of_shard(&self, slot: u16) -> impl Iterator<Item = u16> + use<> {
         (slot % self.settings.shards..self.settings.slots).step_by(self.settings.shards.into())
     }
 
-    fn step_todo(&mut self, io: &mut Io<'_>, slot: u16) {
-        if !self.reconcile.todo.contains(slot) || self.must_wait(io.now_ms, slot) {
+    fn reconcile_if_queued(&mut self, io: &mut Io<'_>, slot: u16) {
+        if !self.reconcile.todo.contains(slot) || self.is_next_step_throttled(io.now_ms, slot) {
             return;
         }
         self.reconcile.todo.remove(slot);
-        if !self.step(io, slot) {
+        if !self.reconcile_slot(io, slot) {
             self.reconcile.todo.insert(slot);
         }
     }
 
     /// Whether the limits on copies and handoffs block the slot's next step. During rebalancing that is true of most
     /// slots, and each tick checks them all, so this cheap check comes first.
-    fn must_wait(&self, now_ms: u64, slot: u16) -> bool {
+    fn is_next_step_throttled(&self, now_ms: u64, slot: u16) -> bool {
         let is_as_usual = !self.is_leaving && self.owns(slot) && !self.may_ignore_placement();
         let Some(placement) = self.placement.as_ref().filter(|_| is_as_usual) else { return false };
         let mut planned = placement.nodes(slot);
@@ -146,7 +146,7 @@ impl Coordinator {
             let mut missing = planned.filter(|node| !is_replica(node)).peekable();
             missing.peek().is_some() && missing.all(|node| self.must_wait_to_copy(now_ms, slot, &node))
         } else if is_replica(&owner) {
-            self.has_no_handoff_left() || self.reconcile.is_paused(&owner, now_ms)
+            self.is_handoff_limit_reached() || self.reconcile.is_paused(&owner, now_ms)
         } else {
             self.must_wait_to_copy(now_ms, slot, &owner)
         }
@@ -154,31 +154,31 @@ impl Coordinator {
 
     /// Whether copying the slot to `to` has not begun, and cannot begin now.
     fn must_wait_to_copy(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
-        !self.slots.get(slot).filling().contains(to) && !self.has_room(now_ms, slot, to)
+        !self.slots.get(slot).copy_targets().contains(to) && !self.can_start_copy_to(now_ms, slot, to)
     }
 
     /// Whether another replica can be started on the node now.
-    fn has_room(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
+    fn can_start_copy_to(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
         let under_way = self.reconcile.fills_per_peer.get(to).copied().unwrap_or_default();
-        let shares_a_copy = || self.slots_of_shard(slot).any(|other| self.slots.get(other).filling().contains(to));
+        let shares_a_copy = || self.slots_of_shard(slot).any(|other| self.slots.get(other).copy_targets().contains(to));
         (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now_ms)
     }
 
     /// Whether this tick's budget of handoffs is spent, or too many slots are parked.
-    fn has_no_handoff_left(&self) -> bool {
-        self.reconcile.handoffs_begun >= self.reconcile.handoffs_max || self.slots.handoffs >= PARKED_MAX
+    fn is_handoff_limit_reached(&self) -> bool {
+        self.reconcile.handoffs_begun >= self.reconcile.handoffs_max || self.slots.handoffs >= PARKED_SLOTS_MAX
     }
 
     /// This node's share of the handoffs of a tick. All owners with slots to hand off share them evenly.
-    fn handoffs_max(&self) -> usize {
-        let owners = if self.is_leaving { 1 } else { self.survey().owners_with_slots_to_move().max(1) };
-        (self.settings.handoffs_max / owners).max(HANDOFFS_MIN)
+    fn handoff_budget_per_tick(&self) -> usize {
+        let owners = if self.is_leaving { 1 } else { self.placement_diff().owners_with_slots_to_move().max(1) };
+        (self.settings.handoffs_max / owners).max(HANDOFFS_PER_TICK_MIN)
     }
 
     /// Pauses handoffs to the former owner if the placement wants the slot there. The former owner is leaving, or
     /// follows a later placement that this node does not know yet. Without the pause, this node would hand the slot
     /// back at once.
-    pub(super) fn pause_former_owner(&mut self, now_ms: u64, row: &Row) {
+    pub(super) fn pause_handoffs_to_former_owner(&mut self, now_ms: u64, row: &Row) {
         let planned = self.placement.as_ref().and_then(|placement| placement.owner(row.slot));
         if let Some(former_owner) = planned.filter(|planned| row.replicas.first() == Some(planned)) {
             self.reconcile.pause(former_owner, now_ms + self.settings.hand_back_pause_ms);
@@ -191,15 +191,15 @@ impl Coordinator {
     }
 
     /// Moves a slot one step towards the placement. Returns `false` if the step must be retried later.
-    fn step(&mut self, io: &mut Io<'_>, slot: u16) -> bool {
+    fn reconcile_slot(&mut self, io: &mut Io<'_>, slot: u16) -> bool {
         let Some(row) = self.table.row(slot).filter(|_| self.slots.get(slot).is_serving()) else { return true };
         // A new replica or owner would not know that the data may be outdated.
-        if self.slots.get(slot).lacks_proof() {
+        if self.slots.get(slot).is_unproven_after_freeze() {
             return false;
         }
-        let mut fed = row.replicas.iter().chain(self.slots.get(slot).filling());
+        let mut fed = row.replicas.iter().chain(self.slots.get(slot).copy_targets());
         if let Some(to) = fed.find(|node| self.is_unreachable(node)).copied() {
-            self.input(io, slot, Input::Event(Event::Lost { epoch: row.epoch, to }));
+            self.apply_slot_input(io, slot, Input::Event(Event::Lost { epoch: row.epoch, to }));
             return false;
         }
         self.step_towards_placement(io, row)
@@ -209,18 +209,18 @@ impl Coordinator {
         let nodes: Vec<Identity> =
             self.placement.as_ref().map(|placement| placement.nodes(row.slot).collect()).unwrap_or_default();
         if self.is_leaving {
-            return self.step_leaving(io, &row, &nodes);
+            return self.hand_off_for_leave(io, &row, &nodes);
         }
         match nodes.first() {
             Some(owner) if self.may_rebalance(&row) => {
                 if *owner == self.me || self.is_unreachable(owner) {
                     let wanted = self.wanted_replicas(&row, &nodes);
-                    self.step_keeping(io, row, &wanted)
+                    self.reconcile_replicas(io, row, &wanted)
                 } else {
-                    !self.may_receive(owner) || self.hand_off(io, &row, *owner)
+                    !self.may_receive_slots(owner) || self.hand_off(io, &row, *owner)
                 }
             }
-            Some(_) if self.replicas_without_quorum() => {
+            Some(_) if self.is_replicating_without_quorum() => {
                 let wanted = self.wanted_replicas(&row, &nodes);
                 let lacks = wanted.len().saturating_sub(row.replicas.len());
                 let missing = wanted.into_iter().filter(|node| !row.replicas.contains(node)).take(lacks);
@@ -232,7 +232,7 @@ impl Coordinator {
 
     /// Starts replicas on the `missing` nodes, except on dead or leaving ones. Returns `false` if one must be retried.
     fn start_replicas(&mut self, io: &mut Io<'_>, row: &Row, missing: Vec<Identity>) -> bool {
-        let able: Vec<Identity> = missing.into_iter().filter(|to| self.may_receive(to)).collect();
+        let able: Vec<Identity> = missing.into_iter().filter(|to| self.may_receive_slots(to)).collect();
         let mut are_under_way = true;
         for to in able {
             let Some(row) = self.table.row(row.slot) else { break };
@@ -243,28 +243,28 @@ impl Coordinator {
 
     /// Handles a slot that this node keeps. Starts the `wanted` replicas that are missing. If none is missing, drops
     /// all other replicas, unless too few would remain. Returns `false` if the step must be retried later.
-    fn step_keeping(&mut self, io: &mut Io<'_>, row: Row, wanted: &[Identity]) -> bool {
+    fn reconcile_replicas(&mut self, io: &mut Io<'_>, row: Row, wanted: &[Identity]) -> bool {
         let missing: Vec<Identity> = wanted.iter().copied().filter(|node| !row.replicas.contains(node)).collect();
         if !missing.is_empty() {
             return self.start_replicas(io, &row, missing);
         }
         // A node that was cut off plans too few replicas. Its placement may win for a moment after the partition.
-        let filling = self.slots.get(row.slot).filling().len();
-        let is_enough = wanted.len() >= (row.replicas.len() + filling).min(self.replicas_possible());
+        let filling = self.slots.get(row.slot).copy_targets().len();
+        let is_enough = wanted.len() >= (row.replicas.len() + filling).min(self.achievable_replica_count());
         if is_enough && (row.replicas != wanted || filling > 0) {
-            self.input(io, row.slot, Input::Keep(wanted.to_vec()));
+            self.apply_slot_input(io, row.slot, Input::Keep(wanted.to_vec()));
         }
         true
     }
 
     /// Hands a slot of this leaving node off. Prefers a replica, then a planned holder, then any member. Returns
     /// `false` if the step must be retried later.
-    fn step_leaving(&mut self, io: &mut Io<'_>, row: &Row, nodes: &[Identity]) -> bool {
-        let planned = nodes.iter().find(|node| **node != self.me && self.may_receive(node)).copied();
-        let in_sync = row.replicas.iter().find(|replica| self.may_receive(replica)).copied();
+    fn hand_off_for_leave(&mut self, io: &mut Io<'_>, row: &Row, nodes: &[Identity]) -> bool {
+        let planned = nodes.iter().find(|node| **node != self.me && self.may_receive_slots(node)).copied();
+        let in_sync = row.replicas.iter().find(|replica| self.may_receive_slots(replica)).copied();
         let any_member = || {
             let others: Vec<Identity> =
-                self.members.others.iter().copied().filter(|node| self.may_receive(node)).collect();
+                self.members.others.iter().copied().filter(|node| self.may_receive_slots(node)).collect();
             others.get(usize::from(row.slot) % others.len().max(1)).copied()
         };
         let new_owner = planned.filter(|node| row.replicas.contains(node)).or(in_sync).or(planned).or_else(any_member);
@@ -277,13 +277,13 @@ impl Coordinator {
         if !row.replicas.contains(&new_owner) {
             return self.start_replica(io, row, new_owner);
         }
-        if self.has_no_handoff_left() || self.reconcile.is_paused(&new_owner, io.now_ms) {
+        if self.is_handoff_limit_reached() || self.reconcile.is_paused(&new_owner, io.now_ms) {
             return false;
         }
         // Wait until the slot has no learners: after a handoff they would have to start catching up again.
         if self.is_leaving || row.learners.is_empty() {
             self.reconcile.handoffs_begun += 1;
-            self.input(io, row.slot, Input::HandOff(new_owner));
+            self.apply_slot_input(io, row.slot, Input::HandOff(new_owner));
         }
         true
     }
@@ -291,18 +291,18 @@ impl Coordinator {
     /// Starts a replica on `to`. Returns `false` if that must be retried: the node is paused or at its limit of copies,
     /// or the row is full. A full row loses one unplanned replica.
     fn start_replica(&mut self, io: &mut Io<'_>, row: &Row, to: Identity) -> bool {
-        let filling = self.slots.get(row.slot).filling();
+        let filling = self.slots.get(row.slot).copy_targets();
         // A learner needs no full copy: it asks the owner for the keys that it has missed.
-        if filling.contains(&to) || row.names(&to) {
+        if filling.contains(&to) || row.has_holder(&to) {
             return true;
         }
         if 1 + row.replicas.len() + filling.len() >= HOLDERS_MAX {
             self.drop_unplanned_replica(io, row);
             return false;
         }
-        let has_room = self.has_room(io.now_ms, row.slot, &to);
+        let has_room = self.can_start_copy_to(io.now_ms, row.slot, &to);
         if has_room {
-            self.input(io, row.slot, Input::Replicate(to));
+            self.apply_slot_input(io, row.slot, Input::Replicate(to));
         }
         has_room
     }
@@ -312,7 +312,7 @@ impl Coordinator {
         let is_planned = |node: &Identity| self.placement.iter().any(|plan| plan.nodes(row.slot).any(|n| n == *node));
         if let Some(unplanned) = row.replicas.iter().rfind(|replica| !is_planned(replica)) {
             let kept = row.replicas.iter().filter(|replica| *replica != unplanned).copied().collect();
-            self.input(io, row.slot, Input::Keep(kept));
+            self.apply_slot_input(io, row.slot, Input::Keep(kept));
         }
     }
 
@@ -327,19 +327,19 @@ impl Coordinator {
     /// all own slots to be compared with the placement.
     pub(super) fn tick_reachability(&mut self, io: &mut Io<'_>) {
         let unreachable: BTreeSet<Identity> =
-            io.storage.unreachable().into_iter().filter(|member| self.view.is_alive(member)).collect();
+            io.storage.unreachable_members().into_iter().filter(|member| self.view.is_alive(member)).collect();
         let may_copy = self.settings.policy == PartitionPolicy::Available
             && io.now_ms >= self.reconcile.replicate_without_quorum_at_ms;
         let copies_without_quorum = !self.members.has_quorum() && may_copy;
         if unreachable != self.reconcile.unreachable || copies_without_quorum != self.reconcile.copies_without_quorum {
             (self.reconcile.unreachable, self.reconcile.copies_without_quorum) = (unreachable, copies_without_quorum);
-            self.reconsider_all();
+            self.enqueue_all_owned_slots();
         }
     }
 
     /// Whether replicas are made without a quorum, so that the data survives the next death. No slot moves and no
     /// replica is dropped meanwhile.
-    pub(super) fn replicas_without_quorum(&self) -> bool {
+    pub(super) fn is_replicating_without_quorum(&self) -> bool {
         self.reconcile.copies_without_quorum
     }
 
@@ -360,7 +360,7 @@ impl Coordinator {
         wanted.retain(|node| !self.is_unreachable(node));
         if wanted.len() < count {
             let can_stand_in =
-                |node: &Identity| self.may_receive(node) && !self.is_unreachable(node) && !wanted.contains(node);
+                |node: &Identity| self.may_receive_slots(node) && !self.is_unreachable(node) && !wanted.contains(node);
             let mut stand_ins: Vec<Identity> = self.members.others.iter().copied().filter(can_stand_in).collect();
             let turn = usize::from(row.slot) % stand_ins.len().max(1);
             stand_ins.rotate_left(turn);

@@ -17,11 +17,11 @@ use crate::{
 };
 
 /// How many slots each tick checks in round-robin order, so that every slot is checked every few seconds.
-const CHECKED_PER_TICK: u16 = 64;
+const SLOTS_CHECKED_PER_TICK: u16 = 64;
 
 /// The protocol state of all slots, with their timers and unsent messages.
 #[derive(Debug, Default)]
-pub(super) struct Slots {
+pub(super) struct SlotStates {
     states: Interned<Slot>,
     /// The slots' timers by the time when they are due, each with its duration.
     timers: BTreeMap<(u64, u16), u32>,
@@ -40,7 +40,7 @@ pub(super) struct Slots {
     pub(super) handoffs: usize,
 }
 
-impl Slots {
+impl SlotStates {
     pub(super) fn new(slots: u16) -> Self {
         Self { states: Interned::new(slots), ..Self::default() }
     }
@@ -54,8 +54,8 @@ impl Slots {
     }
 
     /// The slots that wait for other nodes.
-    pub(super) fn open(&self) -> impl Iterator<Item = u16> {
-        self.due_ms.keys().copied().filter(|slot| self.get(*slot).is_open())
+    pub(super) fn unsettled_slots(&self) -> impl Iterator<Item = u16> {
+        self.due_ms.keys().copied().filter(|slot| self.get(*slot).awaits_other_nodes())
     }
 }
 
@@ -64,7 +64,7 @@ impl Coordinator {
     pub(super) fn claim_new_slot(&mut self, io: &mut Io<'_>, row: &Row) {
         self.table.merge(row);
         let mut state = self.slots.get(row.slot).clone();
-        io.storage.order(row.slot, state.found(row));
+        io.storage.execute_order(row.slot, state.become_first_owner(row));
         self.slots.states.set(row.slot, state);
         self.slots.owned += 1;
         if !self.members.others.is_empty() {
@@ -72,13 +72,13 @@ impl Coordinator {
         }
         if !self.view.members.is_empty() {
             // The members have to confirm a provisional claim.
-            self.input(io, row.slot, Input::Members);
+            self.apply_slot_input(io, row.slot, Input::Members);
         }
     }
 
     /// Passes an input to a slot, updates the table and the counters, and carries out the outputs. Ignores an input
     /// with an invalid row, and an input without a row if the slot has no row yet.
-    pub(super) fn input(&mut self, io: &mut Io<'_>, slot: u16, input: Input) {
+    pub(super) fn apply_slot_input(&mut self, io: &mut Io<'_>, slot: u16, input: Input) {
         let told = match &input {
             Input::Row(_, row) => Some(row),
             Input::Message(_, message, _) => Some(message.row()),
@@ -101,36 +101,36 @@ impl Coordinator {
             witnesses: &self.thaw.witnesses,
             is_planned_owner: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
             is_whole_database: self.settings.whole_slots.contains(&slot),
-            held: io.storage.held(slot),
+            held: io.storage.local_data_state(slot),
         };
         let (mut row, mut state) = (before.clone(), self.slots.get(slot).clone());
         let (was_owner, was_serving, was_handing_off) = (state.is_owner(), state.is_serving(), state.is_handing_off());
-        self.slots.unproven -= usize::from(state.lacks_proof());
-        let (was_filling, was_settled) = (state.filling().to_vec(), state.is_settled(&before));
+        self.slots.unproven -= usize::from(state.is_unproven_after_freeze());
+        let (was_filling, was_settled) = (state.copy_targets().to_vec(), state.is_settled(&before));
         let outputs = step(&mut state, &mut row, input, &context);
-        self.slots.unproven += usize::from(state.lacks_proof());
-        self.reconcile.count_fills(&was_filling, state.filling());
+        self.slots.unproven += usize::from(state.is_unproven_after_freeze());
+        self.reconcile.update_fills_per_peer(&was_filling, state.copy_targets());
         // Compare `is_settled`, too: confirming a claim that stays provisional does not change the row.
         let is_freer =
-            !was_serving || state.filling().len() < was_filling.len() || !was_settled && state.is_settled(&row);
+            !was_serving || state.copy_targets().len() < was_filling.len() || !was_settled && state.is_settled(&row);
         if state.is_serving() && (is_freer || row != before) {
-            self.reconcile.consider(slot);
+            self.reconcile.enqueue(slot);
         }
         self.slots.owned = self.slots.owned + usize::from(state.is_owner()) - usize::from(was_owner);
         self.slots.handoffs = self.slots.handoffs + usize::from(state.is_handing_off()) - usize::from(was_handing_off);
         self.failovers.lost += u64::from(was_owner && !state.is_owner() && row.version > 0);
         self.slots.states.set(slot, state);
         if !was_owner && self.owns(slot) {
-            self.pause_former_owner(io.now_ms, &row);
+            self.pause_handoffs_to_former_owner(io.now_ms, &row);
         }
         self.slots.is_urgent |= row.owner != before.owner;
         if row != before {
             self.table.merge(&row);
         }
-        outputs.into_iter().for_each(|output| self.carry_out(io, &row, output));
+        outputs.into_iter().for_each(|output| self.execute_output(io, &row, output));
     }
 
-    fn carry_out(&mut self, io: &mut Io<'_>, row: &Row, output: Output) {
+    fn execute_output(&mut self, io: &mut Io<'_>, row: &Row, output: Output) {
         let slot = row.slot;
         let is_alive = |node: &Identity| self.members.standing(node) == Standing::Alive;
         let report = |to| self.slots.get(slot).report(row, to, io.storage, is_alive).map(|report| (to, report));
@@ -140,9 +140,9 @@ impl Coordinator {
             Output::Send(to, message) => Some((to, message)),
             Output::Order(order) => {
                 if let Order::Own { start, .. } = order {
-                    self.failovers.count(self.members.has_quorum(), start);
+                    self.failovers.record(self.members.has_quorum(), start);
                 }
-                return io.storage.order(slot, order);
+                return io.storage.execute_order(slot, order);
             }
             Output::Broadcast => {
                 self.slots.changed.insert(slot);
@@ -167,8 +167,8 @@ impl Coordinator {
     pub(super) fn on_slot_message(&mut self, io: &mut Io<'_>, from: Identity, message: Message) {
         let slot = message.row().slot;
         let is_taken_in = message.changes().is_some() && slot < self.settings.slots && self.owns(slot);
-        let mine = is_taken_in.then(|| io.storage.changes(slot, usize::MAX)).flatten();
-        self.input(io, slot, Input::Message(from, message, mine));
+        let mine = is_taken_in.then(|| io.storage.change_list(slot, usize::MAX)).flatten();
+        self.apply_slot_input(io, slot, Input::Message(from, message, mine));
     }
 
     /// Passes a change of membership to the slots that it affects. `is_changed` returns whether a node's standing has
@@ -182,13 +182,13 @@ impl Coordinator {
                     || self
                         .table
                         .holders(slot)
-                        .chain(state.filling().iter().copied())
+                        .chain(state.copy_targets().iter().copied())
                         .any(|node| is_unsettled(&node) || is_changed(&node))
             } else {
                 self.table.owner(slot).is_some_and(|owner| is_changed(&owner))
             };
-            if is_concerned || state.is_open() || state.lacks_proof() {
-                self.input(io, slot, Input::Members);
+            if is_concerned || state.awaits_other_nodes() || state.is_unproven_after_freeze() {
+                self.apply_slot_input(io, slot, Input::Members);
             }
         }
     }
@@ -199,14 +199,14 @@ impl Coordinator {
         while let Some(timer) = self.slots.timers.first_entry().filter(|timer| timer.key().0 <= io.now_ms) {
             let ((_, slot), ms) = timer.remove_entry();
             self.slots.due_ms.remove(&slot);
-            if self.slots.get(slot).is_open() {
-                self.input(io, slot, Input::Timer(ms));
+            if self.slots.get(slot).awaits_other_nodes() {
+                self.apply_slot_input(io, slot, Input::Timer(ms));
             }
         }
-        for _ in 0..CHECKED_PER_TICK.min(self.settings.slots) {
+        for _ in 0..SLOTS_CHECKED_PER_TICK.min(self.settings.slots) {
             self.slots.check_cursor = (self.slots.check_cursor + 1) % self.settings.slots;
             if !self.owns(self.slots.check_cursor) {
-                self.input(io, self.slots.check_cursor, Input::Timer(0));
+                self.apply_slot_input(io, self.slots.check_cursor, Input::Timer(0));
             }
         }
     }
@@ -228,7 +228,7 @@ impl Coordinator {
                 io.send(to, CoordinatorMessage::Slots(batch));
             }
         }
-        for rows in self.table.batches(std::mem::take(&mut self.slots.changed)) {
+        for rows in self.table.row_batches(std::mem::take(&mut self.slots.changed)) {
             io.broadcast(CoordinatorMessage::Rows(rows));
         }
     }
@@ -267,19 +267,19 @@ impl SlotSet {
     }
 
     /// Returns up to `max` slots of the set: in ascending order from `begin` on, then from 0 on.
-    pub(super) fn some_from(&self, begin: u16, max: usize) -> Vec<u16> {
+    pub(super) fn list_wrapping_from(&self, begin: u16, max: usize) -> Vec<u16> {
         let at = usize::from(begin / 64).min(self.words.len());
         let from_begin = !0 << (begin % 64);
-        let first = self.words.get(at).map(|word| slots_of(at, word & from_begin));
-        let behind = self.words.iter().enumerate().skip(at + 1).map(|(at, word)| slots_of(at, *word));
-        let before = self.words.iter().enumerate().take(at).map(|(at, word)| slots_of(at, *word));
-        let last = self.words.get(at).map(|word| slots_of(at, word & !from_begin));
+        let first = self.words.get(at).map(|word| slots_in_word(at, word & from_begin));
+        let behind = self.words.iter().enumerate().skip(at + 1).map(|(at, word)| slots_in_word(at, *word));
+        let before = self.words.iter().enumerate().take(at).map(|(at, word)| slots_in_word(at, *word));
+        let last = self.words.get(at).map(|word| slots_in_word(at, word & !from_begin));
         first.into_iter().chain(behind).chain(before).chain(last).flatten().take(max).collect()
     }
 }
 
 /// The slots whose bits are set in `word`, which is the set's word at index `at`.
-fn slots_of(at: usize, mut word: u64) -> impl Iterator<Item = u16> {
+fn slots_in_word(at: usize, mut word: u64) -> impl Iterator<Item = u16> {
     std::iter::from_fn(move || {
         let bit = word.trailing_zeros();
         (bit < 64).then(|| {
@@ -298,11 +298,11 @@ mod tests {
         let mut set = SlotSet::default();
         [3, 64, 70, 16383].into_iter().for_each(|slot| set.insert(slot));
         set.remove(70);
-        assert_eq!(set.some_from(0, 2), [3, 64]);
-        assert_eq!(set.some_from(65, 2), [16383, 3]);
-        assert_eq!(set.some_from(16383, 9), [16383, 3, 64]);
-        assert_eq!(set.some_from(4, 9), [64, 16383, 3]);
-        assert_eq!(set.some_from(3, 1), [3]);
+        assert_eq!(set.list_wrapping_from(0, 2), [3, 64]);
+        assert_eq!(set.list_wrapping_from(65, 2), [16383, 3]);
+        assert_eq!(set.list_wrapping_from(16383, 9), [16383, 3, 64]);
+        assert_eq!(set.list_wrapping_from(4, 9), [64, 16383, 3]);
+        assert_eq!(set.list_wrapping_from(3, 1), [3]);
         assert_eq!(set.len, 3);
     }
 }

@@ -18,10 +18,10 @@ use crate::{ownership::Input, proof::Witnesses};
 /// How long to wait for a live member's reply. The member may be slow because it is taking over this node's slots.
 const WITNESS_TIMEOUT_MS: u64 = 7_000;
 /// A member is asked for its rows at most once in this time.
-const REPEAT_MS: u64 = 1_000;
+const ROW_REQUEST_INTERVAL_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Thaw {
+pub(super) struct FreezeRecovery {
     pub(super) witnesses: Witnesses,
     /// The number of the first fence. The second has the next number.
     round: u64,
@@ -34,10 +34,10 @@ pub(super) struct Thaw {
     holds_requests: bool,
 }
 
-impl Thaw {
+impl FreezeRecovery {
     /// Restarts the wait for the members' replies. A member that comes back may have the proof that some slots still
     /// lack.
-    pub(super) fn await_witnesses(&mut self, now_ms: u64) {
+    pub(super) fn restart_witness_wait(&mut self, now_ms: u64) {
         (self.began_ms, self.due_ms, self.witnesses.is_overdue) = (Some(now_ms), now_ms, false);
     }
 }
@@ -45,14 +45,15 @@ impl Thaw {
 impl Coordinator {
     /// Call this first when the node continues after a freeze. `is_long`: the freeze was long enough for members to
     /// declare this node dead.
-    pub fn thaw(&mut self, io: &mut Io<'_>, is_long: bool) {
+    pub fn begin_freeze_recovery(&mut self, io: &mut Io<'_>, is_long: bool) {
         let known_before =
             if self.slots.unproven == 0 { &self.members.others } else { &self.thaw.witnesses.known_before };
         let witnesses = Witnesses { known_before: known_before.clone(), ..Witnesses::default() };
-        self.thaw = Thaw { witnesses, round: self.thaw.round + 2, holds_requests: true, ..Thaw::default() };
-        self.thaw.await_witnesses(io.now_ms);
+        self.thaw =
+            FreezeRecovery { witnesses, round: self.thaw.round + 2, holds_requests: true, ..FreezeRecovery::default() };
+        self.thaw.restart_witness_wait(io.now_ms);
         if is_long {
-            (0..self.settings.slots).for_each(|slot| self.input(io, slot, Input::Thaw));
+            (0..self.settings.slots).for_each(|slot| self.apply_slot_input(io, slot, Input::Thaw));
         }
     }
 
@@ -65,7 +66,7 @@ impl Coordinator {
     /// Whether this node owns a slot whose data has not been proven current since a freeze.
     #[must_use]
     pub fn awaits_proof(&self) -> bool {
-        (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).lacks_proof())
+        (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).is_unproven_after_freeze())
     }
 
     pub(super) fn tick_thaw(&mut self, io: &mut Io<'_>) {
@@ -84,11 +85,11 @@ impl Coordinator {
             silent.for_each(|node| io.send(*node, CoordinatorMessage::Fence { round: thaw.round }));
         }
         thaw.witnesses.is_overdue = waited_ms >= WITNESS_TIMEOUT_MS;
-        if !thaw.witnesses.are_awaited(&self.members.others) && thaw.began_ms.take().is_some() {
+        if !thaw.witnesses.has_pending_answers(&self.members.others) && thaw.began_ms.take().is_some() {
             thaw.holds_requests = false;
             for slot in 0..self.settings.slots {
-                if self.slots.get(slot).lacks_proof() {
-                    self.input(io, slot, Input::Timer(0));
+                if self.slots.get(slot).is_unproven_after_freeze() {
+                    self.apply_slot_input(io, slot, Input::Timer(0));
                 }
             }
         }
@@ -109,9 +110,11 @@ impl Coordinator {
         io.send(from, CoordinatorMessage::Fenced { round });
     }
 
-    pub(super) fn on_fenced(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
+    pub(super) fn on_fence_reply(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
         let thaw = &mut self.thaw;
-        if round == thaw.round && thaw.asked_ms.get(&from).is_none_or(|at_ms| io.now_ms >= at_ms + REPEAT_MS) {
+        if round == thaw.round
+            && thaw.asked_ms.get(&from).is_none_or(|at_ms| io.now_ms >= at_ms + ROW_REQUEST_INTERVAL_MS)
+        {
             thaw.asked_ms.insert(from, io.now_ms);
             self.send_digest(io, from);
             io.send(from, CoordinatorMessage::Fence { round: round + 1 });

@@ -33,17 +33,17 @@ use super::{
 /// How long a report of a refused connection stays valid (ms).
 const REFUSAL_VALID_MS: u64 = 3000;
 /// How many members on average try an address themselves when they learn that it refuses connections.
-const PROBERS_MEAN: f64 = 4.0;
+const REFUSAL_PROBERS_MEAN: f64 = 4.0;
 /// How many suspects get a message at a time.
-const NOTIFIED_MAX: usize = 16;
+const NOTIFIED_SUSPECTS_MAX: usize = 16;
 
 /// Recent reports of refused connections, keyed by refusing member and reporter. Bound: one entry per pair of members.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(super) struct RefusedConnectionReports {
     found_ms: HashMap<(Identity, Identity), u64>,
 }
 
-impl Refusals {
+impl RefusedConnectionReports {
     /// Records that `by` found the address of `of` refusing. Returns whether that is new.
     pub(super) fn add(&mut self, of: Identity, by: Identity, now_ms: u64) -> bool {
         self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS);
@@ -51,12 +51,12 @@ impl Refusals {
     }
 
     /// Whether `by` has reported that `of` refuses connections.
-    fn has(&self, of: Identity, by: Identity) -> bool {
+    fn has_report(&self, of: Identity, by: Identity) -> bool {
         self.found_ms.contains_key(&(of, by))
     }
 
     /// Whether any member has recently reported that `of` refuses connections.
-    pub(super) fn has_any(&self, of: Identity, now_ms: u64) -> bool {
+    pub(super) fn has_recent_report(&self, of: Identity, now_ms: u64) -> bool {
         self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS)
     }
 
@@ -64,10 +64,10 @@ impl Refusals {
     /// check. Members whose own address refuses this node (`me`) cannot check. `live` are the live members without `of`
     /// and `me`.
     fn is_death_confirmed(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
-        let (mut witnesses, mut findings) = (1, usize::from(self.has(of, me)));
-        for by in live.filter(|by| !self.has(*by, me)) {
+        let (mut witnesses, mut findings) = (1, usize::from(self.has_report(of, me)));
+        for by in live.filter(|by| !self.has_report(*by, me)) {
             witnesses += 1;
-            findings += usize::from(self.has(of, by));
+            findings += usize::from(self.has_report(of, by));
         }
         findings >= witnesses.min(2)
     }
@@ -80,8 +80,8 @@ impl Refusals {
 
 impl Membership {
     /// Reports that a connection to `of` was refused, or that another node listens at its address.
-    pub fn on_absent(&mut self, now_ms: u64, of: Identity) {
-        self.begin_call(now_ms);
+    pub fn on_connection_refused(&mut self, now_ms: u64, of: Identity) {
+        self.advance_clock(now_ms);
         let by = self.me.identity;
         if self.is_live(&of) {
             if self.directory.with(|known| known.refusals.add(of, by, now_ms)) {
@@ -92,7 +92,7 @@ impl Membership {
         } else if self.me.is_leaving {
             self.directory.with(|known| known.refusals.add(of, by, now_ms));
         }
-        self.end_call();
+        self.process_pending_events();
     }
 
     /// Handles another member's report that `of` refuses connections. Declares `of` dead if enough members agree.
@@ -103,8 +103,8 @@ impl Membership {
         }
         self.declare_dead_if_confirmed(of);
         let by = self.me.identity;
-        let has_tried = self.directory.with(|known| known.refusals.has(of, by));
-        let chance = PROBERS_MEAN / self.states.all().len().max(1) as f64;
+        let has_tried = self.directory.with(|known| known.refusals.has_report(of, by));
+        let chance = REFUSAL_PROBERS_MEAN / self.states.all().len().max(1) as f64;
         if self.is_live(&of) && !has_tried && self.rng.f64() < chance {
             self.outputs.push(Output::Probe(of));
         }
@@ -122,10 +122,10 @@ impl Membership {
         self.declare_dead(gossip_id);
     }
 
-    /// Notifies up to `NOTIFIED_MAX` suspects that they are suspected. A live one refutes that at once.
+    /// Notifies up to `NOTIFIED_SUSPECTS_MAX` suspects that they are suspected. A live one refutes that at once.
     pub(super) fn notify_suspects(&mut self) {
         let suspects = self.foca.iter_membership_state().filter(|member| member.state() == State::Suspect);
-        let messages = suspects.take(NOTIFIED_MAX).map(|member| {
+        let messages = suspects.take(NOTIFIED_SUSPECTS_MAX).map(|member| {
             let message = Exchange::Suspected { renewal: member.id().renewal, incarnation: member.incarnation() };
             Output::Control { to: member.id().identity, message }
         });
@@ -133,7 +133,7 @@ impl Membership {
     }
 
     /// Refutes the suspicion that the member `by` has of this node.
-    pub(super) fn refute(&mut self, by: Identity, renewal: u32, incarnation: u16) {
+    pub(super) fn refute_suspicion(&mut self, by: Identity, renewal: u32, incarnation: u16) {
         let me = *self.foca.identity();
         if me.renewal == renewal {
             let suspicion = std::iter::once(FocaMember::new(me, incarnation, State::Suspect));
@@ -179,7 +179,7 @@ impl ReportedDeaths {
     }
 
     /// Returns whether a reported death counts only as a suspicion. If so, remembers the report for `take_confirmed`.
-    pub(super) fn is_only_suspicion(&mut self, dead: GossipId, now_ms: u64) -> bool {
+    pub(super) fn downgrade_to_suspicion(&mut self, dead: GossipId, now_ms: u64) -> bool {
         let suspicion_ms_min = self.suspicion_ms_min;
         let Some(living) = self.living.get(&dead.identity.id) else { return false };
         let is_outdated = dead.freshness() < living.gossip_id.freshness();
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn one_finding_is_enough_if_no_other_member_can_check() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusedConnectionReports::default();
         refusals.add(node(2), node(1), 0);
         assert!(refusals.is_death_confirmed(node(2), node(1), [].into_iter()));
         assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3)].into_iter()));
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn two_findings_are_needed_if_there_are_more_members() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusedConnectionReports::default();
         refusals.add(node(2), node(1), 0);
         refusals.add(node(2), node(4), 10);
         assert!(refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn finding_of_a_member_that_refuses_itself_is_not_needed() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusedConnectionReports::default();
         refusals.add(node(2), node(1), 0);
         refusals.add(node(3), node(1), 0);
         assert!(refusals.is_death_confirmed(node(2), node(1), [node(3)].into_iter()));
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn old_findings_do_not_count() {
-        let mut refusals = Refusals::default();
+        let mut refusals = RefusedConnectionReports::default();
         refusals.add(node(2), node(1), 0);
         refusals.add(node(2), node(4), REFUSAL_VALID_MS);
         assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
@@ -282,7 +282,7 @@ mod tests {
     fn reported_death_is_dropped_if_the_member_stays_healthy() {
         let member = state(0, None);
         let mut reported_deaths = reported_deaths(&member);
-        assert!(reported_deaths.is_only_suspicion(member.gossip_id, 1_000));
+        assert!(reported_deaths.downgrade_to_suspicion(member.gossip_id, 1_000));
         assert!(reported_deaths.take_confirmed(1_500).is_empty());
         assert!(reported_deaths.take_confirmed(2_000).is_empty());
         assert!(reported_deaths.reported.is_empty());
@@ -292,18 +292,18 @@ mod tests {
     fn reported_death_of_a_suspect_is_believed_after_a_while() {
         let member = state(0, Some(900));
         let mut reported_deaths = reported_deaths(&member);
-        assert!(reported_deaths.is_only_suspicion(member.gossip_id, 1_000));
+        assert!(reported_deaths.downgrade_to_suspicion(member.gossip_id, 1_000));
         assert!(reported_deaths.take_confirmed(1_400).is_empty());
-        assert!(!reported_deaths.is_only_suspicion(member.gossip_id, 1_500));
+        assert!(!reported_deaths.downgrade_to_suspicion(member.gossip_id, 1_500));
         assert_eq!(reported_deaths.take_confirmed(1_500), [member.gossip_id]);
     }
 
     #[test]
     fn death_of_an_earlier_renewal_is_ignored() {
         let mut reported_deaths = reported_deaths(&state(1, Some(0)));
-        assert!(!reported_deaths.is_only_suspicion(state(0, None).gossip_id, 5_000), "gossip drops it by itself");
+        assert!(!reported_deaths.downgrade_to_suspicion(state(0, None).gossip_id, 5_000), "gossip drops it by itself");
         assert!(
-            reported_deaths.is_only_suspicion(state(2, None).gossip_id, 5_000),
+            reported_deaths.downgrade_to_suspicion(state(2, None).gossip_id, 5_000),
             "its suspicion was of an earlier one"
         );
     }

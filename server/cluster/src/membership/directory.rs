@@ -12,7 +12,7 @@ use rondache_protocol::bus::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    deaths::{Refusals, ReportedDeaths},
+    deaths::{RefusedConnectionReports, ReportedDeaths},
     gossip::GossipId,
 };
 use crate::member::{Health, MemberInfo};
@@ -67,11 +67,11 @@ pub(super) struct DirectoryState {
     me: NodeId,
     pub(super) now_ms: u64,
     pub(super) infos: BTreeMap<NodeId, MemberInfo>,
-    pub(super) refusals: Refusals,
+    pub(super) refusals: RefusedConnectionReports,
     pub(super) reported_deaths: ReportedDeaths,
     /// Set when an info was added or replaced.
     pub(super) has_changed: bool,
-    /// Members that were reported to refuse connections. `Membership::end_call` drains this list.
+    /// Members that were reported to refuse connections. `Membership::process_pending_events` drains this list.
     pub(super) refusing: Vec<Identity>,
 }
 
@@ -81,7 +81,7 @@ impl Directory {
             me,
             now_ms: 0,
             infos: BTreeMap::new(),
-            refusals: Refusals::default(),
+            refusals: RefusedConnectionReports::default(),
             reported_deaths: ReportedDeaths::default(),
             has_changed: false,
             refusing: Vec::new(),
@@ -95,7 +95,7 @@ impl Directory {
 
 impl DirectoryState {
     /// Stores a member's info if it is newer than the known one. Returns whether it was.
-    pub(super) fn put(&mut self, info: &MemberInfo) -> bool {
+    pub(super) fn insert_if_newer(&mut self, info: &MemberInfo) -> bool {
         let freshness = |info: &MemberInfo| (info.identity.generation, info.version);
         let id = info.identity.id;
         if id == self.me || self.infos.get(&id).is_some_and(|known| freshness(known) >= freshness(info)) {
@@ -111,7 +111,7 @@ impl DirectoryState {
     /// expected.
     pub(super) fn treats_as_suspicion(&mut self, dead: GossipId) -> bool {
         let is_leaving = self.infos.get(&dead.identity.id).is_some_and(|info| info.is_leaving);
-        dead.identity.id != self.me && !is_leaving && self.reported_deaths.is_only_suspicion(dead, self.now_ms)
+        dead.identity.id != self.me && !is_leaving && self.reported_deaths.downgrade_to_suspicion(dead, self.now_ms)
     }
 }
 
@@ -134,7 +134,7 @@ impl BroadcastHandler<GossipId> for Directory {
             GossipItem::Info(info) => {
                 check_name_lengths(&info)?;
                 // An item without a sender comes from this node, and is always new.
-                let is_new = sender.is_none() || known.put(&info);
+                let is_new = sender.is_none() || known.insert_if_newer(&info);
                 Ok(is_new.then_some(GossipItemKey::Info(info.identity.id)))
             }
             GossipItem::Refuses { of, by } => {
@@ -150,7 +150,7 @@ impl BroadcastHandler<GossipId> for Directory {
 }
 
 /// How long a member that has left is still shown as dead: other nodes may still have to fail over some of its slots.
-const LEFT_FORGET_AFTER: Duration = Duration::from_secs(10);
+const DEPARTED_MEMBER_RETENTION: Duration = Duration::from_secs(10);
 
 /// The state of a member, by its latest known generation.
 #[derive(Clone, Copy, Debug)]
@@ -198,7 +198,7 @@ impl MemberStates {
         self.all.get(&id)
     }
 
-    pub(super) fn up(&mut self, gossip_id: GossipId) {
+    pub(super) fn mark_alive(&mut self, gossip_id: GossipId) {
         self.has_changed = true;
         self.all.insert(
             gossip_id.identity.id,
@@ -206,7 +206,7 @@ impl MemberStates {
         );
     }
 
-    pub(super) fn down(&mut self, gossip_id: GossipId, since_ms: u64) {
+    pub(super) fn mark_dead(&mut self, gossip_id: GossipId, since_ms: u64) {
         let state =
             MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: Some(since_ms), has_refused: false };
         self.has_changed = true;
@@ -226,7 +226,7 @@ impl MemberStates {
         }
     }
 
-    pub(super) fn rename(&mut self, to: GossipId) {
+    pub(super) fn update_gossip_id(&mut self, to: GossipId) {
         if let Some(state) = self.all.get_mut(&to.identity.id) {
             self.has_changed = true;
             state.gossip_id = to;
@@ -249,7 +249,7 @@ impl MemberStates {
     ///
     /// A dead member is forgotten at once if its successor has left. Otherwise it would count as missing again when the
     /// successor is forgotten.
-    pub(super) fn forget(
+    pub(super) fn forget_long_dead(
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,
         forget_after: Duration,
@@ -258,7 +258,7 @@ impl MemberStates {
     ) -> Vec<NodeId> {
         let dead = self.all.iter().filter(|(_, state)| !state.is_live()).filter_map(|(id, _)| infos.get(id));
         let (left, died): (Vec<_>, Vec<_>) = dead.partition(|info| info.is_leaving);
-        let is_succeeded = |info: &&MemberInfo| left.iter().any(|later| later.succeeds(info));
+        let is_succeeded = |info: &&MemberInfo| left.iter().any(|later| later.replaces(info));
         let succeeded: Vec<NodeId> = died.into_iter().filter(is_succeeded).map(|info| info.identity.id).collect();
         let is_over = |(id, state): (&NodeId, &MemberState)| {
             let forget_after_ms = forget_after_ms(infos.get(id), forget_after);
@@ -282,6 +282,6 @@ impl MemberStates {
 /// For how long a dead member is remembered (ms).
 pub(super) fn forget_after_ms(info: Option<&MemberInfo>, forget_after: Duration) -> u64 {
     let has_left = info.is_some_and(|info| info.is_leaving);
-    let duration = if has_left { forget_after.min(LEFT_FORGET_AFTER) } else { forget_after };
+    let duration = if has_left { forget_after.min(DEPARTED_MEMBER_RETENTION) } else { forget_after };
     duration.as_millis() as u64
 }

@@ -109,7 +109,7 @@ impl Membership {
         if self.departure_ticks.is_some() {
             return;
         }
-        self.begin_call(now_ms);
+        self.advance_clock(now_ms);
         match message {
             Exchange::Digest(theirs) => {
                 let summaries = self.summaries();
@@ -117,24 +117,27 @@ impl Membership {
                     self.outputs.push(Output::Control { to: from, message: Exchange::Summary(summaries) });
                 }
             }
-            Exchange::Summary(theirs) => self.compare(from, &theirs),
+            Exchange::Summary(theirs) => self.reply_to_summaries(from, &theirs),
             Exchange::Entries { entries, wanted } => {
-                entries.into_iter().for_each(|entry| self.merge(entry, true));
-                let entries: Vec<MemberRecord> =
-                    self.entries().into_iter().filter(|entry| wanted.contains(&entry.info.identity.id)).collect();
+                entries.into_iter().for_each(|entry| self.merge_member_record(entry, true));
+                let entries: Vec<MemberRecord> = self
+                    .member_records()
+                    .into_iter()
+                    .filter(|entry| wanted.contains(&entry.info.identity.id))
+                    .collect();
                 if !entries.is_empty() {
                     let message = Exchange::Entries { entries, wanted: Vec::new() };
                     self.outputs.push(Output::Control { to: from, message });
                 }
             }
-            Exchange::Suspected { renewal, incarnation } => self.refute(from, renewal, incarnation),
+            Exchange::Suspected { renewal, incarnation } => self.refute_suspicion(from, renewal, incarnation),
         }
-        self.end_call();
+        self.process_pending_events();
     }
 
     /// All members that this node knows, itself included. A joining node gets this list.
     #[must_use]
-    pub fn entries(&self) -> Vec<MemberRecord> {
+    pub fn member_records(&self) -> Vec<MemberRecord> {
         let now_ms = self.runtime.now_ms;
         let mut entries = self.directory.with(|known| {
             let entry = |state: &MemberState| {
@@ -154,7 +157,7 @@ impl Membership {
     }
 
     /// Merges another member's record of a member. With `is_new`, also gossips whether that member is alive.
-    pub(super) fn merge(&mut self, entry: MemberRecord, is_new: bool) {
+    pub(super) fn merge_member_record(&mut self, entry: MemberRecord, is_new: bool) {
         let MemberRecord { info, renewal, dead_for_ms } = entry;
         let now_ms = self.runtime.now_ms;
         if check_name_lengths(&info).is_err() {
@@ -171,7 +174,7 @@ impl Membership {
             Some(_) => (FocaMember::down(gossip_id), dead_for_ms),
             None => (FocaMember::alive(gossip_id), None),
         };
-        self.directory.with(|known| known.put(&info));
+        self.directory.with(|known| known.insert_if_newer(&info));
         if let Err(error) = self.foca.apply_many(std::iter::once(rumour), is_new, &mut self.runtime) {
             tracing::debug!(%error, "gossip: an entry of a push-pull was rejected");
         }
@@ -179,23 +182,23 @@ impl Membership {
             && info.identity.id != self.me.identity.id
         {
             // Foca sends no notification for a dead member that it has never seen alive.
-            self.states.down(gossip_id, now_ms.saturating_sub(dead_ms));
+            self.states.mark_dead(gossip_id, now_ms.saturating_sub(dead_ms));
         }
     }
 
-    fn compare(&mut self, with: Identity, theirs: &[Summary]) {
+    fn reply_to_summaries(&mut self, with: Identity, theirs: &[Summary]) {
         let theirs: BTreeMap<_, _> = theirs.iter().map(|summary| (summary.identity.id, summary)).collect();
         let mine: BTreeMap<_, _> = self.summaries().into_iter().map(|summary| (summary.identity.id, summary)).collect();
         let wanted =
             theirs.iter().filter(|(id, summary)| summary.is_newer_than(mine.get(id))).map(|(id, _)| *id).collect();
         let is_new =
             |entry: &MemberRecord| Summary::from(entry).is_newer_than(theirs.get(&entry.info.identity.id).copied());
-        let entries = self.entries().into_iter().filter(is_new).collect();
+        let entries = self.member_records().into_iter().filter(is_new).collect();
         self.outputs.push(Output::Control { to: with, message: Exchange::Entries { entries, wanted } });
     }
 
     pub(super) fn summaries(&self) -> Vec<Summary> {
-        self.entries().iter().map(Summary::from).collect()
+        self.member_records().iter().map(Summary::from).collect()
     }
 }
 

@@ -15,7 +15,7 @@ use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use super::{
     directory::Directory,
-    seal::{DATAGRAM_LEN_MAX, SEAL_LEN},
+    seal::{DATAGRAM_LEN_MAX, SEAL_OVERHEAD_LEN},
 };
 
 /// A member, as foca identifies it.
@@ -83,15 +83,15 @@ pub(super) struct GossipCodec {
     pub(super) directory: Directory,
 }
 
-const V4: u8 = 4;
-const V6: u8 = 6;
+const IPV4_TAG: u8 = 4;
+const IPV6_TAG: u8 = 6;
 
 impl foca::Codec<GossipId> for GossipCodec {
     type Error = GossipError;
 
     fn encode_header(&mut self, header: &Header<GossipId>, mut buf: impl BufMut) -> Result<(), GossipError> {
         put_gossip_id(&mut buf, &header.src)?;
-        put(&mut buf, 2, |buf| buf.put_u16(header.src_incarnation))?;
+        put_if_room(&mut buf, 2, |buf| buf.put_u16(header.src_incarnation))?;
         put_gossip_id(&mut buf, &header.dst)?;
         let (kind, third, number) = match &header.message {
             Message::Ping(number) => (0, None, Some(*number)),
@@ -106,9 +106,9 @@ impl foca::Codec<GossipId> for GossipCodec {
             Message::Broadcast => (9, None, None),
             Message::TurnUndead => (10, None, None),
         };
-        put(&mut buf, 1, |buf| buf.put_u8(kind))?;
+        put_if_room(&mut buf, 1, |buf| buf.put_u8(kind))?;
         third.map_or(Ok(()), |third| put_gossip_id(&mut buf, third))?;
-        number.map_or(Ok(()), |number| put(&mut buf, 1, |buf| buf.put_u8(number)))
+        number.map_or(Ok(()), |number| put_if_room(&mut buf, 1, |buf| buf.put_u8(number)))
     }
 
     fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<GossipId>, GossipError> {
@@ -163,7 +163,7 @@ impl foca::Codec<GossipId> for GossipCodec {
     }
 }
 
-fn put<B: BufMut>(buf: &mut B, len: usize, write: impl FnOnce(&mut B)) -> Result<(), GossipError> {
+fn put_if_room<B: BufMut>(buf: &mut B, len: usize, write: impl FnOnce(&mut B)) -> Result<(), GossipError> {
     if buf.remaining_mut() < len {
         return Err(GossipError::NoRoom);
     }
@@ -177,17 +177,17 @@ fn gossip_id_len(gossip_id: &GossipId) -> usize {
 }
 
 fn put_gossip_id(buf: &mut impl BufMut, gossip_id: &GossipId) -> Result<(), GossipError> {
-    put(buf, gossip_id_len(gossip_id), |buf| {
+    put_if_room(buf, gossip_id_len(gossip_id), |buf| {
         buf.put_u128(gossip_id.identity.id.0);
         buf.put_u64(gossip_id.identity.generation);
         buf.put_u32(gossip_id.renewal);
         match gossip_id.bus.ip() {
             IpAddr::V4(ip) => {
-                buf.put_u8(V4);
+                buf.put_u8(IPV4_TAG);
                 buf.put_slice(&ip.octets());
             }
             IpAddr::V6(ip) => {
-                buf.put_u8(V6);
+                buf.put_u8(IPV6_TAG);
                 buf.put_slice(&ip.octets());
             }
         }
@@ -205,8 +205,8 @@ fn get_gossip_id(buf: &mut impl Buf) -> Result<GossipId, GossipError> {
     let generation = buf.try_get_u64().map_err(short)?;
     let renewal = buf.try_get_u32().map_err(short)?;
     let ip = match get_u8(buf)? {
-        V4 => IpAddr::from(buf.try_get_u32().map_err(short)?.to_be_bytes()),
-        V6 => IpAddr::from(buf.try_get_u128().map_err(short)?.to_be_bytes()),
+        IPV4_TAG => IpAddr::from(buf.try_get_u32().map_err(short)?.to_be_bytes()),
+        IPV6_TAG => IpAddr::from(buf.try_get_u128().map_err(short)?.to_be_bytes()),
         _ => return Err(GossipError::Unknown),
     };
     let port = buf.try_get_u16().map_err(short)?;
@@ -230,7 +230,7 @@ impl FocaRuntime {
     }
 
     /// Takes a timer that is due.
-    pub(super) fn due(&mut self) -> Option<Timer<GossipId>> {
+    pub(super) fn pop_due_timer(&mut self) -> Option<Timer<GossipId>> {
         if self.timers.peek()?.0.0 > self.now_ms {
             return None;
         }
@@ -243,7 +243,7 @@ impl FocaRuntime {
     }
 
     /// Delays all timers by `by_ms`.
-    pub(super) fn postpone(&mut self, by_ms: u64) {
+    pub(super) fn postpone_timers(&mut self, by_ms: u64) {
         let timers = std::mem::take(&mut self.timers).into_iter();
         self.timers = timers.map(|Reverse((due_ms, timer, index))| Reverse((due_ms + by_ms, timer, index))).collect();
     }
@@ -287,9 +287,9 @@ impl Default for GossipSettings {
     }
 }
 
-/// The share of a period that a direct reply may take before other members are asked to probe. Half a period is left
-/// for them.
-const PROBE_RTT_SHARE: f64 = 0.4;
+/// The share of a probe period that a direct reply may take. The rest of the period is left for indirect probes through
+/// other members.
+const DIRECT_PROBE_TIMEOUT_SHARE: f64 = 0.4;
 /// How often new items are sent, to [`GOSSIP_FANOUT`] members each time, while there are any.
 const GOSSIP_PERIOD: Duration = Duration::from_millis(200);
 const GOSSIP_FANOUT: usize = 3;
@@ -304,7 +304,7 @@ const TRANSMISSIONS_MIN: u8 = 6;
 
 /// How long a suspect has to refute the suspicion, in a cluster of `members`. It grows with the logarithm of the size,
 /// as the time to spread does.
-pub(super) fn suspicion(tuning: &GossipSettings, members: usize) -> Duration {
+pub(super) fn suspicion_timeout(tuning: &GossipSettings, members: usize) -> Duration {
     tuning.suspicion.mul_f64((members.max(10) as f64).log10())
 }
 
@@ -313,17 +313,17 @@ pub(super) fn suspicion(tuning: &GossipSettings, members: usize) -> Duration {
 /// The time until every member knows of a death is the sum of: the wait for some member's next probe (about 1.6 periods
 /// at any size), the period until the probe has failed, the suspicion, and the time to spread the result (logarithmic
 /// in the size).
-pub(super) fn config(members: usize, tuning: &GossipSettings) -> Config {
+pub(super) fn foca_config(members: usize, tuning: &GossipSettings) -> Config {
     let one = NonZeroUsize::MIN;
     let transmissions = ((members as f64 + 1.0).log10() * 4.0) as u8;
     Config {
         probe_period: tuning.probe_period,
-        probe_rtt: tuning.probe_period.mul_f64(PROBE_RTT_SHARE),
+        probe_rtt: tuning.probe_period.mul_f64(DIRECT_PROBE_TIMEOUT_SHARE),
         num_indirect_probes: one.saturating_add(2),
         max_transmissions: NonZeroU8::new(transmissions.max(TRANSMISSIONS_MIN)).unwrap_or(NonZeroU8::MIN),
-        suspect_to_down_after: suspicion(tuning, members),
+        suspect_to_down_after: suspicion_timeout(tuning, members),
         remove_down_after: Some(tuning.forget_after),
-        max_packet_size: one.saturating_add(DATAGRAM_LEN_MAX - SEAL_LEN - 1),
+        max_packet_size: one.saturating_add(DATAGRAM_LEN_MAX - SEAL_OVERHEAD_LEN - 1),
         notify_down_members: true,
         periodic_announce: Some(PeriodicParams { frequency: ANNOUNCE_PERIOD, num_members: one }),
         periodic_announce_to_down_members: Some(PeriodicParams {
@@ -358,14 +358,15 @@ mod tests {
             .concat()
     }
 
-    /// Foca decides what follows the header. So this fails if a new foca would not understand earlier releases.
+    /// Foca defines the bytes after the header. This test fails if an upgraded foca cannot read those of earlier
+    /// releases.
     #[test]
     fn ping_of_version_1_is_acknowledged_and_its_news_is_passed_on() {
         let news = [id_bytes(3), vec![0, 5, 0]].concat();
         let ping = [id_bytes(2), vec![0, 0], id_bytes(1), vec![0, 7], vec![0, 1], news.clone()].concat();
         let ack = [id_bytes(1), vec![0, 0], id_bytes(2), vec![1, 7]].concat();
         let mut membership = Membership::new(info(1, 1), GossipSettings::default(), 1, 0);
-        membership.on_payload(0, &ping).unwrap();
+        membership.on_gossip_payload(0, &ping).unwrap();
         let is_ack = |payload: &[u8]| payload.starts_with(&ack) && payload.windows(news.len()).any(|part| part == news);
         let outputs = membership.take_outputs();
         assert!(outputs.iter().any(|output| matches!(output, Output::Datagram { payload, .. } if is_ack(payload))));
@@ -387,7 +388,7 @@ mod tests {
         }
     }
 
-    fn message() -> impl Strategy<Value = Message<GossipId>> {
+    fn any_message() -> impl Strategy<Value = Message<GossipId>> {
         (0..6_u8, gossip_id(), any::<u8>()).prop_map(|(kind, other, probe_number)| match kind {
             0 => Message::Ping(probe_number),
             1 => Message::PingReq { target: other, probe_number },
@@ -401,7 +402,7 @@ mod tests {
     proptest! {
         #[test]
         fn headers_and_members_decode_to_what_was_encoded(
-            src in gossip_id(), dst in gossip_id(), message in message(), incarnation: u16,
+            src in gossip_id(), dst in gossip_id(), message in any_message(), incarnation: u16,
         ) {
             let header = Header { src, src_incarnation: incarnation, dst, message };
             let member = Member::new(dst, incarnation, State::Suspect);
@@ -431,7 +432,7 @@ mod tests {
     #[test]
     fn suspicion_lasts_1_2_s_in_a_small_cluster_and_at_most_5_s_in_one_of_a_thousand() {
         let tuning = GossipSettings::default();
-        assert_eq!(suspicion(&tuning, 3), Duration::from_millis(1200));
-        assert!(suspicion(&tuning, 1000) <= Duration::from_secs(5));
+        assert_eq!(suspicion_timeout(&tuning, 3), Duration::from_millis(1200));
+        assert!(suspicion_timeout(&tuning, 1000) <= Duration::from_secs(5));
     }
 }

@@ -47,15 +47,15 @@ use crate::member::{Health, Member, MemberInfo, Standing, View};
 const TICK_MS: u64 = 100;
 /// A longer gap between two calls (ms) means that this node was frozen or starved of CPU. Other members must not be
 /// suspected because of such a gap.
-const STALL_MS: u64 = 600;
+const OWN_STALL_THRESHOLD_MS: u64 = 600;
 /// How often old members are forgotten and missing infos are requested (ms).
 const MAINTENANCE_MS: u64 = 500;
 /// How often a node compares what it knows with another member (ms). Up to half of this is added at random.
-const EXCHANGE_MS: u64 = 4000;
+const PUSH_PULL_INTERVAL_MS: u64 = 4000;
 /// How many members get an announcement at a time.
-const ANNOUNCED_MAX: usize = 16;
+const ANNOUNCE_FANOUT_MAX: usize = 16;
 /// For how many ticks a node keeps gossiping its departure.
-const DEPARTURE_TICKS: u32 = 5;
+const DEPARTURE_GOSSIP_TICKS: u32 = 5;
 
 /// The members, as one node knows them.
 pub struct Membership {
@@ -92,7 +92,7 @@ impl Membership {
     pub fn new(me: MemberInfo, tuning: GossipSettings, seed: u64, now_ms: u64) -> Self {
         let gossip_id = GossipId { identity: me.identity, renewal: 0, bus: without_scope(me.addrs.bus) };
         let directory = Directory::new(me.identity.id);
-        let config = gossip::config(1, &tuning);
+        let config = gossip::foca_config(1, &tuning);
         let rng = StdRng::seed_from_u64(seed);
         let codec = GossipCodec { directory: directory.clone() };
         let foca = Foca::with_custom_broadcast(gossip_id, config, rng, codec, directory.clone());
@@ -108,7 +108,7 @@ impl Membership {
             tuning,
             configured_members: 1,
             rng: fastrand::Rng::with_seed(seed),
-            exchange_due_ms: now_ms + EXCHANGE_MS,
+            exchange_due_ms: now_ms + PUSH_PULL_INTERVAL_MS,
             announce_due_ms: now_ms,
             maintenance_due_ms: now_ms,
             suspects_due_ms: now_ms,
@@ -132,53 +132,53 @@ impl Membership {
     }
 
     /// Merges the `members` that a seed has sent, when this node joins or asks its seeds again.
-    pub fn on_welcome(&mut self, now_ms: u64, members: Vec<MemberRecord>) {
-        self.begin_call(now_ms);
+    pub fn on_seed_member_list(&mut self, now_ms: u64, members: Vec<MemberRecord>) {
+        self.advance_clock(now_ms);
         // Do not gossip the first list: the other members know it already, and it would fill this node's datagrams for
         // many seconds.
         let is_new = self.states.all().len() > 0;
-        members.into_iter().for_each(|entry| self.merge(entry, is_new));
+        members.into_iter().for_each(|entry| self.merge_member_record(entry, is_new));
         self.gossip_now();
-        self.end_call();
+        self.process_pending_events();
     }
 
     /// Adds a node that joins the cluster through this node, and gossips its info.
     pub fn on_joiner(&mut self, now_ms: u64, info: MemberInfo) {
-        self.begin_call(now_ms);
+        self.advance_clock(now_ms);
         if check_name_lengths(&info).is_ok() {
             self.broadcast(&GossipItem::Info(info.clone()));
-            self.merge(MemberRecord { info, renewal: 0, dead_for_ms: None }, true);
+            self.merge_member_record(MemberRecord { info, renewal: 0, dead_for_ms: None }, true);
             self.gossip_now();
         }
-        self.end_call();
+        self.process_pending_events();
     }
 
     /// Handles the payload of a datagram that [`seal`] has opened.
     ///
     /// # Errors
     /// The payload is invalid.
-    pub fn on_payload(&mut self, now_ms: u64, payload: &[u8]) -> Result<(), InvalidGossip> {
+    pub fn on_gossip_payload(&mut self, now_ms: u64, payload: &[u8]) -> Result<(), InvalidGossip> {
         if self.departure_ticks.is_some() {
             return Ok(());
         }
-        self.begin_call(now_ms);
+        self.advance_clock(now_ms);
         let handled = self.foca.handle_data(payload, &mut self.runtime);
-        self.end_call();
+        self.process_pending_events();
         handled.map_err(|error| InvalidGossip::new(&error))
     }
 
     /// Runs the timers that are due. To be called at [`Membership::next_due_ms`].
     pub fn tick(&mut self, now_ms: u64) {
-        self.begin_call(now_ms);
+        self.advance_clock(now_ms);
         if let Some(departure_ticks) = &mut self.departure_ticks {
             if *departure_ticks > 0 {
                 *departure_ticks -= 1;
                 let _ = self.foca.gossip(&mut self.runtime);
             }
-            return self.end_call();
+            return self.process_pending_events();
         }
-        while let Some(timer) = self.runtime.due() {
-            if self.is_refuted(&timer) {
+        while let Some(timer) = self.runtime.pop_due_timer() {
+            if self.is_timer_of_refuted_suspicion(&timer) {
                 continue;
             }
             if let Err(error) = self.foca.handle_timer(timer, &mut self.runtime) {
@@ -196,7 +196,7 @@ impl Membership {
             self.maintenance_due_ms = now_ms + MAINTENANCE_MS;
             self.maintain();
         }
-        self.end_call();
+        self.process_pending_events();
     }
 
     /// When [`Membership::tick`] is to be called next.
@@ -208,8 +208,8 @@ impl Membership {
     }
 
     /// Changes this node's own info and gossips it. The identity cannot change.
-    pub fn change(&mut self, now_ms: u64, change: impl FnOnce(&mut MemberInfo)) {
-        self.begin_call(now_ms);
+    pub fn update_own_info(&mut self, now_ms: u64, change: impl FnOnce(&mut MemberInfo)) {
+        self.advance_clock(now_ms);
         let before = self.me.clone();
         change(&mut self.me);
         self.me.identity = before.identity;
@@ -219,38 +219,38 @@ impl Membership {
             if self.me.addrs.bus != before.addrs.bus {
                 let moved = GossipId { bus: without_scope(self.me.addrs.bus), ..self.foca.identity().renewed() };
                 let changed = self.foca.change_identity(moved, &mut self.runtime);
-                self.reconnect(changed);
+                self.rejoin_after_id_change(changed);
             }
             self.is_stale = true;
             self.gossip_now();
         }
-        self.end_call();
+        self.process_pending_events();
     }
 
     /// Leaves the cluster, after the node has handed over its slots. From now on it ignores what it receives. The
     /// caller keeps calling [`Membership::tick`] for a second, so that the other members learn of the departure.
     pub fn depart(&mut self, now_ms: u64) {
-        self.begin_call(now_ms);
+        self.advance_clock(now_ms);
         if let Err(error) = self.foca.leave_cluster(&mut self.runtime) {
             tracing::debug!(%error, "gossip: the departure could not be sent");
         }
-        self.departure_ticks = Some(DEPARTURE_TICKS);
-        self.end_call();
+        self.departure_ticks = Some(DEPARTURE_GOSSIP_TICKS);
+        self.process_pending_events();
     }
 
     /// Stops counting a dead member, as if it had left. Gossip carries that to the other members. Returns `false` if
     /// the member is not dead.
     pub fn forget(&mut self, now_ms: u64, id: NodeId) -> bool {
-        self.begin_call(now_ms);
+        self.advance_clock(now_ms);
         let is_dead = self.states.get(id).is_some_and(|state| !state.is_live());
         let info = self.directory.with(|known| known.infos.get(&id).cloned()).filter(|_| is_dead);
         if let Some(info) = info.as_ref().filter(|info| !info.is_leaving) {
             let left = MemberInfo { is_leaving: true, version: info.version.saturating_add(1), ..info.clone() };
-            self.directory.with(|known| known.put(&left));
+            self.directory.with(|known| known.insert_if_newer(&left));
             self.broadcast(&GossipItem::Info(left));
             self.gossip_now();
         }
-        self.end_call();
+        self.process_pending_events();
         info.is_some()
     }
 
@@ -280,17 +280,17 @@ impl Membership {
 
     /// Begins every call: sets the time. If this node itself was frozen, postpones all timers, so that it does not
     /// suspect the others for its own silence.
-    fn begin_call(&mut self, now_ms: u64) {
+    fn advance_clock(&mut self, now_ms: u64) {
         let gap_ms = now_ms.saturating_sub(self.runtime.now_ms);
-        if gap_ms > STALL_MS {
-            self.runtime.postpone(gap_ms - TICK_MS);
+        if gap_ms > OWN_STALL_THRESHOLD_MS {
+            self.runtime.postpone_timers(gap_ms - TICK_MS);
         }
         self.runtime.now_ms = now_ms.max(self.runtime.now_ms);
         self.directory.with(|known| known.now_ms = now_ms);
     }
 
     /// Ends every call: processes what foca and the directory have collected.
-    fn end_call(&mut self) {
+    fn process_pending_events(&mut self) {
         loop {
             let refusing = self.directory.with(|known| {
                 self.is_stale |= std::mem::take(&mut known.has_changed);
@@ -306,7 +306,7 @@ impl Membership {
         }
         if self.states.take_changed() {
             self.is_stale = true;
-            let suspicion_min = gossip::suspicion(&self.tuning, self.states.live().count() + 1) / 2;
+            let suspicion_min = gossip::suspicion_timeout(&self.tuning, self.states.live().count() + 1) / 2;
             self.directory.with(|known| known.reported_deaths.refresh(self.states.live(), suspicion_min));
         }
         let datagrams = self.runtime.datagrams.drain(..);
@@ -315,7 +315,7 @@ impl Membership {
 
     /// Whether the timer ends a suspicion that was refuted meanwhile. In that case foca (2.0) keeps the member alive,
     /// but still sends it a message that it is dead, and the member would renew itself for nothing.
-    fn is_refuted(&self, timer: &Timer<GossipId>) -> bool {
+    fn is_timer_of_refuted_suspicion(&self, timer: &Timer<GossipId>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let is_meant = |member: &FocaMember<GossipId>| member.id() == member_id && member.incarnation() == *incarnation;
         !self.foca.iter_membership_state().any(|member| is_meant(member) && member.state() == State::Suspect)
@@ -325,17 +325,17 @@ impl Membership {
         match notification {
             OwnedNotification::MemberUp(gossip_id) => {
                 self.directory.with(|known| known.refusals.forget(gossip_id.identity));
-                self.states.up(gossip_id);
+                self.states.mark_alive(gossip_id);
             }
-            OwnedNotification::MemberDown(gossip_id) => self.states.down(gossip_id, self.runtime.now_ms),
-            OwnedNotification::Rename(_, gossip_id) => self.states.rename(gossip_id),
+            OwnedNotification::MemberDown(gossip_id) => self.states.mark_dead(gossip_id, self.runtime.now_ms),
+            OwnedNotification::Rename(_, gossip_id) => self.states.update_gossip_id(gossip_id),
             OwnedNotification::Rejoin(_) => {
                 self.refuted_deaths += 1;
                 // Skip a version: `forget` on another member may have used the next one to mark this node as left.
                 self.me.version = self.me.version.saturating_add(2);
                 self.broadcast(&GossipItem::Info(self.me.clone()));
                 self.is_stale = true;
-                self.reconnect(Ok(()));
+                self.rejoin_after_id_change(Ok(()));
             }
             OwnedNotification::Active | OwnedNotification::Idle | OwnedNotification::Defunct => {}
         }
@@ -345,18 +345,18 @@ impl Membership {
     /// the members that it knows. Foca also drops messages that are addressed to an earlier renewal, except
     /// announcements. So this node announces itself: otherwise two members that come back at the same time would not
     /// receive each other's messages, and each would take the other for dead.
-    fn reconnect(&mut self, changed: Result<(), foca::Error>) {
+    fn rejoin_after_id_change(&mut self, changed: Result<(), foca::Error>) {
         let connected = changed.and_then(|()| self.foca.apply_many(std::iter::empty(), false, &mut self.runtime));
         if let Err(error) = connected {
             tracing::debug!(%error, "gossip: cannot rejoin");
         }
-        self.announce_to_some();
+        self.announce_to_random_members();
     }
 
     /// Announces this node to some members, dead or alive.
-    fn announce_to_some(&mut self) {
+    fn announce_to_random_members(&mut self) {
         let known: Vec<GossipId> = self.states.all().map(|state| state.gossip_id).collect();
-        for gossip_id in self.rng.choose_multiple(known, ANNOUNCED_MAX) {
+        for gossip_id in self.rng.choose_multiple(known, ANNOUNCE_FANOUT_MAX) {
             if let Err(error) = self.foca.announce(gossip_id, &mut self.runtime) {
                 tracing::debug!(%error, member = ?gossip_id.identity, "gossip: cannot send an announcement");
             }
@@ -405,22 +405,22 @@ impl Membership {
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }
         self.directory.with(|known| {
-            self.states.mark_ended(|member| known.refusals.has_any(member, now_ms));
+            self.states.mark_ended(|member| known.refusals.has_recent_report(member, now_ms));
             let forgotten =
-                self.states.forget(&known.infos, self.tuning.forget_after, now_ms, |id| staying.contains(id));
+                self.states.forget_long_dead(&known.infos, self.tuning.forget_after, now_ms, |id| staying.contains(id));
             forgotten.iter().for_each(|id| drop(known.infos.remove(id)));
         });
         let live = self.states.live().count() + 1;
         if live != self.configured_members {
             self.configured_members = live;
             // Cannot fail: foca rejects only changes of settings that are constant here.
-            let _ = self.foca.set_config(gossip::config(live, &self.tuning));
+            let _ = self.foca.set_config(gossip::foca_config(live, &self.tuning));
         }
         self.request_missing_infos();
         self.notify_suspects();
-        self.announce_to_dead();
+        self.announce_if_isolated();
         if now_ms >= self.exchange_due_ms {
-            self.exchange_due_ms = now_ms + EXCHANGE_MS + self.rng.u64(..EXCHANGE_MS / 2);
+            self.exchange_due_ms = now_ms + PUSH_PULL_INTERVAL_MS + self.rng.u64(..PUSH_PULL_INTERVAL_MS / 2);
             if let Some(to) = self.random_live_member() {
                 let message = Exchange::Digest(digest(self.summaries().iter()));
                 self.outputs.push(Output::Control { to, message });
@@ -430,13 +430,13 @@ impl Membership {
 
     /// Announces this node to some members while it is alone or has no quorum, so that it finds them after a partition.
     /// Foca does not do that while it knows no live member, nor after `forget-after`.
-    fn announce_to_dead(&mut self) {
+    fn announce_if_isolated(&mut self) {
         let now_ms = self.runtime.now_ms;
         if now_ms < self.announce_due_ms || self.view.has_quorum() && self.states.live().next().is_some() {
             return;
         }
         self.announce_due_ms = now_ms + gossip::ANNOUNCE_TO_DEAD_PERIOD.as_millis() as u64;
-        self.announce_to_some();
+        self.announce_to_random_members();
     }
 
     /// Asks a random member for the infos of live members that gossip has not delivered.
@@ -480,7 +480,8 @@ pub enum Output {
         /// The message.
         message: Exchange,
     },
-    /// Try to connect to that member. If its address refuses the connection, call [`Membership::on_absent`].
+    /// Try to connect to that member. If its address refuses the connection, call
+    /// [`Membership::on_connection_refused`].
     Probe(Identity),
 }
 

@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 /// The longest datagram. It fits through any network without fragmentation.
 pub const DATAGRAM_LEN_MAX: usize = 1400;
 /// Bytes that sealing adds.
-pub const SEAL_LEN: usize = HEAD_LEN + TAG_LEN;
+pub const SEAL_OVERHEAD_LEN: usize = HEAD_LEN + TAG_LEN;
 
 /// Identifies the format and its version.
 const MAGIC: [u8; 4] = *b"RG\x02\x00";
@@ -50,9 +50,9 @@ const HEAD_LEN: usize = MAGIC.len() + NONCE_LEN;
 const TAG_LEN: usize = 16;
 /// A node's first sequence number is its generation (Unix time in ms) times this factor. No node sends that many
 /// datagrams per millisecond, so a restart never reuses a number.
-const NUMBERS_PER_MS: u64 = 1 << 20;
+const SEQUENCE_NUMBERS_PER_MS: u64 = 1 << 20;
 /// The size of the replay window: by how many sequence numbers datagrams may be reordered.
-const WINDOW: u64 = 128;
+const REPLAY_WINDOW_LEN: u64 = 128;
 /// The largest number of keys that a node keeps. At most this many parts of a cluster may be restarted separately.
 const KEYS_MAX: usize = 8;
 /// The largest number of senders with a replay window. Datagrams of further senders are rejected as replays.
@@ -87,8 +87,8 @@ impl DatagramKey {
         Self(bytes)
     }
 
-    fn ciphers(&self, secrets: &[ClusterKey]) -> Vec<XChaCha20Poly1305> {
-        secrets.iter().map(|secret| XChaCha20Poly1305::new(&secret.combine(&self.0).into())).collect()
+    fn derive_ciphers(&self, secrets: &[ClusterKey]) -> Vec<XChaCha20Poly1305> {
+        secrets.iter().map(|secret| XChaCha20Poly1305::new(&secret.derive_combined_key(&self.0).into())).collect()
     }
 }
 
@@ -129,17 +129,17 @@ impl Sealer {
     pub fn new(key: &DatagramKey, me: Identity) -> Self {
         let secrets = vec![ClusterKey::new("", "")];
         Self {
-            keys: vec![(*key, key.ciphers(&secrets))],
+            keys: vec![(*key, key.derive_ciphers(&secrets))],
             secrets,
             me: me.id,
-            number: me.generation.saturating_mul(NUMBERS_PER_MS),
+            number: me.generation.saturating_mul(SEQUENCE_NUMBERS_PER_MS),
             received: HashMap::new(),
         }
     }
 
     /// Replaces the cluster's secrets. The first one encrypts; all of them decrypt.
     pub fn set_secrets(&mut self, secrets: Vec<ClusterKey>) {
-        self.keys.iter_mut().for_each(|(key, ciphers)| *ciphers = key.ciphers(&secrets));
+        self.keys.iter_mut().for_each(|(key, ciphers)| *ciphers = key.derive_ciphers(&secrets));
         self.secrets = secrets;
     }
 
@@ -149,14 +149,14 @@ impl Sealer {
     }
 
     /// Adds a key for decryption and returns whether it is new. At the limit, drops the oldest key except its own.
-    pub fn learn(&mut self, key: &DatagramKey) -> bool {
+    pub fn add_decryption_key(&mut self, key: &DatagramKey) -> bool {
         if self.keys().any(|known| known == *key) {
             return false;
         }
         if self.keys.len() >= KEYS_MAX {
             self.keys.remove(1);
         }
-        self.keys.push((*key, key.ciphers(&self.secrets)));
+        self.keys.push((*key, key.derive_ciphers(&self.secrets)));
         true
     }
 
@@ -176,7 +176,7 @@ impl Sealer {
 
     /// The sender in a datagram's header. It is authentic only if the datagram can be decrypted.
     #[must_use]
-    pub fn sender(datagram: &[u8]) -> Option<NodeId> {
+    pub fn claimed_sender(datagram: &[u8]) -> Option<NodeId> {
         Some(NodeId(u128::from_be_bytes(*datagram.strip_prefix(&MAGIC)?.first_chunk()?)))
     }
 
@@ -191,9 +191,9 @@ impl Sealer {
             return Err(SealError::NotGossip);
         }
         let number = u64::from_be_bytes(*nonce.last_chunk().ok_or(SealError::NotGossip)?);
-        let from = Self::sender(datagram).ok_or(SealError::NotGossip)?;
+        let from = Self::claimed_sender(datagram).ok_or(SealError::NotGossip)?;
         // Check for a replay first, which is cheaper than decryption. Only authentic datagrams advance the window.
-        if self.received.get(&from).is_some_and(|received| received.has(number)) {
+        if self.received.get(&from).is_some_and(|received| received.is_seen_or_too_old(number)) {
             return Err(SealError::Repeated);
         }
         let nonce = XNonce::from(*nonce);
@@ -203,7 +203,7 @@ impl Sealer {
         if self.received.len() >= SENDERS_MAX && !self.received.contains_key(&from) {
             return Err(SealError::Repeated);
         }
-        self.received.entry(from).or_default().note(number);
+        self.received.entry(from).or_default().mark_seen(number);
         Ok(payload)
     }
 }
@@ -218,22 +218,22 @@ struct ReplayWindow {
 
 impl ReplayWindow {
     /// Whether the sequence number has arrived before, or is older than the window.
-    fn has(&self, number: u64) -> bool {
+    fn is_seen_or_too_old(&self, number: u64) -> bool {
         match self.highest.checked_sub(number) {
-            Some(age) if age >= WINDOW => true,
+            Some(age) if age >= REPLAY_WINDOW_LEN => true,
             Some(age) => (self.window >> age) & 1 == 1,
             None => false,
         }
     }
 
-    fn note(&mut self, number: u64) {
+    fn mark_seen(&mut self, number: u64) {
         match number.checked_sub(self.highest) {
             Some(ahead) if ahead > 0 => {
                 let shift = u32::try_from(ahead).unwrap_or(u32::MAX);
                 self.window = self.window.checked_shl(shift).unwrap_or(0) | 1;
                 self.highest = number;
             }
-            _ => self.window |= 1_u128 << (self.highest - number).min(WINDOW - 1),
+            _ => self.window |= 1_u128 << (self.highest - number).min(REPLAY_WINDOW_LEN - 1),
         }
     }
 }
@@ -252,7 +252,7 @@ mod tests {
     fn only_datagrams_of_members_are_opened_and_each_once() {
         let mut receiver = sealer(1, 9, 5);
         let datagram = sealer(1, 7, 5).seal(b"news").unwrap();
-        assert_eq!(datagram.len(), 4 + SEAL_LEN);
+        assert_eq!(datagram.len(), 4 + SEAL_OVERHEAD_LEN);
         assert_eq!(receiver.open(&datagram).as_deref(), Ok(&b"news"[..]));
         assert_eq!(receiver.open(&datagram), Err(SealError::Repeated));
         assert_eq!(
@@ -266,12 +266,12 @@ mod tests {
     #[test]
     fn datagrams_of_every_known_key_are_opened() {
         let mut receiver = sealer(1, 9, 5);
-        assert!(receiver.learn(&DatagramKey::new([2; 32])));
-        assert!(!receiver.learn(&DatagramKey::new([2; 32])), "it is known");
+        assert!(receiver.add_decryption_key(&DatagramKey::new([2; 32])));
+        assert!(!receiver.add_decryption_key(&DatagramKey::new([2; 32])), "it is known");
         assert!(receiver.open(&sealer(2, 8, 5).seal(b"news").unwrap()).is_ok());
         assert!(sealer(1, 7, 5).open(&receiver.seal(b"news").unwrap()).is_ok(), "it seals with its own key");
         for other in 3..=20 {
-            receiver.learn(&DatagramKey::new([other; 32]));
+            receiver.add_decryption_key(&DatagramKey::new([other; 32]));
         }
         assert_eq!(receiver.keys().count(), KEYS_MAX);
         assert!(receiver.open(&sealer(1, 7, 5).seal(b"news").unwrap()).is_ok(), "its own key stays");

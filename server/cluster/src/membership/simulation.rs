@@ -25,17 +25,17 @@ use crate::{
 };
 
 /// Bytes that IP and UDP add to a datagram.
-const UDP_HEADERS: u64 = 28;
+const UDP_OVERHEAD_BYTES: u64 = 28;
 /// Upper bound of what a control message costs beside its payload: frame, TCP, IP, acknowledgement.
-const TCP_HEADERS: u64 = 12 + 2 * 52;
-const FORGET: Duration = Duration::from_secs(60);
+const TCP_OVERHEAD_BYTES: u64 = 12 + 2 * 52;
+const FORGET_DEAD_AFTER: Duration = Duration::from_secs(60);
 /// The first id of a simulated node is this base plus the node's index.
 const ID_BASE: u128 = 1 << 64;
 /// Each restart adds this step to a node's id.
-const ID_STEP: u128 = 1 << 32;
+const ID_STEP_PER_RESTART: u128 = 1 << 32;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
+enum ProcessState {
     Running,
     Frozen,
     Crashed,
@@ -44,16 +44,16 @@ enum Condition {
 struct Node {
     membership: Membership,
     sealer: Sealer,
-    condition: Condition,
+    condition: ProcessState,
     /// Which side of a partition the node is on.
     side: u8,
     /// Datagrams that arrived while the node was frozen.
-    backlog: Vec<Parcel>,
+    backlog: Vec<NetworkDelivery>,
     bytes_sent: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Parcel {
+enum NetworkDelivery {
     Datagram(Vec<u8>),
     Control(u128, u64, Vec<u8>),
     Absent(u128, u64),
@@ -63,7 +63,7 @@ enum Parcel {
 pub(super) struct Network {
     nodes: Vec<Node>,
     by_ip: HashMap<IpAddr, usize>,
-    events: BinaryHeap<Reverse<(u64, u64, usize, Parcel)>>,
+    events: BinaryHeap<Reverse<(u64, u64, usize, NetworkDelivery)>>,
     events_made: u64,
     now_ms: u64,
     rng: fastrand::Rng,
@@ -96,13 +96,13 @@ impl Network {
         for (at, info) in infos.into_iter().enumerate() {
             let sealer = new_sealer(&info);
             let mut membership = new_membership(info, rng.u64(..), 0);
-            membership.on_welcome(0, entries.clone());
+            membership.on_seed_member_list(0, entries.clone());
             // All nodes know each other from the start, so these messages are not needed.
             membership.take_outputs();
-            let condition = Condition::Running;
+            let condition = ProcessState::Running;
             net.nodes.push(Node { membership, sealer, condition, side: 0, backlog: vec![], bytes_sent: 0 });
             let due_ms = rng.u64(..100);
-            net.post(due_ms, at, Parcel::Tick);
+            net.schedule(due_ms, at, NetworkDelivery::Tick);
         }
         net
     }
@@ -130,36 +130,36 @@ impl Network {
 
     /// The process ends without a message. From now on its address refuses connections.
     pub(super) fn crash(&mut self, at: usize) {
-        self.nodes[at].condition = Condition::Crashed;
+        self.nodes[at].condition = ProcessState::Crashed;
     }
 
     /// Starts a new process at the address of a crashed one. It is another member and joins through `via`.
     pub(super) fn restart(&mut self, at: usize, via: usize) {
         let before = self.identity(at);
-        let info = info(before.id.0 + ID_STEP, before.generation + 1);
+        let info = info(before.id.0 + ID_STEP_PER_RESTART, before.generation + 1);
         self.nodes[via].membership.on_joiner(self.now_ms, info.clone());
         self.nodes[at].sealer = new_sealer(&info);
         let mut membership = new_membership(info, self.rng.u64(..), self.now_ms);
-        membership.on_welcome(self.now_ms, self.nodes[via].membership.entries());
+        membership.on_seed_member_list(self.now_ms, self.nodes[via].membership.member_records());
         self.nodes[at].membership = membership;
-        self.nodes[at].condition = Condition::Running;
-        self.collect(via);
-        self.collect(at);
-        self.post(self.now_ms, at, Parcel::Tick);
+        self.nodes[at].condition = ProcessState::Running;
+        self.dispatch_outputs(via);
+        self.dispatch_outputs(at);
+        self.schedule(self.now_ms, at, NetworkDelivery::Tick);
     }
 
     /// The process stops (SIGSTOP). Messages to it wait.
     pub(super) fn freeze(&mut self, at: usize) {
-        self.nodes[at].condition = Condition::Frozen;
+        self.nodes[at].condition = ProcessState::Frozen;
     }
 
     /// The process continues.
     pub(super) fn thaw(&mut self, at: usize) {
-        self.nodes[at].condition = Condition::Running;
+        self.nodes[at].condition = ProcessState::Running;
         for parcel in std::mem::take(&mut self.nodes[at].backlog) {
             self.deliver(at, parcel);
         }
-        self.post(self.now_ms, at, Parcel::Tick);
+        self.schedule(self.now_ms, at, NetworkDelivery::Tick);
     }
 
     /// Cuts these nodes off from the others.
@@ -170,9 +170,9 @@ impl Network {
     }
 
     /// Sends all recorded datagrams again.
-    pub(super) fn replay(&mut self) {
+    pub(super) fn replay_recorded_datagrams(&mut self) {
         for (to, datagram) in self.recorded.take().unwrap_or_default() {
-            self.post(self.now_ms, to, Parcel::Datagram(datagram));
+            self.schedule(self.now_ms, to, NetworkDelivery::Datagram(datagram));
         }
     }
 
@@ -180,15 +180,15 @@ impl Network {
         self.nodes.iter_mut().for_each(|node| node.side = 0);
     }
 
-    pub(super) fn change(&mut self, at: usize, change: impl FnOnce(&mut MemberInfo)) {
-        self.nodes[at].membership.change(self.now_ms, change);
-        self.collect(at);
+    pub(super) fn update_member_info(&mut self, at: usize, change: impl FnOnce(&mut MemberInfo)) {
+        self.nodes[at].membership.update_own_info(self.now_ms, change);
+        self.dispatch_outputs(at);
     }
 
     pub(super) fn change_address(&mut self, at: usize, ip: Ipv4Addr) {
         self.by_ip.retain(|_, known| *known != at);
         self.by_ip.insert(IpAddr::V4(ip), at);
-        self.change(at, |info| info.addrs.bus.set_ip(IpAddr::V4(ip)));
+        self.update_member_info(at, |info| info.addrs.bus.set_ip(IpAddr::V4(ip)));
     }
 
     pub(super) fn forget(&mut self, at: usize, id: NodeId) -> bool {
@@ -198,13 +198,13 @@ impl Network {
 
     pub(super) fn depart(&mut self, at: usize) {
         self.nodes[at].membership.depart(self.now_ms);
-        self.collect(at);
+        self.dispatch_outputs(at);
     }
 
     /// Node `at` finds the address of `of` refusing connections.
-    pub(super) fn report_absent(&mut self, at: usize, of: usize) {
+    pub(super) fn report_refused_connection(&mut self, at: usize, of: usize) {
         let of = self.identity(of);
-        self.deliver(at, Parcel::Absent(of.id.0, of.generation));
+        self.deliver(at, NetworkDelivery::Absent(of.id.0, of.generation));
     }
 
     pub(super) fn run_ms(&mut self, for_ms: u64) {
@@ -213,45 +213,47 @@ impl Network {
             let Some(Reverse((at_ms, _, to, parcel))) = self.events.pop() else { break };
             self.now_ms = at_ms;
             match self.nodes[to].condition {
-                Condition::Running => self.deliver(to, parcel),
-                Condition::Frozen if parcel != Parcel::Tick => self.nodes[to].backlog.push(parcel),
-                Condition::Frozen | Condition::Crashed => {}
+                ProcessState::Running => self.deliver(to, parcel),
+                ProcessState::Frozen if parcel != NetworkDelivery::Tick => self.nodes[to].backlog.push(parcel),
+                ProcessState::Frozen | ProcessState::Crashed => {}
             }
         }
         self.now_ms = until_ms;
     }
 
-    fn deliver(&mut self, to: usize, parcel: Parcel) {
+    fn deliver(&mut self, to: usize, parcel: NetworkDelivery) {
         let now_ms = self.now_ms;
         let Node { membership, sealer, .. } = &mut self.nodes[to];
         match parcel {
-            Parcel::Datagram(datagram) => {
+            NetworkDelivery::Datagram(datagram) => {
                 if let Ok(payload) = sealer.open(&datagram) {
-                    membership.on_payload(now_ms, &payload).expect("members make sense");
+                    membership.on_gossip_payload(now_ms, &payload).expect("members make sense");
                 }
             }
-            Parcel::Control(id, generation, bytes) => {
+            NetworkDelivery::Control(id, generation, bytes) => {
                 let message: Exchange = codec::decode(&bytes).expect("members make sense");
                 membership.on_exchange(now_ms, Identity { generation, id: NodeId(id) }, message);
             }
-            Parcel::Absent(id, generation) => membership.on_absent(now_ms, Identity { generation, id: NodeId(id) }),
-            Parcel::Tick => {
+            NetworkDelivery::Absent(id, generation) => {
+                membership.on_connection_refused(now_ms, Identity { generation, id: NodeId(id) })
+            }
+            NetworkDelivery::Tick => {
                 membership.tick(now_ms);
                 let due_ms = membership.next_due_ms().max(now_ms + 1);
-                self.post(due_ms, to, Parcel::Tick);
+                self.schedule(due_ms, to, NetworkDelivery::Tick);
             }
         }
-        self.collect(to);
+        self.dispatch_outputs(to);
     }
 
     /// Carries out the outputs of a node.
-    fn collect(&mut self, from: usize) {
+    fn dispatch_outputs(&mut self, from: usize) {
         for output in self.nodes[from].membership.take_outputs() {
             match output {
                 Output::Datagram { to, payload } => {
                     let datagram = self.nodes[from].sealer.seal(&payload).expect("there are numbers left");
                     assert!(datagram.len() <= DATAGRAM_LEN_MAX, "a datagram of {} bytes", datagram.len());
-                    self.nodes[from].bytes_sent += datagram.len() as u64 + UDP_HEADERS;
+                    self.nodes[from].bytes_sent += datagram.len() as u64 + UDP_OVERHEAD_BYTES;
                     let is_lost = self.rng.f64() < self.loss;
                     // A node at the address of a dead member would send the datagram to itself. It is dropped here.
                     let to = self.by_ip.get(&to.ip()).copied().filter(|to| *to != from);
@@ -259,45 +261,49 @@ impl Network {
                         if let Some(recorded) = &mut self.recorded {
                             recorded.push((to, datagram.clone()));
                         }
-                        self.carry(from, to, Parcel::Datagram(datagram));
+                        self.send_unless_partitioned(from, to, NetworkDelivery::Datagram(datagram));
                     }
                 }
                 Output::Control { to, message } => {
                     let bytes = codec::encode(&message).expect("a short message");
-                    self.nodes[from].bytes_sent += bytes.len() as u64 + TCP_HEADERS;
+                    self.nodes[from].bytes_sent += bytes.len() as u64 + TCP_OVERHEAD_BYTES;
                     let me = self.identity(from);
-                    self.carry(from, place(&to), Parcel::Control(me.id.0, me.generation, bytes));
+                    self.send_unless_partitioned(
+                        from,
+                        node_index(&to),
+                        NetworkDelivery::Control(me.id.0, me.generation, bytes),
+                    );
                 }
                 Output::Probe(of) => {
-                    if self.nodes[place(&of)].condition == Condition::Crashed {
-                        self.post(self.now_ms + 1, from, Parcel::Absent(of.id.0, of.generation));
+                    if self.nodes[node_index(&of)].condition == ProcessState::Crashed {
+                        self.schedule(self.now_ms + 1, from, NetworkDelivery::Absent(of.id.0, of.generation));
                     }
                 }
             }
         }
     }
 
-    fn carry(&mut self, from: usize, to: usize, parcel: Parcel) {
+    fn send_unless_partitioned(&mut self, from: usize, to: usize, parcel: NetworkDelivery) {
         if self.nodes[from].side == self.nodes[to].side {
             let delay_ms = self.rng.u64(..=self.delay_ms_max);
-            self.post(self.now_ms + delay_ms, to, parcel);
+            self.schedule(self.now_ms + delay_ms, to, parcel);
         }
     }
 
-    fn post(&mut self, at_ms: u64, to: usize, parcel: Parcel) {
+    fn schedule(&mut self, at_ms: u64, to: usize, parcel: NetworkDelivery) {
         self.events_made += 1;
         self.events.push(Reverse((at_ms, self.events_made, to, parcel)));
     }
 }
 
 fn new_membership(info: MemberInfo, seed: u64, now_ms: u64) -> Membership {
-    Membership::new(info, GossipSettings { forget_after: FORGET, ..GossipSettings::default() }, seed, now_ms)
+    Membership::new(info, GossipSettings { forget_after: FORGET_DEAD_AFTER, ..GossipSettings::default() }, seed, now_ms)
 }
 
 fn new_sealer(info: &MemberInfo) -> Sealer {
     Sealer::new(&DatagramKey::new([1; 32]), info.identity)
 }
 
-fn place(identity: &Identity) -> usize {
-    ((identity.id.0 - ID_BASE) % ID_STEP) as usize
+fn node_index(identity: &Identity) -> usize {
+    ((identity.id.0 - ID_BASE) % ID_STEP_PER_RESTART) as usize
 }

@@ -17,30 +17,30 @@ use crate::{
     simulation::info,
 };
 
-const FORGET: Duration = Duration::from_secs(60);
+const FORGET_DEAD_AFTER: Duration = Duration::from_secs(60);
 
-fn lone(id: u128) -> Membership {
-    Membership::new(info(id, 1), GossipSettings { forget_after: FORGET, ..GossipSettings::default() }, 1, 0)
+fn single_node_membership(id: u128) -> Membership {
+    Membership::new(info(id, 1), GossipSettings { forget_after: FORGET_DEAD_AFTER, ..GossipSettings::default() }, 1, 0)
 }
 
-fn entry(info: MemberInfo) -> MemberRecord {
+fn live_record(info: MemberInfo) -> MemberRecord {
     MemberRecord { info, renewal: 0, dead_for_ms: None }
 }
 
-fn probes(membership: &mut Membership) -> usize {
+fn take_probe_count(membership: &mut Membership) -> usize {
     membership.take_outputs().iter().filter(|output| matches!(output, Output::Probe(_))).count()
 }
 
 #[test]
 fn single_node_sees_itself() {
-    let view = lone(1).view();
+    let view = single_node_membership(1).view();
     assert_eq!((view.version, view.members.len()), (1, 1));
     assert!(view.has_quorum());
 }
 
 #[test]
 fn view_version_grows_only_when_the_view_changes() {
-    let mut node = lone(1);
+    let mut node = single_node_membership(1);
     node.on_joiner(0, info(2, 1));
     let version = node.view().version;
     node.on_joiner(1, info(2, 1));
@@ -50,9 +50,9 @@ fn view_version_grows_only_when_the_view_changes() {
 
 #[test]
 fn only_other_member_is_dead_as_soon_as_its_address_refuses() {
-    let mut node = lone(1);
+    let mut node = single_node_membership(1);
     node.on_joiner(0, info(2, 1));
-    node.on_absent(10, info(2, 1).identity);
+    node.on_connection_refused(10, info(2, 1).identity);
     assert_eq!(node.view().members[&NodeId(2)].health, Health::Dead);
 }
 
@@ -62,7 +62,7 @@ fn member_is_dead_when_two_others_find_its_address_refusing() {
     net.run_ms(1000);
     let victim = net.identity(2);
     net.crash(2);
-    net.report_absent(0, 2);
+    net.report_refused_connection(0, 2);
     assert!(net.view(0).is_alive(&victim), "one finding is not enough");
     // The others try the address themselves when they learn of it. The simulated network refuses connections to a
     // crashed node.
@@ -75,29 +75,29 @@ fn member_reported_as_refusing_stays_alive_if_it_accepts_connections() {
     let mut net = Network::new(2, 3);
     net.run_ms(1000);
     let victim = net.identity(2);
-    net.report_absent(0, 2);
+    net.report_refused_connection(0, 2);
     net.run_ms(1000);
     assert!(net.view(0).is_alive(&victim), "it answers the others, so it lives");
-    let mut node = lone(1);
-    node.on_absent(0, victim);
-    assert_eq!(probes(&mut node), 0, "of strangers nothing is believed");
+    let mut node = single_node_membership(1);
+    node.on_connection_refused(0, victim);
+    assert_eq!(take_probe_count(&mut node), 0, "of strangers nothing is believed");
 }
 
 #[test]
 fn restarted_node_replaces_its_earlier_run_at_once() {
-    let mut node = lone(1);
+    let mut node = single_node_membership(1);
     let (old, new) = (info(2, 1), info(2, 2));
     node.on_joiner(0, old.clone());
     node.on_joiner(1, new.clone());
     let view = node.view();
     assert!(!view.is_alive(&old.identity) && view.is_alive(&new.identity));
-    node.on_exchange(2, new.identity, Exchange::Entries { entries: vec![entry(old.clone())], wanted: vec![] });
+    node.on_exchange(2, new.identity, Exchange::Entries { entries: vec![live_record(old.clone())], wanted: vec![] });
     assert!(!node.view().is_alive(&old.identity), "it does not come back");
 }
 
 #[test]
 fn joiner_with_too_long_info_is_rejected() {
-    let mut node = lone(1);
+    let mut node = single_node_membership(1);
     let mut long = info(2, 1);
     long.zone = "z".repeat(65);
     node.on_joiner(0, long);
@@ -108,7 +108,7 @@ fn joiner_with_too_long_info_is_rejected() {
 fn changed_info_reaches_all_members() {
     let mut net = Network::new(3, 10);
     net.run_ms(500);
-    net.change(4, |info| info.weight = 250);
+    net.update_member_info(4, |info| info.weight = 250);
     net.run_ms(2000);
     for at in 0..10 {
         assert_eq!(net.view(at).members[&net.identity(4).id].info.weight, 250, "at {at}");
@@ -133,7 +133,7 @@ fn member_that_leaves_is_dead_at_once_and_soon_forgotten() {
     let mut net = Network::new(5, 5);
     net.run_ms(500);
     let leaver = net.identity(2);
-    net.change(2, |info| info.is_leaving = true);
+    net.update_member_info(2, |info| info.is_leaving = true);
     net.run_ms(500);
     net.depart(2);
     net.run_ms(600);
@@ -154,7 +154,7 @@ fn dead_members_are_forgotten_only_with_a_quorum_or_by_an_operator() {
     for victim in [2, 3, 4] {
         net.crash(victim);
     }
-    net.run_ms(FORGET.as_millis() as u64 + 15_000);
+    net.run_ms(FORGET_DEAD_AFTER.as_millis() as u64 + 15_000);
     assert!(!net.view(0).has_quorum() && net.view(0).members.len() == 5);
     let (view, me) = (net.view(0), net.view(0).oldest().expect("a member").info.identity.id);
     assert!(!net.forget(0, me));
@@ -178,11 +178,11 @@ fn restarted_node_replaces_its_dead_run_in_the_quorum() {
     net.run_ms(1_000);
     for at in [0, 2] {
         let view = net.view(at);
-        assert_eq!((view.members.len(), view.counted(), view.live().count()), (4, 3, 2), "at {at}");
+        assert_eq!((view.members.len(), view.quorum_population(), view.live().count()), (4, 3, 2), "at {at}");
     }
     net.crash(2);
     net.run_ms(5_000);
-    assert_eq!((net.view(0).counted(), net.view(0).live().count()), (3, 1), "one place, whoever died there");
+    assert_eq!((net.view(0).quorum_population(), net.view(0).live().count()), (3, 1), "one place, whoever died there");
 }
 
 #[test]
@@ -289,12 +289,12 @@ fn replayed_datagrams_declare_no_member_dead() {
     net.recorded = Some(Vec::new());
     // Each member reports a refused connection only after the previous report has expired.
     for at in [0, 1, 2] {
-        net.report_absent(at, 3);
+        net.report_refused_connection(at, 3);
         net.run_ms(5000);
     }
     let deaths: u64 = (0..4).map(|at| net.refuted_deaths(at)).sum();
     assert!((0..4).all(|at| net.view(at).live().count() == 4));
-    net.replay();
+    net.replay_recorded_datagrams();
     for _ in 0..50 {
         net.run_ms(50);
         assert!((0..4).all(|at| net.view(at).live().count() == 4), "at {} ms", net.now_ms());
@@ -335,8 +335,8 @@ fn refuted_suspicion_has_no_consequence() {
 
 #[test]
 fn joiner_does_not_gossip_the_member_list_that_it_received() {
-    let mut node = lone(1);
-    node.on_welcome(0, (2..102).map(|id| entry(info(id, 1))).collect());
+    let mut node = single_node_membership(1);
+    node.on_seed_member_list(0, (2..102).map(|id| live_record(info(id, 1))).collect());
     let mut longest = 0;
     for now_ms in (0..500).step_by(100) {
         node.tick(now_ms);
@@ -350,11 +350,11 @@ fn joiner_does_not_gossip_the_member_list_that_it_received() {
 }
 
 /// All members must know of a death within this time (ms).
-const KNOWN_MS_MAX: u64 = 10_000;
+const DEATH_DETECTION_MS_MAX: u64 = 10_000;
 /// The highest average gossip rate that a node may send (bytes/s).
-const RATE_MAX: u64 = 20_000;
+const GOSSIP_BYTES_PER_S_MAX: u64 = 20_000;
 
-struct Measured {
+struct DetectionTimeAndTraffic {
     known_ms: u64,
     calm_rate: u64,
     /// The rate of the node that sends most, in the seconds around the death.
@@ -363,7 +363,7 @@ struct Measured {
 
 /// Runs the nodes for some seconds, then crashes one. No refused connection helps the others: it is as if the machine
 /// had gone.
-fn measure(seed: u64, count: usize, loss: f64) -> Measured {
+fn measure_death_detection(seed: u64, count: usize, loss: f64) -> DetectionTimeAndTraffic {
     let mut net = Network::new(seed, count);
     net.loss = loss;
     net.run_ms(8000);
@@ -389,11 +389,11 @@ fn measure(seed: u64, count: usize, loss: f64) -> Measured {
     };
     let false_deaths = others.iter().filter(|at| net.refuted_deaths(**at) > 0).count();
     assert_eq!(false_deaths, 0, "seed {seed}: living members were held for dead");
-    Measured { known_ms, calm_rate: rate(&before, &calm, 4000), busy_rate: rate(&calm, &after, busy_ms) }
+    DetectionTimeAndTraffic { known_ms, calm_rate: rate(&before, &calm, 4000), busy_rate: rate(&calm, &after, busy_ms) }
 }
 
-fn check(seed: u64, count: usize, loss: f64) {
-    let Measured { known_ms, calm_rate, busy_rate } = measure(seed, count, loss);
+fn assert_fast_detection_at_low_traffic(seed: u64, count: usize, loss: f64) {
+    let DetectionTimeAndTraffic { known_ms, calm_rate, busy_rate } = measure_death_detection(seed, count, loss);
     eprintln!(
         "{count} members, {:.0} % loss, seed {seed}: a death is known everywhere after {:.1} s; the busiest node sends \
          {:.1} kB/s in calm, {:.1} kB/s around the death",
@@ -402,26 +402,26 @@ fn check(seed: u64, count: usize, loss: f64) {
         calm_rate as f64 / 1000.0,
         busy_rate as f64 / 1000.0
     );
-    assert!(known_ms < KNOWN_MS_MAX, "seed {seed}: {known_ms} ms");
-    assert!(calm_rate.max(busy_rate) < RATE_MAX, "seed {seed}: {calm_rate} and {busy_rate} bytes/s");
+    assert!(known_ms < DEATH_DETECTION_MS_MAX, "seed {seed}: {known_ms} ms");
+    assert!(calm_rate.max(busy_rate) < GOSSIP_BYTES_PER_S_MAX, "seed {seed}: {calm_rate} and {busy_rate} bytes/s");
 }
 
 #[test]
 fn death_is_known_soon_at_low_traffic_in_a_small_cluster() {
-    check(1, 3, 0.0);
-    check(2, 10, 0.01);
+    assert_fast_detection_at_low_traffic(1, 3, 0.0);
+    assert_fast_detection_at_low_traffic(2, 10, 0.01);
 }
 
 #[test]
 fn death_is_known_soon_at_low_traffic_among_a_hundred_members() {
-    check(3, 100, 0.01);
+    assert_fast_detection_at_low_traffic(3, 100, 0.01);
 }
 
 #[test]
 #[ignore = ".ci/ignored large"]
 fn death_is_known_soon_at_low_traffic_among_a_thousand_members() {
-    check(4, 1000, 0.0);
-    check(5, 1000, 0.01);
+    assert_fast_detection_at_low_traffic(4, 1000, 0.0);
+    assert_fast_detection_at_low_traffic(5, 1000, 0.01);
 }
 
 #[test]

@@ -22,82 +22,86 @@ use rondache_protocol::bus::{
     replicate::SlotPosition,
 };
 
-use super::{ANSWER_TIMEOUT_MS, Message, Output, Report, Role, Step, owner::Wait};
+use super::{ANSWER_TIMEOUT_MS, Message, Output, Report, Role, Step, owner::ParkReason};
 use crate::{
     member::Standing,
     proof::Verdict,
-    storage::{Data, Order, Start},
+    storage::{Data, EpochStartData, Order},
     table::{Claim, Row, supersedes},
 };
 
 impl Step<'_> {
     fn rival(&self) -> Option<&Row> {
-        self.slot.owner()?.rival()
+        self.slot.owner_state()?.rival()
     }
 
-    pub(super) fn learn_as_owner(&mut self, row: Row) {
+    pub(super) fn on_row_as_owner(&mut self, row: Row) {
         // A better row with this node as owner is a delayed handoff: this node has already taken the slot by failover.
         // Decline the handoff.
         let is_late_handoff = row.owner == self.context.me && supersedes(&row, self.row);
-        let row = if is_late_handoff { row.resigned() } else { row };
+        let row = if is_late_handoff { row.with_owner_resigned() } else { row };
         if row.owner != self.context.me && supersedes(&row, self.rival().unwrap_or(self.row)) {
-            self.dispute(row);
+            self.begin_dispute(row);
         }
     }
 
-    fn dispute(&mut self, rival: Row) {
+    fn begin_dispute(&mut self, rival: Row) {
         if self.rival().is_none_or(|known| known.owner != rival.owner) {
             self.restart_wait();
         }
         if self.rival().is_none() {
-            self.order(Order::Yield);
+            self.push_storage_order(Order::Yield);
         }
-        self.owner().wait = Some(Wait::Dispute(rival));
+        self.owner_state_mut().wait = Some(ParkReason::Dispute(rival));
     }
 
     /// Ends the dispute if the rival owner is dead. Waits `ANSWER_TIMEOUT_MS` first, because a live rival may still look dead
     /// just after a partition.
     pub(super) fn advance_dispute(&mut self, rival: Row) {
         let is_dead = !matches!(self.standing(&rival.owner), Standing::Alive | Standing::Unknown);
-        if !is_dead || self.slot.waited_ms < ANSWER_TIMEOUT_MS || self.verdict() == Verdict::Wait {
+        if !is_dead || self.slot.waited_ms < ANSWER_TIMEOUT_MS || self.freshness_verdict() == Verdict::Wait {
             return;
         }
         // If a quorum has confirmed the rival's claim, this node's data is known to be behind.
-        if rival.claim.firm > self.row.claim.firm { self.give_up(rival) } else { self.resume(&rival) }
+        if rival.claim.firm > self.row.claim.firm {
+            self.concede_to_rival(rival)
+        } else {
+            self.resume_in_new_epoch(&rival)
+        }
     }
 
     /// Resumes serving if this node has yielded to a rival, but the rival now reports this node as the owner.
     pub(super) fn on_rival_report(&mut self, from: Identity, report: &Report) {
         let rival = self.rival().filter(|rival| rival.owner == from && supersedes(self.row, rival));
         if let Some(rival) = rival.filter(|_| report.row.owner == self.context.me).cloned() {
-            self.resume(&rival);
+            self.resume_in_new_epoch(&rival);
         }
     }
 
     /// Serves the slot again in a new epoch, which voids any decision that the rival has made meanwhile. If the data is
     /// unproven after a freeze, drops the replicas and all keys except those of a whole database.
-    pub(super) fn resume(&mut self, rival: &Row) {
-        let provisional = self.row.claim.max(rival.claim).raised().provisional;
+    pub(super) fn resume_in_new_epoch(&mut self, rival: &Row) {
+        let provisional = self.row.claim.max(rival.claim).next_provisional().provisional;
         let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
         let row = Row { epoch, version: 1, claim, ..self.row.clone() };
-        self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
+        self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         self.is_admitted = rival.owner != row.owner && self.context.is_alive(&rival.owner);
-        if !matches!(self.verdict(), Verdict::Serve(_)) {
-            let start = self.context.start_without_proof();
-            let claim = Claim { is_empty: claim.is_empty || start == Start::Empty, ..claim };
-            self.own(Row { claim, replicas: Vec::new(), learners: Vec::new(), ..row }, start);
+        if !matches!(self.freshness_verdict(), Verdict::Serve(_)) {
+            let start = self.context.start_mode_for_unproven_data();
+            let claim = Claim { is_empty: claim.is_empty || start == EpochStartData::Empty, ..claim };
+            self.become_owner(Row { claim, replicas: Vec::new(), learners: Vec::new(), ..row }, start);
         } else {
-            self.own(row, Start::Continued);
+            self.become_owner(row, EpochStartData::Continued);
         }
     }
 
     /// Gives the slot up to the rival, and broadcasts the rival's row. Other nodes accept that row only from this node:
     /// see [`Step::is_contested`].
-    fn give_up(&mut self, rival: Row) {
-        self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
+    fn concede_to_rival(&mut self, rival: Row) {
+        self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         *self.row = rival;
         self.set_role(Role::Follower);
-        self.order_following(false);
+        self.order_follow_as(false);
         self.data = self.data.map(|data| if data == Data::Own { Data::Behind } else { data });
         self.out.push(Output::Broadcast);
     }
@@ -105,21 +109,21 @@ impl Step<'_> {
     pub(super) fn on_admitted(&mut self, row: Row) {
         self.is_admitted = !self.slot.was_open_at_freeze;
         match self.rival().is_some() && supersedes(&row, self.row) {
-            true => self.give_up(row),
-            false => self.learn(row.owner, row),
+            true => self.concede_to_rival(row),
+            false => self.on_row(row.owner, row),
         }
     }
 
     pub(super) fn on_dismissed(&mut self, from: Identity, row: Row, at: Option<SlotPosition>) {
         let is_as_reported = self.context.held.is_some_and(|held| Some(held.at) == at);
         if is_as_reported && self.rival().is_some() && row.owner == from && supersedes(&row, self.row) {
-            self.give_up(row.clone());
+            self.concede_to_rival(row.clone());
         } else {
-            self.learn(from, row.clone());
+            self.on_row(from, row.clone());
         }
         let is_meant = if at.is_some() { is_as_reported && self.data == Some(Data::Behind) } else { row == *self.row };
         if is_meant && !self.slot.is_owner() && self.row.owner == from {
-            self.order(Order::Discard);
+            self.push_storage_order(Order::Discard);
             self.data = Some(Data::Nothing);
         }
     }
@@ -136,33 +140,33 @@ impl Step<'_> {
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
         if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
-            self.resume(&rival.clone());
+            self.resume_in_new_epoch(&rival.clone());
         }
         if !self.slot.is_serving() || !self.context.is_alive(&from) {
             return;
         }
-        let is_fed = self.row.replicas.contains(&from) || self.slot.filling().contains(&from);
-        if self.owner().merged.contains(&(from, theirs.at)) {
+        let is_fed = self.row.replicas.contains(&from) || self.slot.copy_targets().contains(&from);
+        if self.owner_state_mut().merged.contains(&(from, theirs.at)) {
             // A duplicate request: the node is already being admitted.
-            if is_fed && self.row.names(&from) {
+            if is_fed && self.row.has_holder(&from) {
                 return;
             }
-        } else if is_rival && !has_yielded && strength(row, &theirs, mine) > strength(self.row, mine, &theirs) {
-            return self.dispute(row.clone());
-        } else if theirs.beyond(mine).any(|change| change.kind.outdates()) {
-            self.lose(from);
-            self.order(Order::Merge(theirs.clone()));
+        } else if is_rival && !has_yielded && dispute_rank(row, &theirs, mine) > dispute_rank(self.row, mine, &theirs) {
+            return self.begin_dispute(row.clone());
+        } else if theirs.changes_missing_from(mine).any(|change| change.kind.outdates_earlier_value()) {
+            self.mark_out_of_sync(from);
+            self.push_storage_order(Order::Merge(theirs.clone()));
             if !self.row.replicas.is_empty() {
-                return self.park(from, Some(theirs));
+                return self.park_for_transfer(from, Some(theirs));
             }
         }
-        self.lose(from);
+        self.mark_out_of_sync(from);
         self.record_merged(from, theirs.at);
-        if mine.differences(&theirs).is_some() && (self.row.names(&from) || self.make_room()) {
+        if mine.differing_keys(&theirs).is_some() && (self.row.has_holder(&from) || self.make_room_in_row()) {
             self.remove_from_row(from);
             self.change_row(|row| row.learners.push(from));
-            self.owner().filling.push(from);
-            self.order(Order::Admit { to: from, theirs, row: self.row.clone() });
+            self.owner_state_mut().filling.push(from);
+            self.push_storage_order(Order::Admit { to: from, theirs, row: self.row.clone() });
         } else {
             self.remove_from_row(from);
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));
@@ -171,7 +175,7 @@ impl Step<'_> {
 
     /// Records that the node's changes up to `at` are merged, and that the replicas have the resulting deletions.
     pub(super) fn record_merged(&mut self, node: Identity, at: SlotPosition) {
-        let merged = &mut self.owner().merged;
+        let merged = &mut self.owner_state_mut().merged;
         merged.retain(|(known, _)| *known != node);
         merged.push((node, at));
     }
@@ -179,7 +183,8 @@ impl Step<'_> {
 
 /// Ranks two rival owners; the stronger keeps the slot. The criteria, in order: confirmed by a quorum more recently,
 /// did not start empty, more client writes, a later client write, has owned the slot longer.
-fn strength(row: &Row, changes: &ChangeList, other: &ChangeList) -> impl Ord + use<> {
-    let ages_ms = || changes.beyond(other).filter(|change| change.kind != Kind::Lapse).map(|change| change.age_ms);
+fn dispute_rank(row: &Row, changes: &ChangeList, other: &ChangeList) -> impl Ord + use<> {
+    let ages_ms =
+        || changes.changes_missing_from(other).filter(|change| change.kind != Kind::Lapse).map(|change| change.age_ms);
     (row.claim.firm, !row.claim.is_empty, ages_ms().count(), Reverse((ages_ms().min(), row.claim.provisional)))
 }

@@ -11,8 +11,8 @@ use super::{ANSWER_TIMEOUT_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABA
 use crate::{
     member::Standing,
     proof::Verdict,
-    storage::{Data, Held, Order, Start},
-    table::{Claim, Row, epoch_count},
+    storage::{Data, EpochStartData, HeldData, Order},
+    table::{Claim, Row, epoch_counter},
 };
 
 impl Step<'_> {
@@ -21,23 +21,24 @@ impl Step<'_> {
     /// row.
     pub(super) fn is_contested(&self, row: &Row) -> bool {
         let known = &*self.row;
-        let may_be_handoff = row.claim == known.claim && epoch_count(row.epoch) > epoch_count(known.epoch);
+        let may_be_handoff = row.claim == known.claim && epoch_counter(row.epoch) > epoch_counter(known.epoch);
         let is_claim = row.claim.firm == known.claim.firm && !may_be_handoff;
         is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
     }
 
     /// If `row` is an unconfirmed claim that starts the slot empty, and this node has usable data, returns how this
     /// node should take the slot over instead.
-    pub(super) fn start_instead_of(&self, row: &Row) -> Option<Start> {
+    pub(super) fn takeover_instead_of_empty_claim(&self, row: &Row) -> Option<EpochStartData> {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
-        let has_data = self.data.is_some_and(|data| self.is_candidate(&me, data));
-        let start = if self.slot.lacks_proof { self.context.start_without_proof() } else { Start::Failover };
-        (begins_empty && has_data && start != Start::Empty && self.may_fail_over()).then_some(start)
+        let has_data = self.data.is_some_and(|data| self.is_failover_candidate(&me, data));
+        let start =
+            if self.slot.lacks_proof { self.context.start_mode_for_unproven_data() } else { EpochStartData::Failover };
+        (begins_empty && has_data && start != EpochStartData::Empty && self.may_fail_over()).then_some(start)
     }
 
     /// Adopts a row that supersedes the known one. A replica that the row no longer lists has fallen behind.
-    pub(super) fn follow(&mut self, row: Row) {
+    pub(super) fn adopt_row(&mut self, row: Row) {
         let me = self.context.me;
         let before = std::mem::replace(self.row, row);
         self.slot.has_seen_rival &= self.row.claim == before.claim;
@@ -47,31 +48,31 @@ impl Step<'_> {
         } else if let Role::Orphan(agreeing) = &mut self.slot.role {
             agreeing.clear();
         }
-        if has_new_epoch || before.names(&me) || self.row.names(&me) {
+        if has_new_epoch || before.has_holder(&me) || self.row.has_holder(&me) {
             self.slot.has_timer = false;
             self.order_follow();
         }
-        if self.data == Some(Data::Whole) && before.replicas.contains(&me) && !self.is_replica() {
+        if self.data == Some(Data::Whole) && before.replicas.contains(&me) && !self.must_stay_in_sync() {
             self.data = Some(Data::Behind);
         }
     }
 
     /// Whether this node's data has to stay in sync: as that of a replica, or for a handoff.
-    fn is_replica(&self) -> bool {
+    fn must_stay_in_sync(&self) -> bool {
         self.row.replicas.contains(&self.context.me) || self.row.owner == self.context.me
     }
 
     pub(super) fn order_follow(&mut self) {
-        self.order_following(self.is_replica());
+        self.order_follow_as(self.must_stay_in_sync());
     }
 
-    pub(super) fn order_following(&mut self, is_replica: bool) {
+    pub(super) fn order_follow_as(&mut self, is_replica: bool) {
         let is_dead = !matches!(self.standing(&self.row.owner), Standing::Alive | Standing::Unknown);
         let owner = (!is_dead).then_some(self.row.owner);
         // Raise the epoch to reject the dead owner's stream. A replica that agrees to a failover must not acknowledge
         // further writes, because the new owner would lack them.
         let epoch = self.row.epoch.saturating_add((is_dead && is_replica).into());
-        self.order(Order::Follow { epoch, owner, is_replica });
+        self.push_storage_order(Order::Follow { epoch, owner, is_replica });
     }
 
     pub(super) fn advance_follower(&mut self) {
@@ -84,7 +85,7 @@ impl Step<'_> {
             _ => {}
         }
         if let Some(held) = self.context.held.filter(|_| self.slot.is_orphan() && self.may_fail_over()) {
-            self.try_failover(Held { data: self.data.unwrap_or(held.data), ..held });
+            self.try_failover(HeldData { data: self.data.unwrap_or(held.data), ..held });
         }
     }
 
@@ -92,11 +93,11 @@ impl Step<'_> {
     /// is gone since, this node resigns, and the replicas take the slot over as from a dead owner.
     fn accept_handoff(&mut self) {
         let Some(held) = self.context.held else { return };
-        let is_next = epoch_count(held.at.epoch) + 1 == epoch_count(self.row.epoch);
+        let is_next = epoch_counter(held.at.epoch) + 1 == epoch_counter(self.row.epoch);
         if self.data == Some(Data::Whole) && is_next && self.row.version == 0 && !self.context.has_departed {
-            self.own(Row { version: 1, ..self.row.clone() }, Start::Continued);
+            self.become_owner(Row { version: 1, ..self.row.clone() }, EpochStartData::Continued);
         } else {
-            self.follow(self.row.resigned());
+            self.adopt_row(self.row.with_owner_resigned());
             self.out.push(Output::Broadcast);
         }
     }
@@ -108,45 +109,50 @@ impl Step<'_> {
 
     /// Whether a node may take the slot over with this data. A node that is not in the row may lack any number of
     /// acknowledged writes, so its data is never served.
-    fn is_candidate(&self, node: &Identity, data: Data) -> bool {
-        data != Data::Nothing && self.row.names(node)
+    fn is_failover_candidate(&self, node: &Identity, data: Data) -> bool {
+        data != Data::Nothing && self.row.has_holder(node)
     }
 
     /// The nodes to ask before a failover: the other holders if this node has data, or all members if this node is to
     /// start the slot empty.
     fn nodes_to_ask(&self) -> Vec<Identity> {
-        let is_candidate = self.data.is_some_and(|data| self.is_candidate(&self.context.me, data));
+        let is_candidate = self.data.is_some_and(|data| self.is_failover_candidate(&self.context.me, data));
         let is_asked =
-            |node: &&Identity| if is_candidate { self.row.names(node) } else { self.context.is_planned_owner };
+            |node: &&Identity| if is_candidate { self.row.has_holder(node) } else { self.context.is_planned_owner };
         self.context.others.iter().filter(is_asked).copied().collect()
     }
 
-    fn agreeing(&self) -> &[(Identity, Held)] {
+    fn nodes_agreeing_owner_is_dead(&self) -> &[(Identity, HeldData)] {
         match &self.slot.role {
             Role::Orphan(agreeing) => agreeing,
             Role::Follower | Role::Owner(_) => &[],
         }
     }
 
-    fn try_failover(&mut self, mine: Held) {
+    fn try_failover(&mut self, mine: HeldData) {
         let me = self.context.me;
-        let have_all_agreed =
-            self.nodes_to_ask().iter().all(|node| self.agreeing().iter().any(|(from, _)| from == node));
-        let is_in_sync = |node: &Identity, held: &Held| held.data == Data::Whole && self.row.replicas.contains(node);
-        let live = self.agreeing().iter().copied().filter(|(node, _)| self.context.is_alive(node));
-        let candidates = live.chain([(me, mine)]).filter(|(node, held)| self.is_candidate(node, held.data));
+        let have_all_agreed = self
+            .nodes_to_ask()
+            .iter()
+            .all(|node| self.nodes_agreeing_owner_is_dead().iter().any(|(from, _)| from == node));
+        let is_in_sync =
+            |node: &Identity, held: &HeldData| held.data == Data::Whole && self.row.replicas.contains(node);
+        let live = self.nodes_agreeing_owner_is_dead().iter().copied().filter(|(node, _)| self.context.is_alive(node));
+        let candidates = live.chain([(me, mine)]).filter(|(node, held)| self.is_failover_candidate(node, held.data));
         let place = |node: &Identity| self.row.holders().position(|holder| holder == node);
         let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
         let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
-        let may_go_on = has_heard_enough && (is_in_sync(&me, &mine) || !self.awaits_holders(false));
-        match best.map(|(best, _)| (best == me && may_go_on, self.verdict())) {
-            Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_without_proof()),
+        let may_go_on = has_heard_enough && (is_in_sync(&me, &mine) || !self.must_wait_for_missing_holder(false));
+        match best.map(|(best, _)| (best == me && may_go_on, self.freshness_verdict())) {
+            Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_mode_for_unproven_data()),
             Some((true, Verdict::Serve(_))) => {
-                let is_same = |node: &Identity| is_in_sync(&me, &mine) && self.agreeing().contains(&(*node, mine));
-                self.fail_over(self.row.replicas.iter().copied().filter(is_same).collect(), Start::Failover);
+                let is_same = |node: &Identity| {
+                    is_in_sync(&me, &mine) && self.nodes_agreeing_owner_is_dead().contains(&(*node, mine))
+                };
+                self.fail_over(self.row.replicas.iter().copied().filter(is_same).collect(), EpochStartData::Failover);
             }
-            None if self.context.is_planned_owner && have_all_agreed && !self.awaits_holders(true) => {
-                self.fail_over(Vec::new(), Start::Empty);
+            None if self.context.is_planned_owner && have_all_agreed && !self.must_wait_for_missing_holder(true) => {
+                self.fail_over(Vec::new(), EpochStartData::Empty);
             }
             _ => {}
         }
@@ -154,7 +160,7 @@ impl Step<'_> {
 
     /// Whether the failover waits for a missing holder, which may return with more data than the live nodes have.
     /// `is_empty` means that the slot would start without data.
-    fn awaits_holders(&self, is_empty: bool) -> bool {
+    fn must_wait_for_missing_holder(&self, is_empty: bool) -> bool {
         let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_WAIT_MS;
         let in_sync = std::iter::once(&self.row.owner).chain(&self.row.replicas);
         in_sync.map(|holder| self.standing(holder)).any(|standing| match standing {
@@ -167,27 +173,27 @@ impl Step<'_> {
 
     /// Takes the slot over. The claim is provisional even with a quorum: a node that is being cut off loses the members
     /// one by one, so its quorum may be out of date.
-    pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: Start) {
+    pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: EpochStartData) {
         let (me, before) = (self.context.me, &*self.row);
-        let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start == Start::Failover;
+        let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start == EpochStartData::Failover;
         let learners = before.holders().skip(1).copied().filter(is_learner).collect();
-        let is_empty = before.claim.is_empty || start == Start::Empty;
-        let claim = Claim { is_empty, ..before.claim.raised() };
+        let is_empty = before.claim.is_empty || start == EpochStartData::Empty;
+        let claim = Claim { is_empty, ..before.claim.next_provisional() };
         let epoch = before.next_epoch(self.context.held.unwrap_or_default().at.epoch, me);
-        self.own(Row { slot: before.slot, epoch, version: 1, claim, owner: me, replicas, learners }, start);
+        self.become_owner(Row { slot: before.slot, epoch, version: 1, claim, owner: me, replicas, learners }, start);
     }
 
     /// Asks the owner about data that this node holds although the row does not name it. An owner that aborts a copy
     /// says so only once, and a frozen node can miss that message.
-    pub(super) fn report_unnamed_data(&mut self) {
+    pub(super) fn ask_owner_about_stray_copy(&mut self) {
         let is_fed = matches!(self.data, Some(Data::Part | Data::Whole));
-        if is_fed && !self.row.names(&self.context.me) && self.context.is_alive(&self.row.owner) {
+        if is_fed && !self.row.has_holder(&self.context.me) && self.context.is_alive(&self.row.owner) {
             self.out.push(Output::Ask(self.row.owner));
         }
     }
 
     /// The nodes that this follower has to ask. Empty: it waits, but asks no node. `None`: it waits for nothing.
-    pub(super) fn awaited_by_follower(&self) -> Option<Vec<Identity>> {
+    pub(super) fn nodes_awaited_as_follower(&self) -> Option<Vec<Identity>> {
         let (me, row) = (self.context.me, &*self.row);
         if self.slot.is_orphan() {
             return Some(if self.may_fail_over() { self.nodes_to_ask() } else { Vec::new() });
@@ -199,7 +205,7 @@ impl Step<'_> {
         let is_led_away = || self.context.held.is_some_and(|held| held.at.epoch > row.epoch);
         let is_amiss = match self.data {
             Some(Data::Behind) => true,
-            Some(Data::Nothing) => row.names(&me),
+            Some(Data::Nothing) => row.has_holder(&me),
             Some(Data::Part | Data::Whole) => row.replicas.contains(&me) && is_led_away(),
             Some(Data::Own) | None => false,
         };

@@ -33,20 +33,20 @@ use rondache_protocol::bus::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::owner::{Owner, Wait};
+use self::owner::{OwnerState, ParkReason};
 use crate::{
     member::Standing,
-    proof::{Facts, Proof, Verdict, Witnesses, prove},
-    storage::{Data, Event, Held, Order, Start, Storage},
+    proof::{FreshnessEvidence, FreshnessProof, Verdict, Witnesses, judge_freshness},
+    storage::{Data, EpochStartData, Event, HeldData, Order, Storage},
     table::{Row, supersedes},
 };
 
 /// The first interval at which an unanswered question is repeated. The interval then doubles.
-const REPEAT_MS_MIN: u32 = 100;
+const ASK_RETRY_MS_MIN: u32 = 100;
 /// The longest interval at which an unanswered question is repeated.
-const REPEAT_MS_MAX: u32 = 1_000;
+const ASK_RETRY_MS_MAX: u32 = 1_000;
 /// How long a slot's commands wait for replicas to catch up. No handoff succeeds over a longer round trip.
-const CATCH_UP_MS: u32 = 400;
+const CATCH_UP_TIMEOUT_MS: u32 = 400;
 /// How long a node waits for another node's answer before it proceeds without the answer.
 const ANSWER_TIMEOUT_MS: u32 = 800;
 /// How long to wait for a node that is in a row but not in the view, because it may have just joined. After this time
@@ -88,7 +88,7 @@ pub struct Context<'a> {
     /// Whether the slot holds a whole database.
     pub is_whole_database: bool,
     /// The state of this node's data of the slot. `None`: the slot's shard is busy.
-    pub held: Option<Held>,
+    pub held: Option<HeldData>,
 }
 
 impl Context<'_> {
@@ -98,8 +98,8 @@ impl Context<'_> {
 
     /// How to start a slot whose data may be outdated. Only a whole database is kept: it may hold job queues, which
     /// cannot be reloaded from the origin.
-    fn start_without_proof(&self) -> Start {
-        if self.is_whole_database { Start::WholeDatabase } else { Start::Empty }
+    fn start_mode_for_unproven_data(&self) -> EpochStartData {
+        if self.is_whole_database { EpochStartData::WholeDatabase } else { EpochStartData::Empty }
     }
 
     fn is_alive(&self, node: &Identity) -> bool {
@@ -113,7 +113,7 @@ pub struct Report {
     /// The sender's row of the slot.
     pub row: Row,
     /// The state of the sender's data.
-    pub held: Held,
+    pub held: HeldData,
     /// Whether the sender considers the row's owner dead.
     pub is_orphan: bool,
     /// The row's learners that the sender considers alive.
@@ -220,18 +220,18 @@ enum Role {
     #[default]
     Follower,
     /// The row's owner is not alive. Lists the nodes that agree, each with the state of its data.
-    Orphan(Vec<(Identity, Held)>),
-    Owner(Box<Owner>),
+    Orphan(Vec<(Identity, HeldData)>),
+    Owner(Box<OwnerState>),
 }
 
 impl Slot {
     /// Makes this node the first owner of a slot, with the keys that it has. Returns the order for the storage.
-    pub fn found(&mut self, row: &Row) -> Order {
+    pub fn become_first_owner(&mut self, row: &Row) -> Order {
         self.role = Role::Owner(Box::default());
-        Order::Own { epoch: row.epoch, start: Start::Continued, replicas: Vec::new() }
+        Order::Own { epoch: row.epoch, start: EpochStartData::Continued, replicas: Vec::new() }
     }
 
-    fn owner(&self) -> Option<&Owner> {
+    fn owner_state(&self) -> Option<&OwnerState> {
         match &self.role {
             Role::Owner(owner) => Some(owner),
             Role::Follower | Role::Orphan(_) => None,
@@ -241,30 +241,30 @@ impl Slot {
     /// Whether this node owns the slot.
     #[must_use]
     pub fn is_owner(&self) -> bool {
-        self.owner().is_some()
+        self.owner_state().is_some()
     }
 
     /// Whether this node owns the slot and executes its commands.
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        self.owner().is_some_and(|owner| owner.wait.is_none())
+        self.owner_state().is_some_and(|owner| owner.wait.is_none())
     }
 
     /// Whether this node has parked the slot (paused its commands) for a handoff.
     #[must_use]
     pub fn is_handing_off(&self) -> bool {
-        matches!(self.owner(), Some(Owner { wait: Some(Wait::Transfer { theirs: None, .. }), .. }))
+        matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
     /// Whether this node owns the slot, and knows of a rival owner.
     #[must_use]
     pub fn is_disputed(&self) -> bool {
-        self.owner().is_some_and(|owner| owner.rival().is_some())
+        self.owner_state().is_some_and(|owner| owner.rival().is_some())
     }
 
-    /// Whether the data is from before a freeze, and has no proof yet.
+    /// Whether the data is from before a freeze, and is not yet proven to be current.
     #[must_use]
-    pub fn lacks_proof(&self) -> bool {
+    pub fn is_unproven_after_freeze(&self) -> bool {
         self.lacks_proof
     }
 
@@ -276,27 +276,27 @@ impl Slot {
 
     /// Whether the slot is waiting for another node.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub fn awaits_other_nodes(&self) -> bool {
         self.has_timer
     }
 
     /// Whether a node that is not in the view may still turn out to be a new member.
     #[must_use]
-    pub fn waits_for_unknown(&self) -> bool {
+    pub fn is_in_unknown_node_grace_period(&self) -> bool {
         self.waited_ms < UNKNOWN_NODE_WAIT_MS
     }
 
     /// Whether the members have confirmed this owner's claim, and the removal of any replicas that it has lost.
     #[must_use]
     pub fn is_settled(&self, row: &Row) -> bool {
-        let has_lost = row.learners.iter().any(|learner| !self.filling().contains(learner));
-        !has_lost && self.owner().is_some_and(|owner| row.claim.provisional == 0 || owner.is_confirmed)
+        let has_lost = row.learners.iter().any(|learner| !self.copy_targets().contains(learner));
+        !has_lost && self.owner_state().is_some_and(|owner| row.claim.provisional == 0 || owner.is_confirmed)
     }
 
     /// The nodes that this owner is copying the slot to.
     #[must_use]
-    pub fn filling(&self) -> &[Identity] {
-        self.owner().map_or(&[], |owner| &owner.filling)
+    pub fn copy_targets(&self) -> &[Identity] {
+        self.owner_state().map_or(&[], |owner| &owner.filling)
     }
 
     /// Builds this node's report for the node `to`. `None`: the slot's shard is busy.
@@ -307,12 +307,12 @@ impl Slot {
         storage: &dyn Storage,
         is_alive: impl Fn(&Identity) -> bool,
     ) -> Option<Report> {
-        let held = storage.held(row.slot)?;
-        let wants_in = match self.owner() {
+        let held = storage.local_data_state(row.slot)?;
+        let wants_in = match self.owner_state() {
             Some(owner) => held.data == Data::Own && owner.rival().is_some_and(|rival| rival.owner == to),
             None => held.data == Data::Behind && row.owner == to,
         };
-        let changes = if wants_in { Some(Arc::new(storage.changes(row.slot, SENT_CHANGES_MAX)?)) } else { None };
+        let changes = if wants_in { Some(Arc::new(storage.change_list(row.slot, SENT_CHANGES_MAX)?)) } else { None };
         let live_learners = row.learners.iter().copied().filter(is_alive).collect();
         Some(Report { row: row.clone(), held, is_orphan: self.is_orphan(), live_learners, changes })
     }
@@ -326,7 +326,7 @@ impl Slot {
 pub fn step(slot: &mut Slot, row: &mut Row, input: Input, context: &Context<'_>) -> Vec<Output> {
     let mut step =
         Step { slot, row, context, data: context.held.map(|held| held.data), is_admitted: false, out: Vec::new() };
-    step.take(input);
+    step.handle_input(input);
     step.advance();
     step.out
 }
@@ -344,9 +344,9 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
-            Input::Row(from, row) => self.learn(from, row),
+            Input::Row(from, row) => self.on_row(from, row),
             Input::Message(from, Message::Ask(report), mine) => {
                 self.on_report(from, report, mine);
                 self.out.push(Output::Answer(from));
@@ -354,21 +354,23 @@ impl Step<'_> {
             Input::Message(from, Message::Answer(report), mine) => self.on_report(from, report, mine),
             Input::Message(from, Message::Dismiss(row, at), _) => self.on_dismissed(from, row, at),
             Input::Event(Event::Admitted(row)) => self.on_admitted(row),
-            Input::Event(Event::Synced { epoch, to }) if self.owns_in(epoch) => self.on_synced(to),
-            Input::Event(Event::Lost { epoch, to }) if self.owns_in(epoch) => self.lose(to),
-            Input::Event(Event::CaughtUp { epoch, to }) if self.owns_in(epoch) => self.on_caught_up(to),
+            Input::Event(Event::Synced { epoch, to }) if self.is_owner_in_epoch(epoch) => self.on_synced(to),
+            Input::Event(Event::Lost { epoch, to }) if self.is_owner_in_epoch(epoch) => self.mark_out_of_sync(to),
+            Input::Event(Event::CaughtUp { epoch, to }) if self.is_owner_in_epoch(epoch) => self.on_caught_up(to),
             // An outdated event: the slot's state has changed since the storage sent it.
             Input::Event(_) => {}
-            Input::Timer(0) => self.report_unnamed_data(),
-            Input::Thaw => (self.slot.lacks_proof, self.slot.was_open_at_freeze) = (true, self.slot.is_open()),
-            Input::Members => self.on_members(),
+            Input::Timer(0) => self.ask_owner_about_stray_copy(),
+            Input::Thaw => {
+                (self.slot.lacks_proof, self.slot.was_open_at_freeze) = (true, self.slot.awaits_other_nodes())
+            }
+            Input::Members => self.on_members_changed(),
             Input::Timer(elapsed_ms) => {
                 self.slot.waited_ms = self.slot.waited_ms.saturating_add(elapsed_ms).min(WHOLE_DATABASE_WAIT_MS);
                 self.slot.has_timer = false;
             }
-            Input::Replicate(to) => self.replicate(to),
-            Input::Keep(replicas) => self.keep(replicas),
-            Input::HandOff(to) => self.park(to, None),
+            Input::Replicate(to) => self.start_replica(to),
+            Input::Keep(replicas) => self.keep_only_replicas(replicas),
+            Input::HandOff(to) => self.park_for_transfer(to, None),
         }
     }
 
@@ -384,50 +386,56 @@ impl Step<'_> {
                 self.advance_follower();
             }
         }
-        self.slot.lacks_proof &= self.data != Some(Data::Nothing) && !matches!(self.verdict(), Verdict::Serve(_));
+        self.slot.lacks_proof &=
+            self.data != Some(Data::Nothing) && !matches!(self.freshness_verdict(), Verdict::Serve(_));
         self.slot.has_seen_rival &= self.slot.lacks_proof;
         self.slot.was_open_at_freeze &= self.slot.lacks_proof;
-        match if self.slot.is_owner() { self.awaited_by_owner() } else { self.awaited_by_follower() } {
+        match if self.slot.is_owner() { self.nodes_awaited_as_owner() } else { self.nodes_awaited_as_follower() } {
             None => self.restart_wait(),
             Some(_) if self.slot.has_timer => {}
             Some(nodes) => {
                 self.out.extend(nodes.into_iter().map(Output::Ask));
                 // After a freeze all slots ask at once, and early repeats would only delay the answers.
-                let repeat_ms_min = if self.slot.lacks_proof { ANSWER_TIMEOUT_MS / 2 } else { REPEAT_MS_MIN };
-                self.out.push(Output::Wake(self.slot.waited_ms.clamp(repeat_ms_min, REPEAT_MS_MAX)));
+                let repeat_ms_min = if self.slot.lacks_proof { ANSWER_TIMEOUT_MS / 2 } else { ASK_RETRY_MS_MIN };
+                self.out.push(Output::Wake(self.slot.waited_ms.clamp(repeat_ms_min, ASK_RETRY_MS_MAX)));
                 self.slot.has_timer = true;
             }
         }
     }
 
     /// Decides whether this node's data may be served. Only data from before a freeze can fail.
-    fn verdict(&self) -> Verdict {
+    fn freshness_verdict(&self) -> Verdict {
         if !self.slot.lacks_proof {
-            return Verdict::Serve(Proof::InSync);
+            return Verdict::Serve(FreshnessProof::InSync);
         }
         let is_in_sync = match self.slot.is_owner() {
             true => !self.slot.is_disputed(),
             false => self.data == Some(Data::Whole) && self.row.replicas.contains(&self.context.me),
         };
         let is_in_sync = is_in_sync && !self.slot.has_seen_rival;
-        prove(Facts::Thawed { context: self.context, row: self.row, is_in_sync, is_admitted: self.is_admitted })
+        judge_freshness(FreshnessEvidence::Thawed {
+            context: self.context,
+            row: self.row,
+            is_in_sync,
+            is_admitted: self.is_admitted,
+        })
     }
 
     /// Handles a row that another node has sent.
-    fn learn(&mut self, from: Identity, row: Row) {
+    fn on_row(&mut self, from: Identity, row: Row) {
         if self.slot.is_owner() {
-            self.learn_as_owner(row);
+            self.on_row_as_owner(row);
         } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_contested(&row)) {
-            if let Some(start) = self.start_instead_of(&row) {
+            if let Some(start) = self.takeover_instead_of_empty_claim(&row) {
                 self.fail_over(Vec::new(), start);
-                self.learn_as_owner(row);
+                self.on_row_as_owner(row);
             } else {
-                self.follow(row);
+                self.adopt_row(row);
             }
         } else if supersedes(&row, self.row) && row.owner == self.context.me && row.version == 0 {
             // A leaving node has handed its contested claim to this node. Decline: only the claimant can settle the
             // dispute.
-            self.follow(row.resigned());
+            self.adopt_row(row.with_owner_resigned());
             self.out.push(Output::Broadcast);
         } else if supersedes(&row, self.row) {
             self.slot.has_seen_rival = true;
@@ -435,7 +443,7 @@ impl Step<'_> {
     }
 
     fn on_report(&mut self, from: Identity, report: Report, mine: Option<ChangeList>) {
-        self.learn(from, report.row.clone());
+        self.on_row(from, report.row.clone());
         match &mut self.slot.role {
             Role::Follower => {}
             Role::Orphan(agreeing) => {
@@ -443,10 +451,10 @@ impl Step<'_> {
                 agreeing.extend((report.is_orphan && report.row == *self.row).then_some((from, report.held)));
             }
             Role::Owner(_) => {
-                self.note_answer(from, &report);
-                self.dismiss_unwanted(from, &report);
+                self.on_report_as_owner(from, &report);
+                self.dismiss_unwanted_replica(from, &report);
                 // Ignore a report that may be from before this node's freeze. The sender will repeat it.
-                if self.verdict() == Verdict::Wait {
+                if self.freshness_verdict() == Verdict::Wait {
                     return;
                 }
                 self.on_rival_report(from, &report);
@@ -457,28 +465,28 @@ impl Step<'_> {
         }
     }
 
-    fn on_members(&mut self) {
+    fn on_members_changed(&mut self) {
         self.slot.has_timer = false;
         if self.slot.is_owner() {
-            self.forget_answers();
+            self.clear_claim_votes();
         } else {
             self.order_follow();
         }
     }
 
-    fn owns_in(&self, epoch: u64) -> bool {
+    fn is_owner_in_epoch(&self, epoch: u64) -> bool {
         self.slot.is_owner() && self.row.epoch == epoch
     }
 
     /// The node's standing. A node that has been unknown for long is gone.
     fn standing(&self, node: &Identity) -> Standing {
         match (self.context.standing)(node) {
-            Standing::Unknown if !self.slot.waits_for_unknown() => Standing::Gone,
+            Standing::Unknown if !self.slot.is_in_unknown_node_grace_period() => Standing::Gone,
             standing => standing,
         }
     }
 
-    fn order(&mut self, order: Order) {
+    fn push_storage_order(&mut self, order: Order) {
         self.out.push(Output::Order(order));
     }
 
@@ -502,7 +510,7 @@ mod tests {
     fn handoff_of_a_contested_claim_is_declined() {
         let [me, owner, claimant] = [1, 2, 3].map(|id| info(id, 1).identity);
         let mut row = Row::first(0, owner, Claim::firm(1));
-        let handoff = Row { version: 0, replicas: vec![claimant], ..Row::first(0, me, row.claim.raised()) };
+        let handoff = Row { version: 0, replicas: vec![claimant], ..Row::first(0, me, row.claim.next_provisional()) };
         let context = Context {
             me,
             standing: &|node| if node.generation == 0 { Standing::Gone } else { Standing::Alive },
@@ -514,9 +522,9 @@ mod tests {
             witnesses: &Witnesses::default(),
             is_planned_owner: false,
             is_whole_database: false,
-            held: Some(Held::default()),
+            held: Some(HeldData::default()),
         };
         let outputs = step(&mut Slot::default(), &mut row, Input::Row(claimant, handoff.clone()), &context);
-        assert_eq!((row, outputs.contains(&Output::Broadcast)), (handoff.resigned(), true));
+        assert_eq!((row, outputs.contains(&Output::Broadcast)), (handoff.with_owner_resigned(), true));
     }
 }

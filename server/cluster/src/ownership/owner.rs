@@ -7,19 +7,19 @@ use std::sync::Arc;
 
 use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate::SlotPosition};
 
-use super::{ANSWER_TIMEOUT_MS, CATCH_UP_MS, Message, Output, PartitionPolicy, Report, Role, Step};
+use super::{ANSWER_TIMEOUT_MS, CATCH_UP_TIMEOUT_MS, Message, Output, PartitionPolicy, Report, Role, Step};
 use crate::{
     member::Standing,
     proof::Verdict,
-    storage::{Data, Order, Start},
+    storage::{Data, EpochStartData, Order},
     table::{Claim, HOLDERS_MAX, Row},
 };
 
 /// The state of a slot that this node owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Owner {
+pub(super) struct OwnerState {
     /// Why the slot's commands wait.
-    pub(super) wait: Option<Wait>,
+    pub(super) wait: Option<ParkReason>,
     /// The nodes that get the slot's keys, and are not replicas yet. Some are the row's learners.
     pub(super) filling: Vec<Identity>,
     /// The members that have answered since the claim or its holders changed, and whether each agrees.
@@ -35,7 +35,7 @@ pub(super) struct Owner {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Wait {
+pub(super) enum ParkReason {
     /// The slot is parked until the replicas in `behind` have applied all effects. Then `to` becomes the owner. If `to`
     /// has sent the change list `theirs`, it is admitted as a learner instead.
     Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
@@ -45,41 +45,45 @@ pub(super) enum Wait {
     Proof,
 }
 
-impl Owner {
+impl OwnerState {
     pub(super) fn rival(&self) -> Option<&Row> {
         match &self.wait {
-            Some(Wait::Dispute(rival)) => Some(rival),
+            Some(ParkReason::Dispute(rival)) => Some(rival),
             _ => None,
         }
     }
 }
 
 impl Step<'_> {
-    pub(super) fn owner(&mut self) -> &mut Owner {
+    pub(super) fn owner_state_mut(&mut self) -> &mut OwnerState {
         let Role::Owner(owner) = &mut self.slot.role else { panic!("slot {} is not owned", self.row.slot) };
         owner
     }
 
     /// Makes this node the owner in a new epoch, and broadcasts the row.
-    pub(super) fn own(&mut self, row: Row, start: Start) {
-        let before = self.slot.owner().cloned().unwrap_or_default();
-        let is_claimant = before.is_claimant || start != Start::Continued;
-        self.set_role(Role::Owner(Box::new(Owner { is_claimant, merged: before.merged, ..Owner::default() })));
+    pub(super) fn become_owner(&mut self, row: Row, start: EpochStartData) {
+        let before = self.slot.owner_state().cloned().unwrap_or_default();
+        let is_claimant = before.is_claimant || start != EpochStartData::Continued;
+        self.set_role(Role::Owner(Box::new(OwnerState {
+            is_claimant,
+            merged: before.merged,
+            ..OwnerState::default()
+        })));
         (*self.row, self.data) = (row, Some(Data::Own));
-        self.slot.lacks_proof &= start == Start::Continued;
-        self.order_doubt();
-        self.order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
+        self.slot.lacks_proof &= start == EpochStartData::Continued;
+        self.update_whether_acks_count();
+        self.push_storage_order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
         self.out.push(Output::Broadcast);
     }
 
     /// Tells the storage to ignore replicas' acknowledgements while a node that lacks these writes may still win the
     /// slot: the former owner, or a lost replica. Only a quorum ends this doubt. So if the policy allows writes without
     /// a quorum, and there is none, acknowledgements do count.
-    fn order_doubt(&mut self) {
+    fn update_whether_acks_count(&mut self) {
         let can_be_confirmed = self.context.has_quorum() || self.context.policy == PartitionPolicy::Majority;
-        let is_in_doubt = can_be_confirmed && (self.owner().is_claimant || !self.idle_learners().is_empty());
-        if self.owner().doubt.replace(is_in_doubt) != Some(is_in_doubt) {
-            self.order(Order::Doubt(is_in_doubt));
+        let is_in_doubt = can_be_confirmed && (self.owner_state_mut().is_claimant || !self.idle_learners().is_empty());
+        if self.owner_state_mut().doubt.replace(is_in_doubt) != Some(is_in_doubt) {
+            self.push_storage_order(Order::Doubt(is_in_doubt));
         }
     }
 
@@ -91,7 +95,7 @@ impl Step<'_> {
 
     /// Removes a node from the row.
     pub(super) fn remove_from_row(&mut self, node: Identity) {
-        if self.row.names(&node) {
+        if self.row.has_holder(&node) {
             self.change_row(|row| {
                 row.replicas.retain(|replica| *replica != node);
                 row.learners.retain(|learner| *learner != node);
@@ -100,38 +104,38 @@ impl Step<'_> {
     }
 
     /// Sends the node no further effects.
-    pub(super) fn stop(&mut self, node: Identity) {
-        let owner = self.owner();
+    pub(super) fn stop_replicating_to(&mut self, node: Identity) {
+        let owner = self.owner_state_mut();
         owner.filling.retain(|to| *to != node);
-        if let Some(Wait::Transfer { behind, .. }) = &mut owner.wait {
+        if let Some(ParkReason::Transfer { behind, .. }) = &mut owner.wait {
             behind.retain(|replica| *replica != node);
         }
-        self.order(Order::Stop(node));
+        self.push_storage_order(Order::Stop(node));
     }
 
     /// Stops replicating to a node that is out of sync. A replica stays in the row as a learner until a quorum agrees:
     /// this owner may be the node that is cut off, and then the replica has the only other data.
-    pub(super) fn lose(&mut self, node: Identity) {
+    pub(super) fn mark_out_of_sync(&mut self, node: Identity) {
         let is_replica = self.row.replicas.contains(&node);
-        if !is_replica && !self.slot.filling().contains(&node) {
+        if !is_replica && !self.slot.copy_targets().contains(&node) {
             return;
         }
-        self.stop(node);
+        self.stop_replicating_to(node);
         self.out.push(Output::Avoid(node));
         if is_replica {
             self.remove_from_row(node);
             self.row.learners.push(node);
         }
-        if self.row.names(&node) {
-            self.forget_answers();
+        if self.row.has_holder(&node) {
+            self.clear_claim_votes();
             self.slot.has_timer = false;
         }
     }
 
     /// Makes room in the row for one more node, by removing an idle learner if necessary. Returns whether there is
     /// room.
-    pub(super) fn make_room(&mut self) -> bool {
-        let unnamed = self.slot.filling().iter().filter(|node| !self.row.names(node)).count();
+    pub(super) fn make_room_in_row(&mut self) -> bool {
+        let unnamed = self.slot.copy_targets().iter().filter(|node| !self.row.has_holder(node)).count();
         if self.row.holders().count() + unnamed < HOLDERS_MAX {
             return true;
         }
@@ -139,39 +143,39 @@ impl Step<'_> {
     }
 
     fn idle_learners(&self) -> Vec<Identity> {
-        self.row.learners.iter().copied().filter(|learner| !self.slot.filling().contains(learner)).collect()
+        self.row.learners.iter().copied().filter(|learner| !self.slot.copy_targets().contains(learner)).collect()
     }
 
-    pub(super) fn replicate(&mut self, to: Identity) {
-        assert!(self.slot.is_serving() && !self.row.names(&to) && !self.slot.filling().contains(&to));
-        if self.make_room() {
-            self.owner().filling.push(to);
-            self.order(Order::Fill(to));
+    pub(super) fn start_replica(&mut self, to: Identity) {
+        assert!(self.slot.is_serving() && !self.row.has_holder(&to) && !self.slot.copy_targets().contains(&to));
+        if self.make_room_in_row() {
+            self.owner_state_mut().filling.push(to);
+            self.push_storage_order(Order::Fill(to));
         }
     }
 
     pub(super) fn on_synced(&mut self, to: Identity) {
-        if self.slot.filling().contains(&to) {
+        if self.slot.copy_targets().contains(&to) {
             self.remove_from_row(to);
             self.change_row(|row| row.replicas.push(to));
-            self.order(Order::List(to));
-            let owner = self.owner();
+            self.push_storage_order(Order::List(to));
+            let owner = self.owner_state_mut();
             owner.filling.retain(|node| *node != to);
             // Park again: the new replica was still being filled at the first `Park`, so it would never report
             // `CaughtUp`.
-            if let Some(Wait::Transfer { behind, .. }) = &mut owner.wait {
+            if let Some(ParkReason::Transfer { behind, .. }) = &mut owner.wait {
                 behind.push(to);
-                self.order(Order::Park);
+                self.push_storage_order(Order::Park);
             }
         }
     }
 
-    pub(super) fn keep(&mut self, replicas: Vec<Identity>) {
+    pub(super) fn keep_only_replicas(&mut self, replicas: Vec<Identity>) {
         assert!(self.slot.is_serving() && replicas.iter().all(|replica| self.row.replicas.contains(replica)));
-        let fed = self.row.replicas.iter().chain(self.slot.filling());
+        let fed = self.row.replicas.iter().chain(self.slot.copy_targets());
         let dropped: Vec<Identity> = fed.copied().filter(|node| !replicas.contains(node)).collect();
         for node in &dropped {
-            self.stop(*node);
+            self.stop_replicating_to(*node);
             self.remove_from_row(*node);
         }
         if self.row.replicas != replicas {
@@ -182,72 +186,78 @@ impl Step<'_> {
 
     /// Pauses the slot's commands until the replicas have all effects. Then `to` becomes the owner or, if it has sent
     /// the change list `theirs`, is admitted as a learner.
-    pub(super) fn park(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>) {
+    pub(super) fn park_for_transfer(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>) {
         assert!(self.slot.is_serving() && (theirs.is_some() || self.row.replicas.contains(&to)));
         let behind = self.row.replicas.clone();
-        self.owner().wait = Some(Wait::Transfer { to, theirs, behind });
+        self.owner_state_mut().wait = Some(ParkReason::Transfer { to, theirs, behind });
         self.restart_wait();
-        self.order(Order::Park);
+        self.push_storage_order(Order::Park);
     }
 
     pub(super) fn on_caught_up(&mut self, replica: Identity) {
-        if let Some(Wait::Transfer { behind, .. }) = &mut self.owner().wait {
+        if let Some(ParkReason::Transfer { behind, .. }) = &mut self.owner_state_mut().wait {
             behind.retain(|node| *node != replica);
         }
     }
 
     /// Applies the verdict on an owned slot after a freeze. The slot need not be parked while live members are still
     /// awaited, because the whole node holds its requests then.
-    fn follow_verdict(&mut self) {
-        let is_parked = self.owner().wait == Some(Wait::Proof);
-        match self.verdict() {
+    fn apply_freshness_verdict(&mut self) {
+        let is_parked = self.owner_state_mut().wait == Some(ParkReason::Proof);
+        match self.freshness_verdict() {
             Verdict::Serve(_) if is_parked => {
-                self.owner().wait = None;
-                self.order(Order::Unpark);
+                self.owner_state_mut().wait = None;
+                self.push_storage_order(Order::Unpark);
             }
-            Verdict::Wait if !is_parked && !self.context.witnesses.are_awaited(self.context.others) => {
-                self.owner().wait = Some(Wait::Proof);
-                self.order(Order::Park);
+            Verdict::Wait if !is_parked && !self.context.witnesses.has_pending_answers(self.context.others) => {
+                self.owner_state_mut().wait = Some(ParkReason::Proof);
+                self.push_storage_order(Order::Park);
             }
-            Verdict::Flush(_) => self.resume(&self.row.clone()),
+            Verdict::Flush(_) => self.resume_in_new_epoch(&self.row.clone()),
             Verdict::Serve(_) | Verdict::Wait => {}
         }
     }
 
     pub(super) fn advance_owner(&mut self) {
         if !self.slot.is_disputed() {
-            self.follow_verdict();
+            self.apply_freshness_verdict();
         }
-        let fed: Vec<Identity> = self.row.replicas.iter().chain(self.slot.filling()).copied().collect();
+        let fed: Vec<Identity> = self.row.replicas.iter().chain(self.slot.copy_targets()).copied().collect();
         let is_dead = |node: &Identity| !matches!(self.standing(node), Standing::Alive | Standing::Unknown);
         let dead: Vec<Identity> = fed.into_iter().filter(is_dead).collect();
-        dead.iter().for_each(|node| self.lose(*node));
-        match self.owner().wait.clone() {
-            Some(Wait::Transfer { to, theirs, behind }) if behind.is_empty() || self.slot.waited_ms >= CATCH_UP_MS => {
+        dead.iter().for_each(|node| self.mark_out_of_sync(*node));
+        match self.owner_state_mut().wait.clone() {
+            Some(ParkReason::Transfer { to, theirs, behind })
+                if behind.is_empty() || self.slot.waited_ms >= CATCH_UP_TIMEOUT_MS =>
+            {
                 self.end_transfer(to, theirs, &behind);
             }
-            Some(Wait::Dispute(rival)) => self.advance_dispute(rival),
-            Some(Wait::Transfer { .. } | Wait::Proof) | None => {}
+            Some(ParkReason::Dispute(rival)) => self.advance_dispute(rival),
+            Some(ParkReason::Transfer { .. } | ParkReason::Proof) | None => {}
         }
-        if self.slot.is_serving() && self.needs_confirmation() && self.is_agreed() && self.verdict() != Verdict::Wait {
-            self.confirm();
+        if self.slot.is_serving()
+            && self.needs_confirmation()
+            && self.quorum_agrees_to_claim()
+            && self.freshness_verdict() != Verdict::Wait
+        {
+            self.confirm_claim();
         }
         if self.slot.is_owner() {
-            self.order_doubt();
+            self.update_whether_acks_count();
         }
     }
 
     fn end_transfer(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>, behind: &[Identity]) {
         let may_hand_off = theirs.is_none() && self.row.replicas.contains(&to) && !behind.contains(&to);
         if may_hand_off || theirs.is_some() {
-            behind.iter().for_each(|replica| self.lose(*replica));
+            behind.iter().for_each(|replica| self.mark_out_of_sync(*replica));
         }
         if may_hand_off {
             return self.hand_off(to);
         }
-        self.owner().wait = None;
+        self.owner_state_mut().wait = None;
         self.restart_wait();
-        self.order(Order::Unpark);
+        self.push_storage_order(Order::Unpark);
         match theirs {
             Some(theirs) => {
                 self.record_merged(to, theirs.at);
@@ -261,7 +271,7 @@ impl Step<'_> {
     /// Hands the slot off. The row has version 0 until the new owner accepts it, and this node resends the row until
     /// then.
     fn hand_off(&mut self, to: Identity) {
-        self.slot.filling().to_vec().into_iter().for_each(|node| self.stop(node));
+        self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         let (me, before) = (self.context.me, self.row.clone());
         let replicas = [me].into_iter().chain(before.replicas.iter().copied().filter(|node| *node != to)).collect();
         *self.row = Row { epoch: before.next_epoch(0, me), version: 0, owner: to, replicas, ..before };
@@ -270,15 +280,15 @@ impl Step<'_> {
         self.order_follow();
     }
 
-    pub(super) fn forget_answers(&mut self) {
-        self.owner().answers.clear();
+    pub(super) fn clear_claim_votes(&mut self) {
+        self.owner_state_mut().answers.clear();
     }
 
-    pub(super) fn note_answer(&mut self, from: Identity, report: &Report) {
+    pub(super) fn on_report_as_owner(&mut self, from: Identity, report: &Report) {
         let is_current = report.row == *self.row;
         let is_in_sync = report.held.data == Data::Whole && report.held.at.epoch <= self.row.epoch;
         if is_current && !is_in_sync && self.row.replicas.contains(&from) {
-            self.lose(from);
+            self.mark_out_of_sync(from);
         }
         if is_current && report.held.data == Data::Nothing && self.idle_learners().contains(&from) {
             self.remove_from_row(from);
@@ -288,15 +298,15 @@ impl Step<'_> {
             // After a partition this node rediscovers the members one by one. Do not drop a learner as dead while
             // another member sees it alive.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
-            let answers = &mut self.owner().answers;
+            let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);
             answers.push((from, agrees));
         }
     }
 
     /// Dismisses a node that still waits for effects, although this node has stopped sending them.
-    pub(super) fn dismiss_unwanted(&mut self, from: Identity, report: &Report) {
-        let is_wanted = self.row.names(&from) || self.slot.filling().contains(&from);
+    pub(super) fn dismiss_unwanted_replica(&mut self, from: Identity, report: &Report) {
+        let is_wanted = self.row.has_holder(&from) || self.slot.copy_targets().contains(&from);
         if report.row == *self.row && matches!(report.held.data, Data::Part | Data::Whole) && !is_wanted {
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), None)));
         }
@@ -314,42 +324,42 @@ impl Step<'_> {
         self.context.has_quorum() && !(is_final && self.slot.is_settled(self.row))
     }
 
-    fn answer_of(&self, node: &Identity) -> Option<bool> {
-        self.slot.owner()?.answers.iter().find(|(from, _)| from == node).map(|(_, agrees)| *agrees)
+    fn claim_vote_of(&self, node: &Identity) -> Option<bool> {
+        self.slot.owner_state()?.answers.iter().find(|(from, _)| from == node).map(|(_, agrees)| *agrees)
     }
 
     /// Whether the members agree to the claim: a quorum agrees, and no member objects. Silent members are awaited for
     /// `ANSWER_TIMEOUT_MS`.
-    fn is_agreed(&self) -> bool {
-        let count = |answer| self.context.others.iter().filter(|node| self.answer_of(node) == answer).count();
+    fn quorum_agrees_to_claim(&self) -> bool {
+        let count = |answer| self.context.others.iter().filter(|node| self.claim_vote_of(node) == answer).count();
         let is_complete = count(None) == 0 || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
         is_complete && count(Some(false)) == 0 && count(Some(true)) + 1 >= self.context.quorum
     }
 
     /// Handles a quorum's agreement: removes the learners that get no effects, and makes the claim firm unless
     /// `stays_provisional` holds. A firm claim wins over any claim that those learners could make from an earlier row.
-    fn confirm(&mut self) {
+    fn confirm_claim(&mut self) {
         self.idle_learners().into_iter().for_each(|learner| self.remove_from_row(learner));
         let yields = self.stays_provisional();
         if !yields {
             self.change_row(|row| row.claim = Claim::firm(row.claim.firm.saturating_add(1)));
         }
-        let owner = self.owner();
+        let owner = self.owner_state_mut();
         (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
     }
 
     /// The nodes that this owner has to ask. Empty: it waits, but asks no node. `None`: it waits for nothing.
-    pub(super) fn awaited_by_owner(&self) -> Option<Vec<Identity>> {
+    pub(super) fn nodes_awaited_as_owner(&self) -> Option<Vec<Identity>> {
         let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
-        match self.slot.owner().and_then(|owner| owner.wait.as_ref()) {
-            Some(Wait::Transfer { .. } | Wait::Proof) => Some(Vec::new()),
-            Some(Wait::Dispute(rival)) => {
+        match self.slot.owner_state().and_then(|owner| owner.wait.as_ref()) {
+            Some(ParkReason::Transfer { .. } | ParkReason::Proof) => Some(Vec::new()),
+            Some(ParkReason::Dispute(rival)) => {
                 Some([rival.owner].into_iter().filter(|to| self.context.is_alive(to)).collect())
             }
-            None if self.needs_confirmation() => {
-                Some(self.context.others.iter().copied().filter(|node| self.answer_of(node) != Some(true)).collect())
-            }
-            None => self.row.replicas.iter().chain(self.slot.filling()).any(is_unknown).then(Vec::new),
+            None if self.needs_confirmation() => Some(
+                self.context.others.iter().copied().filter(|node| self.claim_vote_of(node) != Some(true)).collect(),
+            ),
+            None => self.row.replicas.iter().chain(self.slot.copy_targets()).any(is_unknown).then(Vec::new),
         }
     }
 }

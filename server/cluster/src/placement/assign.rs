@@ -1,7 +1,7 @@
 //! Chooses the owners and the replicas of a placement.
 //!
-//! Both are items that are assigned to nodes with room, in the order of the ring: see [`NodesWithRoom`]. [`Owners`] and
-//! [`Replicas`] decide which items stay, which have to move, and where they must not go.
+//! Both are items that are assigned to nodes with room, in the order of the ring: see [`NodesWithRoom`].
+//! [`OwnerAssigner`] and [`ReplicaAssigner`] decide which items stay, which have to move, and where they must not go.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -10,21 +10,22 @@ use rondache_protocol::slot::SLOTS;
 use super::{
     Draft,
     holders::NO_NODE,
-    partners::{self, Partners},
-    shares::{Level, Loads, shares},
+    partners::{self, ReplicaPartners},
+    shares::{LoadLevel, Loads, shares},
 };
-use crate::ring::{Point, Ring, first_at, position_of};
+use crate::ring::{Point, Ring, first_point_at_or_after, position_of};
 
 /// Items to be assigned: slots that need an owner, or replicas that need a node.
-trait Items {
+trait AssignableItems {
     /// The item's slot.
     fn slot(&self, item: u32) -> u16;
     /// Whether the item still has to move.
     fn needs_move(&self, item: u32) -> bool;
-    /// Replaces `keys` with the keys of the receivers that must not get the item.
-    fn excluded_keys(&self, item: u32, keys: &mut Vec<u16>);
+    /// Replaces `keys` with the nodes that must not get the item, or with their zones if holders must be in different
+    /// zones.
+    fn excluded_nodes_or_zones(&self, item: u32, keys: &mut Vec<u16>);
     /// Gives the item to a node.
-    fn give(&mut self, item: u32, node: u16);
+    fn assign_to(&mut self, item: u32, node: u16);
 }
 
 /// The nodes with room, on a ring of their own.
@@ -67,7 +68,7 @@ impl<'a> NodesWithRoom<'a> {
 
     /// Assigns items, always the one that is nearest to its receiver on the ring. Returns the items that no node can
     /// take.
-    fn assign_items(&mut self, items: &mut impl Items, queue: Vec<u32>) -> Vec<u32> {
+    fn assign_items(&mut self, items: &mut impl AssignableItems, queue: Vec<u32>) -> Vec<u32> {
         if self.is_empty() {
             return queue;
         }
@@ -75,9 +76,11 @@ impl<'a> NodesWithRoom<'a> {
         let mut excluded = Vec::new();
         let mut heap = BinaryHeap::with_capacity(queue.len());
         for item in queue {
-            items.excluded_keys(item, &mut excluded);
+            items.excluded_nodes_or_zones(item, &mut excluded);
             let slot_at = position_of(items.slot(item));
-            match self.seek(first_at(&self.points, slot_at) % self.points.len(), &excluded) {
+            match self
+                .next_eligible_point(first_point_at_or_after(&self.points, slot_at) % self.points.len(), &excluded)
+            {
                 Some(point) => heap.push(self.heap_entry(slot_at, item, point)),
                 None => left.push(item),
             }
@@ -87,14 +90,14 @@ impl<'a> NodesWithRoom<'a> {
                 continue;
             }
             // Since the item was queued, its receiver may have become full, or a holder of the same slot.
-            items.excluded_keys(item, &mut excluded);
+            items.excluded_nodes_or_zones(item, &mut excluded);
             let node = self.points[point].node;
             if self.room[usize::from(node)] > 0 && !excluded.contains(&self.keys[usize::from(node)]) {
-                self.fill(node);
-                items.give(item, node);
+                self.take_room_on(node);
+                items.assign_to(item, node);
                 continue;
             }
-            match self.seek(point, &excluded) {
+            match self.next_eligible_point(point, &excluded) {
                 Some(point) => heap.push(self.heap_entry(position_of(items.slot(item)), item, point)),
                 None => left.push(item),
             }
@@ -109,18 +112,18 @@ impl<'a> NodesWithRoom<'a> {
     }
 
     /// The first point at or after `point`, around the circle, whose node has room and is not excluded.
-    fn seek(&mut self, point: usize, excluded: &[u16]) -> Option<usize> {
+    fn next_eligible_point(&mut self, point: usize, excluded: &[u16]) -> Option<usize> {
         // The loop below ends, because at least one node with room has a key that is not excluded.
         self.open_keys.iter().find(|key| !excluded.contains(key))?;
-        let mut point = self.with_room(point);
+        let mut point = self.next_point_with_room(point);
         while excluded.contains(&self.keys[usize::from(self.points[point].node)]) {
-            point = self.with_room(self.next_of(point));
+            point = self.next_point_with_room(self.next_point(point));
         }
         Some(point)
     }
 
     /// The first point at or after `point` whose node has room. At least one node must have room.
-    fn with_room(&mut self, point: usize) -> usize {
+    fn next_point_with_room(&mut self, point: usize) -> usize {
         let is_full = |receivers: &Self, point: usize| receivers.room[usize::from(receivers.points[point].node)] == 0;
         let mut found = point;
         while is_full(self, found) {
@@ -134,12 +137,12 @@ impl<'a> NodesWithRoom<'a> {
         found
     }
 
-    fn next_of(&self, point: usize) -> usize {
+    fn next_point(&self, point: usize) -> usize {
         (point + 1) % self.points.len()
     }
 
     /// Uses up room for one slot on a node.
-    fn fill(&mut self, node: u16) {
+    fn take_room_on(&mut self, node: u16) {
         let room = &mut self.room[usize::from(node)];
         *room -= 1;
         if *room > 0 {
@@ -158,21 +161,21 @@ impl<'a> NodesWithRoom<'a> {
 /// evened out.
 pub(super) fn choose_owners(draft: &mut Draft) {
     let loads = Loads::new(shares(&draft.weights, 1));
-    let mut owners = Owners { draft, loads, donors_above: Level::Most };
-    owners.keep();
+    let mut owners = OwnerAssigner { draft, loads, donors_above: LoadLevel::Most };
+    owners.keep_current_owners();
     owners.assign_ownerless();
     owners.even_out();
 }
 
 /// The slots as items to be assigned to owners.
-struct Owners<'a> {
+struct OwnerAssigner<'a> {
     draft: &'a mut Draft,
     loads: Loads,
     /// Nodes above this level give slots away.
-    donors_above: Level,
+    donors_above: LoadLevel,
 }
 
-impl Items for Owners<'_> {
+impl AssignableItems for OwnerAssigner<'_> {
     fn slot(&self, item: u32) -> u16 {
         item as u16
     }
@@ -182,11 +185,11 @@ impl Items for Owners<'_> {
         owner == NO_NODE || self.loads.is_above(owner, self.donors_above)
     }
 
-    fn excluded_keys(&self, _item: u32, keys: &mut Vec<u16>) {
+    fn excluded_nodes_or_zones(&self, _item: u32, keys: &mut Vec<u16>) {
         keys.clear();
     }
 
-    fn give(&mut self, item: u32, node: u16) {
+    fn assign_to(&mut self, item: u32, node: u16) {
         let owner = std::mem::replace(&mut self.draft.owners[item as usize], node);
         if owner != NO_NODE {
             self.loads.remove(owner);
@@ -195,11 +198,11 @@ impl Items for Owners<'_> {
     }
 }
 
-impl Owners<'_> {
-    fn keep(&mut self) {
+impl OwnerAssigner<'_> {
+    fn keep_current_owners(&mut self) {
         for slot in 0..SLOTS {
-            if let Some(owner) = self.draft.held_owner(slot) {
-                self.give(u32::from(slot), owner);
+            if let Some(owner) = self.draft.current_owner(slot) {
+                self.assign_to(u32::from(slot), owner);
             }
         }
     }
@@ -210,26 +213,27 @@ impl Owners<'_> {
     /// Enough of these slots are reserved for nodes below their least share. So these nodes need not take slots from
     /// living owners.
     fn assign_ownerless(&mut self) {
-        let mut ownerless: Vec<u32> = self.all().filter(|slot| self.draft.owners[*slot as usize] == NO_NODE).collect();
+        let mut ownerless: Vec<u32> =
+            self.all_slots().filter(|slot| self.draft.owners[*slot as usize] == NO_NODE).collect();
         if ownerless.is_empty() {
             return;
         }
-        let needed: u64 = self.loads.room(Level::Least, |_| true).into_iter().map(u64::from).sum();
+        let needed: u64 = self.loads.room_per_node(LoadLevel::Least, |_| true).into_iter().map(u64::from).sum();
         let mut spare = (ownerless.len() as u64).saturating_sub(needed);
-        for level in [Level::Least, Level::Fair, Level::Ample] {
+        for level in [LoadLevel::Least, LoadLevel::Fair, LoadLevel::Ample] {
             ownerless.retain(|slot| {
                 let Some(replica) = self.emptiest_replica(*slot, level) else { return true };
-                if !self.loads.is_below(replica, Level::Least) {
+                if !self.loads.is_below(replica, LoadLevel::Least) {
                     if spare == 0 {
                         return true;
                     }
                     spare -= 1;
                 }
-                self.give(*slot, replica);
+                self.assign_to(*slot, replica);
                 false
             });
         }
-        for level in [Level::Least, Level::Fair, Level::FairUp] {
+        for level in [LoadLevel::Least, LoadLevel::Fair, LoadLevel::FairUp] {
             ownerless = self.assign_items(ownerless, level, |_| true);
         }
     }
@@ -239,20 +243,20 @@ impl Owners<'_> {
     fn even_out(&mut self) {
         let underfull = self.loads.underfull();
         let is_underfull = |node: usize| underfull[node];
-        self.shift(Level::Most, Level::Fair, is_underfull);
-        self.shift(Level::Most, Level::Fair, |_| true);
-        self.shift(Level::Most, Level::FairUp, |_| true);
-        for donors_above in [Level::Ample, Level::FairUp, Level::Fair] {
-            self.shift(donors_above, Level::Fair, is_underfull);
+        self.move_surplus_slots(LoadLevel::Most, LoadLevel::Fair, is_underfull);
+        self.move_surplus_slots(LoadLevel::Most, LoadLevel::Fair, |_| true);
+        self.move_surplus_slots(LoadLevel::Most, LoadLevel::FairUp, |_| true);
+        for donors_above in [LoadLevel::Ample, LoadLevel::FairUp, LoadLevel::Fair] {
+            self.move_surplus_slots(donors_above, LoadLevel::Fair, is_underfull);
         }
     }
 
     /// Moves slots from nodes above a level to `receivers` below another level. A node with a replica comes first,
     /// because then no data has to move. After that, the ring decides.
-    fn shift(&mut self, donors_above: Level, fill_to: Level, receivers: impl Fn(usize) -> bool) {
+    fn move_surplus_slots(&mut self, donors_above: LoadLevel, fill_to: LoadLevel, receivers: impl Fn(usize) -> bool) {
         self.donors_above = donors_above;
-        let mut surplus: Vec<u32> = self.all().filter(|slot| self.needs_move(*slot)).collect();
-        if surplus.is_empty() || self.loads.room(fill_to, &receivers).iter().all(|room| *room == 0) {
+        let mut surplus: Vec<u32> = self.all_slots().filter(|slot| self.needs_move(*slot)).collect();
+        if surplus.is_empty() || self.loads.room_per_node(fill_to, &receivers).iter().all(|room| *room == 0) {
             return;
         }
         surplus.retain(|slot| {
@@ -260,7 +264,7 @@ impl Owners<'_> {
                 && let Some(replica) = self.emptiest_replica(*slot, fill_to)
                 && receivers(usize::from(replica))
             {
-                self.give(*slot, replica);
+                self.assign_to(*slot, replica);
                 return false;
             }
             true
@@ -268,23 +272,24 @@ impl Owners<'_> {
         self.assign_items(surplus, fill_to, receivers);
     }
 
-    fn assign_items(&mut self, queue: Vec<u32>, fill_to: Level, receivers: impl Fn(usize) -> bool) -> Vec<u32> {
+    fn assign_items(&mut self, queue: Vec<u32>, fill_to: LoadLevel, receivers: impl Fn(usize) -> bool) -> Vec<u32> {
         if queue.is_empty() {
             return queue;
         }
         // Nothing is excluded, so the keys do not matter.
         let keys: Vec<u16> = (0..self.draft.nodes.len() as u16).collect();
-        NodesWithRoom::new(&self.draft.ring, self.loads.room(fill_to, receivers), &keys).assign_items(self, queue)
+        NodesWithRoom::new(&self.draft.ring, self.loads.room_per_node(fill_to, receivers), &keys)
+            .assign_items(self, queue)
     }
 
     /// The emptiest of the nodes that hold a replica of the slot and are below a level.
-    fn emptiest_replica(&self, slot: u32, below: Level) -> Option<u16> {
-        let holders = self.draft.held(slot as u16).iter().copied();
+    fn emptiest_replica(&self, slot: u32, below: LoadLevel) -> Option<u16> {
+        let holders = self.draft.current_holders(slot as u16).iter().copied();
         let owner = self.draft.owners[slot as usize];
         self.loads.emptiest(holders.filter(|node| *node != owner && self.loads.is_below(*node, below)))
     }
 
-    fn all(&self) -> std::ops::Range<u32> {
+    fn all_slots(&self) -> std::ops::Range<u32> {
         0..u32::from(SLOTS)
     }
 }
@@ -300,10 +305,10 @@ enum Separation {
 
 /// The largest number of attempts to even out the replicas. One may not be enough if a few heavy nodes leave little
 /// choice.
-const ROUNDS_MAX: usize = 8;
+const BALANCING_ROUNDS_MAX: usize = 8;
 
 /// How many of an owner's replicas one partner may hold, in percent of an equal split.
-const PART_PERCENT_MAX: u32 = 130;
+const PARTNER_SHARE_PERCENT_MAX: u32 = 130;
 
 /// Chooses all replicas. Present replicas stay where they are. Missing ones are added, in other zones if these have
 /// room. Then the nodes' loads (as owners and replicas together) are evened out.
@@ -317,33 +322,34 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     }
     let owned = loads.clone();
     let node_keys = (0..draft.nodes.len() as u16).collect();
-    let mut replicas = Replicas { draft, loads, node_keys, donors_above: Level::Most, apart: Separation::Nodes };
-    replicas.keep();
+    let mut replicas =
+        ReplicaAssigner { draft, loads, node_keys, donors_above: LoadLevel::Most, apart: Separation::Nodes };
+    replicas.keep_current_replicas();
     // Choose partners only if replicas must move anyway. Slightly better partners are not worth copying data.
     if replicas.must_change()
         && let Some(partners) = partners::choose(replicas.draft, &owned)
     {
-        replicas.follow(&partners);
+        replicas.assign_to_partners(&partners);
     } else if !replicas.draft.has_zones {
-        replicas.loads.aim_at_fair_shares();
+        replicas.loads.cap_overloaded_at_fair_share();
     }
-    replicas.fill_up();
+    replicas.assign_missing_and_surplus();
     replicas.even_out();
     replicas.separate_zones();
 }
 
 /// The replicas as items to be assigned. An item is `slot * replica_count + index`.
-struct Replicas<'a> {
+struct ReplicaAssigner<'a> {
     draft: &'a mut Draft,
     /// The nodes' slots as owners and replicas together.
     loads: Loads,
     node_keys: Vec<u16>,
     /// Nodes above this level give replicas away.
-    donors_above: Level,
+    donors_above: LoadLevel,
     apart: Separation,
 }
 
-impl Items for Replicas<'_> {
+impl AssignableItems for ReplicaAssigner<'_> {
     fn slot(&self, item: u32) -> u16 {
         (item as usize / self.draft.replica_count) as u16
     }
@@ -353,7 +359,7 @@ impl Items for Replicas<'_> {
         node == NO_NODE || self.loads.is_above(node, self.donors_above)
     }
 
-    fn excluded_keys(&self, item: u32, keys: &mut Vec<u16>) {
+    fn excluded_nodes_or_zones(&self, item: u32, keys: &mut Vec<u16>) {
         let slot = self.slot(item);
         let start = usize::from(slot) * self.draft.replica_count;
         keys.clear();
@@ -368,7 +374,7 @@ impl Items for Replicas<'_> {
         }
     }
 
-    fn give(&mut self, item: u32, node: u16) {
+    fn assign_to(&mut self, item: u32, node: u16) {
         let before = std::mem::replace(&mut self.draft.replicas[item as usize], node);
         if before != NO_NODE {
             self.loads.remove(before);
@@ -377,20 +383,21 @@ impl Items for Replicas<'_> {
     }
 }
 
-impl Replicas<'_> {
+impl ReplicaAssigner<'_> {
     /// Keeps the present replicas. If a slot gets another owner, the old one has the data and counts as a replica. If
     /// there are too many, those in different zones and on the emptiest nodes stay.
-    fn keep(&mut self) {
+    fn keep_current_replicas(&mut self) {
         let mut crowded = Vec::new();
         for slot in 0..SLOTS {
             let owner = self.draft.owners[usize::from(slot)];
-            let kept: Vec<u16> = self.draft.held(slot).iter().copied().filter(|node| *node != owner).collect();
+            let kept: Vec<u16> =
+                self.draft.current_holders(slot).iter().copied().filter(|node| *node != owner).collect();
             if kept.len() > self.draft.replica_count {
                 crowded.push((slot, kept));
                 continue;
             }
             for (item, node) in self.items_of(slot).zip(kept) {
-                self.give(item, node);
+                self.assign_to(item, node);
             }
         }
         for (slot, kept) in crowded {
@@ -403,27 +410,27 @@ impl Replicas<'_> {
         let mut excluded = Vec::new();
         self.apart = Separation::Zones;
         for item in self.items_of(slot) {
-            self.excluded_keys(item, &mut excluded);
+            self.excluded_nodes_or_zones(item, &mut excluded);
             let is_apart = |node: &u16| !excluded.contains(&self.draft.zones[usize::from(*node)]);
             let apart = self.loads.emptiest(kept.iter().copied().filter(is_apart));
             let Some(best) = apart.or_else(|| self.loads.emptiest(kept.iter().copied())) else { break };
             kept.retain(|node| *node != best);
-            self.give(item, best);
+            self.assign_to(item, best);
         }
     }
 
     fn must_change(&self) -> bool {
         self.draft.replicas.contains(&NO_NODE)
             || self.is_uneven()
-            || (0..SLOTS).any(|slot| self.draft.held_owner(slot) != Some(self.draft.owners[usize::from(slot)]))
+            || (0..SLOTS).any(|slot| self.draft.current_owner(slot) != Some(self.draft.owners[usize::from(slot)]))
     }
 
     /// Gives each replica to a partner of its slot's owner, and evens out the loads among partners.
-    fn follow(&mut self, partners: &[Partners]) {
+    fn assign_to_partners(&mut self, partners: &[ReplicaPartners]) {
         // For each owner, the replicas on each of its partners.
         let mut counts: Vec<Vec<u32>> = partners.iter().map(|of| vec![0; of.nodes.len()]).collect();
         let items = 0..self.draft.replicas.len() as u32;
-        let count_max = |owner: usize| (partners[owner].part * PART_PERCENT_MAX).div_ceil(100);
+        let count_max = |owner: usize| (partners[owner].part * PARTNER_SHARE_PERCENT_MAX).div_ceil(100);
         let index_of = |owner: usize, node: u16| partners[owner].nodes.iter().position(|partner| *partner == node);
         for item in items.clone() {
             let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
@@ -445,7 +452,7 @@ impl Replicas<'_> {
         let order: Vec<u32> = items.map(mixed).collect();
         for &item in order.iter().cycle().take(order.len() * 3) {
             let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
-            self.excluded_keys(item, &mut excluded);
+            self.excluded_nodes_or_zones(item, &mut excluded);
             let is_apart = |node: &u16| !excluded.contains(&self.draft.zones[usize::from(*node)]);
             let free = partners[owner].nodes.iter().zip(&counts[owner]).filter(|(_, count)| **count < count_max(owner));
             let free =
@@ -457,15 +464,15 @@ impl Replicas<'_> {
             // A replica that has to be copied anyway may go anywhere. An existing replica moves only to keep the loads
             // within their bounds.
             let is_better = |best: &u16| {
-                let is_new = !self.draft.held(self.slot(item)).contains(&node);
-                self.loads.is_above(node, Level::Most) && self.loads.is_below(*best, Level::Most)
-                    || self.loads.is_above(node, Level::Least) && self.loads.is_below(*best, Level::Least)
+                let is_new = !self.draft.current_holders(self.slot(item)).contains(&node);
+                self.loads.is_above(node, LoadLevel::Most) && self.loads.is_below(*best, LoadLevel::Most)
+                    || self.loads.is_above(node, LoadLevel::Least) && self.loads.is_below(*best, LoadLevel::Least)
                     || is_new && self.loads.emptiest([node, *best].into_iter()) != Some(node)
             };
             let Some(best) = best.filter(|best| node == NO_NODE || is_better(best)) else { continue };
             index_of(owner, node).into_iter().for_each(|at| counts[owner][at] -= 1);
             index_of(owner, best).into_iter().for_each(|at| counts[owner][at] += 1);
-            self.give(item, best);
+            self.assign_to(item, best);
         }
     }
 
@@ -474,12 +481,12 @@ impl Replicas<'_> {
     }
 
     /// Adds missing replicas, and moves replicas away from nodes that hold too many.
-    fn fill_up(&mut self) {
-        self.donors_above = Level::Most;
-        let mut queue = self.movable();
+    fn assign_missing_and_surplus(&mut self) {
+        self.donors_above = LoadLevel::Most;
+        let mut queue = self.items_to_move();
         for apart in self.separation_levels() {
-            for level in [Level::Least, Level::Fair, Level::Most] {
-                queue = self.assign_items(queue, self.loads.room(level, |_| true), *apart);
+            for level in [LoadLevel::Least, LoadLevel::Fair, LoadLevel::Most] {
+                queue = self.assign_items(queue, self.loads.room_per_node(level, |_| true), *apart);
             }
         }
         // A replica in the wrong place is better than none.
@@ -492,35 +499,35 @@ impl Replicas<'_> {
     /// Then slots are first moved between the other nodes, which makes some of them able to take slots from the full
     /// one.
     fn even_out(&mut self) {
-        self.settle();
-        for _ in 0..ROUNDS_MAX {
+        self.balance_once();
+        for _ in 0..BALANCING_ROUNDS_MAX {
             if !self.is_uneven() {
                 break;
             }
-            for donors_above in [Level::Ample, Level::FairUp] {
-                self.shift(donors_above, Level::Fair, Separation::Nodes, |_| true);
+            for donors_above in [LoadLevel::Ample, LoadLevel::FairUp] {
+                self.move_surplus_replicas(donors_above, LoadLevel::Fair, Separation::Nodes, |_| true);
             }
-            self.settle();
+            self.balance_once();
         }
     }
 
     /// Whether any node holds more or less than it should.
     fn is_uneven(&self) -> bool {
         (0..self.draft.nodes.len() as u16)
-            .any(|node| self.loads.is_above(node, Level::Most) || self.loads.is_below(node, Level::Least))
+            .any(|node| self.loads.is_above(node, LoadLevel::Most) || self.loads.is_below(node, LoadLevel::Least))
     }
 
     /// Moves replicas away from nodes that hold too many, and to nodes that hold too few. The fullest nodes give first.
-    fn settle(&mut self) {
+    fn balance_once(&mut self) {
         for apart in self.separation_levels() {
-            for fill_to in [Level::Fair, Level::Most] {
-                self.shift(Level::Most, fill_to, *apart, |_| true);
+            for fill_to in [LoadLevel::Fair, LoadLevel::Most] {
+                self.move_surplus_replicas(LoadLevel::Most, fill_to, *apart, |_| true);
             }
         }
         let underfull = self.loads.underfull();
         for apart in self.separation_levels() {
-            for donors_above in [Level::Ample, Level::FairUp, Level::Fair] {
-                self.shift(donors_above, Level::Fair, *apart, |node| underfull[node]);
+            for donors_above in [LoadLevel::Ample, LoadLevel::FairUp, LoadLevel::Fair] {
+                self.move_surplus_replicas(donors_above, LoadLevel::Fair, *apart, |node| underfull[node]);
             }
         }
     }
@@ -533,12 +540,15 @@ impl Replicas<'_> {
         // A node gives replicas away only while it is above its least share. The loop ends, because each move leaves
         // fewer replicas that share a zone. It continues until nothing moves, so that the next placement has nothing
         // left to change.
-        self.donors_above = Level::Least;
-        for level in [Level::Fair, Level::Most] {
+        self.donors_above = LoadLevel::Least;
+        for level in [LoadLevel::Fair, LoadLevel::Most] {
             loop {
-                let sharing: Vec<u32> = self.movable().into_iter().filter(|item| self.shares_zone(*item)).collect();
+                let sharing: Vec<u32> =
+                    self.items_to_move().into_iter().filter(|item| self.shares_zone(*item)).collect();
                 let count = sharing.len();
-                if self.assign_items(sharing, self.loads.room(level, |_| true), Separation::Zones).len() == count {
+                if self.assign_items(sharing, self.loads.room_per_node(level, |_| true), Separation::Zones).len()
+                    == count
+                {
                     break;
                 }
             }
@@ -556,13 +566,19 @@ impl Replicas<'_> {
         others.filter(|node| **node != own && **node != NO_NODE).any(|node| zone(*node) == zone(own))
     }
 
-    fn shift(&mut self, donors_above: Level, fill_to: Level, apart: Separation, receivers: impl Fn(usize) -> bool) {
-        let room = self.loads.room(fill_to, receivers);
+    fn move_surplus_replicas(
+        &mut self,
+        donors_above: LoadLevel,
+        fill_to: LoadLevel,
+        apart: Separation,
+        receivers: impl Fn(usize) -> bool,
+    ) {
+        let room = self.loads.room_per_node(fill_to, receivers);
         if room.iter().all(|room| *room == 0) {
             return;
         }
         self.donors_above = donors_above;
-        let queue = self.movable();
+        let queue = self.items_to_move();
         self.assign_items(queue, room, apart);
     }
 
@@ -579,7 +595,7 @@ impl Replicas<'_> {
     }
 
     /// The replicas that are missing, or on a node whose load is above `donors_above`.
-    fn movable(&self) -> Vec<u32> {
+    fn items_to_move(&self) -> Vec<u32> {
         (0..self.draft.replicas.len() as u32).filter(|item| self.needs_move(*item)).collect()
     }
 

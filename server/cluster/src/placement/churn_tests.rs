@@ -19,14 +19,14 @@ struct Churn {
     nodes: Vec<Candidate>,
     placement: Holders,
     replicas: usize,
-    kind: Kind,
+    kind: NodeMix,
     born: u64,
-    worst: Worst,
+    worst: WorstMetrics,
 }
 
 /// The nodes' weights and zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum NodeMix {
     Equal,
     /// Weights 0.5 to 4.
     Weighted,
@@ -36,15 +36,15 @@ enum Kind {
 
 /// The worst values after any step.
 #[derive(Clone, Copy, Debug)]
-struct Worst {
+struct WorstMetrics {
     /// The lowest and the highest number of owned slots, in proportion to the node's share.
     owners: (f64, f64),
     /// As `owners`, for owned and replicated slots together.
     held: (f64, f64),
     /// How many slots changed their owner, in proportion to the necessary minimum.
-    moved: Ratio,
+    moved: RatioStats,
     /// How many slots had to be copied to a node, in proportion to the necessary minimum.
-    transfers: Ratio,
+    transfers: RatioStats,
     /// The number of slots with two holders in one zone.
     zone_sharing: usize,
     /// The number of ranges of slots with the same holders.
@@ -53,7 +53,7 @@ struct Worst {
     sharers: f64,
 }
 
-impl fmt::Display for Worst {
+impl fmt::Display for WorstMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { owners, held, moved, transfers, zone_sharing, runs, sharers } = self;
         write!(f, "{:.3} {:.3} {:.3} {:.3}   ", owners.0, owners.1, held.0, held.1)?;
@@ -64,13 +64,13 @@ impl fmt::Display for Worst {
 
 /// The actual amount in proportion to the necessary one, over many steps.
 #[derive(Clone, Copy, Debug, Default)]
-struct Ratio {
+struct RatioStats {
     most: f64,
     sum: f64,
     steps: f64,
 }
 
-impl Ratio {
+impl RatioStats {
     fn add(&mut self, done: usize, least: f64) {
         let ratio = done as f64 / least;
         self.most = self.most.max(ratio);
@@ -84,10 +84,10 @@ impl Ratio {
 }
 
 impl Churn {
-    fn new(kind: Kind, size: usize, replicas: usize, seed: u64) -> Self {
+    fn new(kind: NodeMix, size: usize, replicas: usize, seed: u64) -> Self {
         let (owners, held) = ((f64::MAX, 0.0), (f64::MAX, 0.0));
-        let (moved, transfers) = (Ratio::default(), Ratio::default());
-        let worst = Worst { owners, held, moved, transfers, zone_sharing: 0, runs: 0, sharers: 0.0 };
+        let (moved, transfers) = (RatioStats::default(), RatioStats::default());
+        let worst = WorstMetrics { owners, held, moved, transfers, zone_sharing: 0, runs: 0, sharers: 0.0 };
         let rng = fastrand::Rng::with_seed(seed);
         let mut churn = Self { rng, nodes: Vec::new(), placement: Holders::default(), replicas, kind, born: 0, worst };
         for _ in 0..size {
@@ -102,26 +102,26 @@ impl Churn {
         self.born += 1;
         let identity = Identity { generation: self.born, id: NodeId(self.rng.u128(..)) };
         let weight = match self.kind {
-            Kind::Equal => 100,
-            Kind::Weighted => self.rng.u32(50..=400),
-            Kind::Zoned => self.rng.u32(50..=200),
+            NodeMix::Equal => 100,
+            NodeMix::Weighted => self.rng.u32(50..=400),
+            NodeMix::Zoned => self.rng.u32(50..=200),
         };
-        let zone = if self.kind == Kind::Zoned { self.weakest_zone() } else { String::new() };
+        let zone = if self.kind == NodeMix::Zoned { self.weakest_zone() } else { String::new() };
         Candidate { identity, weight, zone, is_leaving: false }
     }
 
-    fn strength(&self, zone: &str) -> u32 {
+    fn zone_weight(&self, zone: &str) -> u32 {
         self.nodes.iter().filter(|node| node.zone == zone).map(|node| node.weight).sum()
     }
 
     fn weakest_zone(&self) -> String {
-        ["a", "b", "c"].into_iter().min_by_key(|zone| self.strength(zone)).unwrap_or_default().to_owned()
+        ["a", "b", "c"].into_iter().min_by_key(|zone| self.zone_weight(zone)).unwrap_or_default().to_owned()
     }
 
     /// A random node. With zones, one from the strongest zone, so that the zones stay about equal.
-    fn leaver(&mut self) -> usize {
-        let strongest = ["a", "b", "c"].into_iter().max_by_key(|zone| self.strength(zone)).unwrap_or_default();
-        let may_go = |at: &usize| self.kind != Kind::Zoned || self.nodes[*at].zone == strongest;
+    fn pick_leaving_node(&mut self) -> usize {
+        let strongest = ["a", "b", "c"].into_iter().max_by_key(|zone| self.zone_weight(zone)).unwrap_or_default();
+        let may_go = |at: &usize| self.kind != NodeMix::Zoned || self.nodes[*at].zone == strongest;
         let all: Vec<usize> = (0..self.nodes.len()).filter(may_go).collect();
         all[self.rng.usize(0..all.len())]
     }
@@ -135,37 +135,37 @@ impl Churn {
             let weight = node.weight;
             self.nodes.push(node);
             let fair = f64::from(SLOTS) * f64::from(weight) / f64::from(weights);
-            (fair, fair_held(&self.nodes, self.replicas).last().copied().unwrap_or(0.0))
+            (fair, fair_held_slot_counts(&self.nodes, self.replicas).last().copied().unwrap_or(0.0))
         } else {
-            let at = self.leaver();
+            let at = self.pick_leaving_node();
             let gone = self.nodes[at].identity;
             if self.rng.bool() {
                 self.nodes[at].is_leaving = true;
             } else {
                 self.nodes.remove(at);
             }
-            let (owned, held) = self.load(gone);
+            let (owned, held) = self.count_owned_and_held(gone);
             (owned as f64, held as f64)
         };
         let next = place(&self.nodes, &self.placement, self.replicas);
         let moved = MoveCounts::between(&self.placement, &next);
         self.placement = next;
         self.nodes.retain(|node| !node.is_leaving);
-        self.observe(moved, least_moved, least_transfers);
+        self.update_worst_metrics(moved, least_moved, least_transfers);
     }
 
-    fn load(&self, node: Identity) -> (usize, usize) {
+    fn count_owned_and_held(&self, node: Identity) -> (usize, usize) {
         let owned = (0..SLOTS).filter(|slot| self.placement.owner(*slot) == Some(node)).count();
         let held = (0..SLOTS).filter(|slot| self.placement.holders(*slot).any(|holder| holder == node)).count();
         (owned, held)
     }
 
-    fn observe(&mut self, moved: MoveCounts, least_moved: f64, least_transfers: f64) {
+    fn update_worst_metrics(&mut self, moved: MoveCounts, least_moved: f64, least_transfers: f64) {
         let mut worst = self.worst;
         worst.moved.add(moved.owners, least_moved);
         worst.transfers.add(moved.transfers, least_transfers);
         let weights: f64 = self.nodes.iter().map(|node| f64::from(node.weight)).sum();
-        let fair_held = fair_held(&self.nodes, self.replicas);
+        let fair_held = fair_held_slot_counts(&self.nodes, self.replicas);
         let mut owned = vec![0.0; self.nodes.len()];
         let mut held = vec![0.0; self.nodes.len()];
         let (mut sharing, mut pairs) = (0, BTreeSet::new());
@@ -176,15 +176,15 @@ impl Churn {
             holders.iter().for_each(|node| held[*node] += 1.0);
             let zone = |node: usize| &self.nodes[node].zone;
             let meets = |at: usize| holders[..at].iter().any(|node| zone(*node) == zone(holders[at]));
-            sharing += usize::from(self.kind == Kind::Zoned && (0..holders.len()).any(meets));
+            sharing += usize::from(self.kind == NodeMix::Zoned && (0..holders.len()).any(meets));
         }
         worst.zone_sharing = worst.zone_sharing.max(sharing);
         worst.sharers = worst.sharers.max(pairs.len() as f64 / self.nodes.len() as f64);
-        worst.runs = worst.runs.max(self.placement.run_count());
+        worst.runs = worst.runs.max(self.placement.slot_range_count());
         for (node, candidate) in self.nodes.iter().enumerate() {
             let fair = f64::from(SLOTS) * f64::from(candidate.weight) / weights;
-            widen(&mut worst.owners, owned[node], fair);
-            widen(&mut worst.held, held[node], fair_held[node]);
+            widen_load_range(&mut worst.owners, owned[node], fair);
+            widen_load_range(&mut worst.held, held[node], fair_held[node]);
         }
         self.worst = worst;
     }
@@ -196,13 +196,13 @@ impl Churn {
 }
 
 /// Extends a range of load factors to include this node. A difference of one slot is ignored.
-fn widen(range: &mut (f64, f64), load: f64, fair: f64) {
+fn widen_load_range(range: &mut (f64, f64), load: f64, fair: f64) {
     range.0 = range.0.min((load + 1.0).min(fair).max(load) / fair);
     range.1 = range.1.max((load - 1.0).max(fair).min(load) / fair);
 }
 
 /// How many slots each node should hold as owner or replica: in proportion to the weights, but no slot twice.
-fn fair_held(nodes: &[Candidate], replicas: usize) -> Vec<f64> {
+fn fair_held_slot_counts(nodes: &[Candidate], replicas: usize) -> Vec<f64> {
     let slots = f64::from(SLOTS);
     let rounds = (replicas + 1).min(nodes.len());
     let mut is_full = vec![false; nodes.len()];
@@ -234,7 +234,7 @@ fn shares_stay_even_and_little_moves() {
         "nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs, sharers"
     );
     for (size, quick_steps) in [(3, 8), (4, 8), (10, 6), (50, 4), (200, 3), (1000, 1)] {
-        for kind in [Kind::Equal, Kind::Weighted, Kind::Zoned] {
+        for kind in [NodeMix::Equal, NodeMix::Weighted, NodeMix::Zoned] {
             let steps = from_env("RONDACHE_CHURN_STEPS").unwrap_or(quick_steps);
             let mut churn = Churn::new(kind, size, 1, seed);
             (0..steps).for_each(|_| churn.step(size));

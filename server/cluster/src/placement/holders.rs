@@ -80,12 +80,12 @@ impl Holders {
     /// The slot's owner.
     #[must_use]
     pub fn owner(&self, slot: u16) -> Option<Identity> {
-        self.cells_of(slot).first().and_then(|owner| self.node(*owner))
+        self.holder_indexes(slot).first().and_then(|owner| self.node(*owner))
     }
 
     /// The nodes that hold a replica, without the owner.
     pub fn replicas(&self, slot: u16) -> impl Iterator<Item = Identity> {
-        self.cells_of(slot).iter().skip(1).map_while(|replica| self.node(*replica))
+        self.holder_indexes(slot).iter().skip(1).map_while(|replica| self.node(*replica))
     }
 
     /// The owner, if there is one, and the replicas.
@@ -95,7 +95,7 @@ impl Holders {
 
     /// The number of ranges of slots with the same owner and replicas, as `CLUSTER SLOTS` would return them.
     #[cfg(test)]
-    pub(super) fn run_count(&self) -> usize {
+    pub(super) fn slot_range_count(&self) -> usize {
         let holders = |slot| {
             let mut replicas: Vec<Identity> = self.replicas(slot).collect();
             replicas.sort_unstable();
@@ -106,7 +106,7 @@ impl Holders {
     }
 
     /// The indexes of the slot's owner and replicas, including [`NO_NODE`].
-    pub(super) fn cells_of(&self, slot: u16) -> &[u16] {
+    pub(super) fn holder_indexes(&self, slot: u16) -> &[u16] {
         let width = self.replica_count + 1;
         let start = usize::from(slot) * width;
         self.cells.get(start..start + width).unwrap_or_default()

@@ -15,29 +15,29 @@ use crate::member::{MemberInfo, WEIGHT_ONE};
 /// The largest weight.
 pub const WEIGHT_MAX: u32 = 100 * WEIGHT_ONE;
 
-fn holds(member: &MemberInfo) -> bool {
+fn can_hold_slots(member: &MemberInfo) -> bool {
     member.weight > 0 && !member.is_leaving
 }
 
-fn are_limited(members: &[&MemberInfo]) -> bool {
-    members.iter().all(|member| !holds(member) || member.capacity.bytes > 0)
+fn all_have_maxmemory(members: &[&MemberInfo]) -> bool {
+    members.iter().all(|member| !can_hold_slots(member) || member.capacity.bytes > 0)
 }
 
 /// Returns `weight` × `part` ÷ `all`, at most `WEIGHT_MAX`. A weight above 0 is never rounded down to 0.
-fn scaled(weight: u32, part: u64, all: u64) -> u32 {
+fn scale_weight(weight: u32, part: u64, all: u64) -> u32 {
     let scaled = u128::from(weight) * u128::from(part) / u128::from(all.max(1));
     scaled.clamp(u128::from(weight.min(1)), u128::from(WEIGHT_MAX)) as u32
 }
 
 /// The weight of each of the live members. Weights that are derived from `maxmemory` average 1.
 #[must_use]
-pub fn weights(members: &[&MemberInfo]) -> Vec<u32> {
-    let are_limited = are_limited(members);
-    let follows = |member: &MemberInfo| are_limited && holds(member) && member.capacity.sets_weight;
+pub fn effective_weights(members: &[&MemberInfo]) -> Vec<u32> {
+    let are_limited = all_have_maxmemory(members);
+    let follows = |member: &MemberInfo| are_limited && can_hold_slots(member) && member.capacity.sets_weight;
     let limits = members.iter().filter(|member| follows(member)).map(|member| u128::from(member.capacity.bytes));
     let mean = (limits.clone().sum::<u128>() / limits.count().max(1) as u128) as u64;
     let weight = |member: &&MemberInfo| match follows(member) {
-        true => scaled(WEIGHT_ONE, member.capacity.bytes, mean),
+        true => scale_weight(WEIGHT_ONE, member.capacity.bytes, mean),
         false => member.weight,
     };
     members.iter().map(weight).collect()
@@ -55,10 +55,11 @@ pub struct MemoryPlan {
 /// Places the large whole databases, and reduces their holders' weights by the memory that they take. `holders` returns
 /// a slot's present owner and replicas.
 #[must_use]
-pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, replicas: usize) -> MemoryPlan {
-    let able: Vec<usize> = (0..members.len()).filter(|at| holds(members[*at])).collect();
+pub fn plan_by_memory(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, replicas: usize) -> MemoryPlan {
+    let able: Vec<usize> = (0..members.len()).filter(|at| can_hold_slots(members[*at])).collect();
     let count = able.len().min(replicas + 1);
-    let databases = if are_limited(members) && count > 0 { largest_first(members) } else { Vec::new() };
+    let databases =
+        if all_have_maxmemory(members) && count > 0 { whole_databases_largest_first(members) } else { Vec::new() };
     let mut free: Vec<u64> = members.iter().map(|member| member.capacity.bytes).collect();
     // First reserve memory for the databases that stay, so that a moving database does not displace them.
     let mut chosen: Vec<Vec<usize>> = Vec::new();
@@ -88,18 +89,18 @@ pub fn divide(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, r
     }
     let reduced = |(at, weight): (usize, u32)| match members[at].capacity.bytes {
         0 => weight,
-        bytes => scaled(weight, free[at], bytes),
+        bytes => scale_weight(weight, free[at], bytes),
     };
     let identities = |chosen: Vec<usize>| chosen.into_iter().map(|at| members[at].identity).collect();
     MemoryPlan {
-        weights: weights(members).into_iter().enumerate().map(reduced).collect(),
+        weights: effective_weights(members).into_iter().enumerate().map(reduced).collect(),
         whole_databases: databases.iter().map(|(slot, _)| *slot).zip(chosen.into_iter().map(identities)).collect(),
     }
 }
 
 /// The slots and sizes of the whole databases, largest first. Uses the largest reported size, because a replica that is
 /// being filled reports too little.
-fn largest_first(members: &[&MemberInfo]) -> Vec<(u16, u64)> {
+fn whole_databases_largest_first(members: &[&MemberInfo]) -> Vec<(u16, u64)> {
     let mut sizes = BTreeMap::new();
     for &(slot, bytes) in members.iter().flat_map(|member| &member.capacity.whole_databases) {
         let size = sizes.entry(slot).or_insert(0);
@@ -123,24 +124,24 @@ mod tests {
     #[test]
     fn weights_follow_maxmemory_if_all_members_have_one() {
         let (large, small) = (member(1, 300, &[]), member(2, 30, &[]));
-        assert_eq!(weights(&[&large, &large, &small]), [142, 142, 14]);
-        assert_eq!(weights(&[&large, &small, &member(3, 0, &[])]), [100; 3]);
+        assert_eq!(effective_weights(&[&large, &large, &small]), [142, 142, 14]);
+        assert_eq!(effective_weights(&[&large, &small, &member(3, 0, &[])]), [100; 3]);
         let mut set = MemberInfo { weight: 200, ..member(3, 5000, &[]) };
         set.capacity.sets_weight = false;
-        assert_eq!(weights(&[&large, &large, &set]), [100, 100, 200]);
+        assert_eq!(effective_weights(&[&large, &large, &set]), [100, 100, 200]);
     }
 
     #[test]
     fn holder_of_a_large_database_keeps_it_and_gets_fewer_other_slots() {
         let (full, empty) = (member(1, 100, &[(8, 90)]), member(2, 100, &[]));
-        let division = divide(&[&full, &empty], |_| vec![full.identity], 0);
+        let division = plan_by_memory(&[&full, &empty], |_| vec![full.identity], 0);
         assert_eq!(division, MemoryPlan { weights: vec![10, 100], whole_databases: vec![(8, vec![full.identity])] });
     }
 
     #[test]
     fn smaller_of_two_databases_that_nearly_fill_a_member_moves_to_the_emptiest_member() {
         let members = [member(1, 100, &[(8, 35), (9, 50)]), member(2, 50, &[]), member(3, 100, &[])];
-        let division = divide(&members.each_ref(), |_| vec![members[0].identity], 0);
+        let division = plan_by_memory(&members.each_ref(), |_| vec![members[0].identity], 0);
         assert_eq!(division.whole_databases, [(9, vec![members[0].identity]), (8, vec![members[2].identity])]);
     }
 
@@ -148,7 +149,7 @@ mod tests {
     fn replica_of_a_leaving_owner_becomes_the_owner() {
         let leaving = MemberInfo { is_leaving: true, ..member(1, 100, &[(8, 60)]) };
         let members = [leaving, member(2, 100, &[(8, 60)]), member(3, 30, &[]), member(4, 100, &[])];
-        let division = divide(&members.each_ref(), |_| vec![members[0].identity, members[1].identity], 1);
+        let division = plan_by_memory(&members.each_ref(), |_| vec![members[0].identity, members[1].identity], 1);
         assert_eq!(division.whole_databases, [(8, vec![members[1].identity, members[3].identity])]);
     }
 }

@@ -72,13 +72,13 @@ pub fn place(nodes: &[Candidate], current: &Holders, replicas: usize) -> Holders
     let newest = latest_generations(nodes);
     let able: Vec<&Candidate> = newest.iter().copied().filter(|node| node.weight > 0 && !node.is_leaving).collect();
     if able.is_empty() {
-        return Draft::new(newest, current, replicas).stay();
+        return Draft::new(newest, current, replicas).finish_without_moves();
     }
     let mut draft = Draft::new(able, current, replicas);
     choose_owners(&mut draft);
-    draft.gather_owners();
+    draft.group_owners_into_ranges();
     choose_replicas(&mut draft);
-    draft.gather_replicas();
+    draft.group_replicas_into_ranges();
     draft.finish()
 }
 
@@ -136,13 +136,13 @@ impl Draft {
     }
 
     /// The slot's present owner, if it may keep the slot.
-    fn held_owner(&self, slot: u16) -> Option<u16> {
+    fn current_owner(&self, slot: u16) -> Option<u16> {
         let slot = usize::from(slot);
         self.has_owner[slot].then(|| self.held[slot][0])
     }
 
     /// The present holders of a slot that may keep it: the owner first, then the replicas.
-    fn held(&self, slot: u16) -> &[u16] {
+    fn current_holders(&self, slot: u16) -> &[u16] {
         &self.held[usize::from(slot)]
     }
 
@@ -153,20 +153,20 @@ impl Draft {
     }
 
     /// Swaps planned owners between slots with the same present holders, so that neighbours get the same owner.
-    fn gather_owners(&mut self) {
-        let kind = |slot: u16| (self.has_owner[usize::from(slot)], self.held(slot));
-        self.owners = gather(kind, |slot| self.owners[usize::from(slot)]);
+    fn group_owners_into_ranges(&mut self) {
+        let kind = |slot: u16| (self.has_owner[usize::from(slot)], self.current_holders(slot));
+        self.owners = group_into_ranges(kind, |slot| self.owners[usize::from(slot)]);
     }
 
     /// Swaps planned replicas between slots with the same present holders and the same planned owner, so that
     /// neighbours get the same replicas.
-    fn gather_replicas(&mut self) {
-        let kind = |slot: u16| (self.owners[usize::from(slot)], self.held(slot));
-        self.replicas = gather(kind, |slot| self.replicas_of(slot)).concat();
+    fn group_replicas_into_ranges(&mut self) {
+        let kind = |slot: u16| (self.owners[usize::from(slot)], self.current_holders(slot));
+        self.replicas = group_into_ranges(kind, |slot| self.replicas_of(slot)).concat();
     }
 
     /// Returns a placement in which no data moves. If a slot's owner is gone, its first replica becomes the owner.
-    fn stay(mut self) -> Holders {
+    fn finish_without_moves(mut self) -> Holders {
         for (slot, held) in self.held.iter().enumerate() {
             let Some((owner, replicas)) = held.split_first() else { continue };
             self.owners[slot] = *owner;
@@ -208,7 +208,7 @@ fn present_holders(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec
     let mut held = Vec::with_capacity(usize::from(SLOTS));
     let mut has_owner = Vec::with_capacity(usize::from(SLOTS));
     for slot in 0..SLOTS {
-        let cells = current.cells_of(slot);
+        let cells = current.holder_indexes(slot);
         has_owner.push(cells.first().and_then(translate).is_some());
         held.push(cells.iter().filter_map(translate).collect());
     }
@@ -221,7 +221,7 @@ fn present_holders(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec
 ///
 /// Slots are similar if they have the same `kind`: the same present holders, and the same nodes that are planned
 /// already. So a swap changes neither how much each node gets, nor how much data has to move.
-fn gather<K: Ord, V: Ord + Copy>(kind: impl Fn(u16) -> K, gets: impl Fn(u16) -> V) -> Vec<V> {
+fn group_into_ranges<K: Ord, V: Ord + Copy>(kind: impl Fn(u16) -> K, gets: impl Fn(u16) -> V) -> Vec<V> {
     let mut kinds: BTreeMap<K, BTreeMap<V, u32>> = BTreeMap::new();
     for slot in 0..SLOTS {
         *kinds.entry(kind(slot)).or_default().entry(gets(slot)).or_default() += 1;

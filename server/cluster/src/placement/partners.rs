@@ -16,19 +16,20 @@ use rondache_protocol::slot::SLOTS;
 use super::{
     Draft,
     holders::NO_NODE,
-    shares::{Level, Loads},
+    shares::{LoadLevel, Loads},
 };
 
 /// The least number of partners per owner. With four, the owner's death raises each partner's load by a quarter until
 /// the slots are rebalanced.
 const PARTNERS_MIN: usize = 4;
-/// A part moves if its node holds more than `FULL_PERCENT` of its share, or the receiver less than `EMPTY_PERCENT`.
-const FULL_PERCENT: u64 = 107;
-const EMPTY_PERCENT: u64 = 93;
+/// A part moves if its node holds more than `OVERLOADED_PERCENT` of its share, or the receiver less than
+/// `UNDERLOADED_PERCENT`.
+const OVERLOADED_PERCENT: u64 = 107;
+const UNDERLOADED_PERCENT: u64 = 93;
 
 /// The partners of one owner.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Partners {
+pub(super) struct ReplicaPartners {
     pub(super) nodes: Vec<u16>,
     /// How many of the owner's replicas each partner should hold.
     pub(super) part: u32,
@@ -36,7 +37,7 @@ pub(super) struct Partners {
 
 /// The partners of each node, for the planned owners and the replicas that were kept. `None`: the cluster is so small
 /// that all nodes are partners. `loads` has the owned slots only.
-pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
+pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners>> {
     let (count, least) = (draft.nodes.len(), PARTNERS_MIN.max(2 * draft.replica_count));
     if count <= least + 1 {
         return None;
@@ -46,27 +47,28 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<Partners>> {
     let wanted = |owned: u32| (least * (owned as usize + mean / 8) / mean).clamp(least, count - 1);
     let wanted: Vec<usize> = loads.load.iter().map(|&owned| wanted(owned)).collect();
     let part = |(owned, wanted): (&u32, &usize)| (owned * draft.replica_count as u32).div_ceil(*wanted as u32);
-    let all = loads.load.iter().zip(&wanted).map(|pair| Partners { nodes: Vec::new(), part: part(pair) }).collect();
+    let all =
+        loads.load.iter().zip(&wanted).map(|pair| ReplicaPartners { nodes: Vec::new(), part: part(pair) }).collect();
     let mut choice = PartnerChooser { draft, all, loads: loads.clone() };
-    choice.keep(&wanted);
+    choice.keep_current_partners(&wanted);
     for (owner, &wanted) in (0..).zip(&wanted) {
-        choice.fill_up(owner, wanted);
+        choice.add_missing_partners(owner, wanted);
     }
     // The loop would end by itself, because each move unloads the fuller of two nodes. The bound only limits the run
     // time.
-    (0..count * least).all(|_| choice.move_one());
+    (0..count * least).all(|_| choice.replace_one_partner());
     Some(choice.all)
 }
 
 struct PartnerChooser<'a> {
     draft: &'a Draft,
-    all: Vec<Partners>,
+    all: Vec<ReplicaPartners>,
     /// Each node's load: the slots that it owns, plus the replicas that it gets as a partner.
     loads: Loads,
 }
 
 impl PartnerChooser<'_> {
-    fn keep(&mut self, wanted: &[usize]) {
+    fn keep_current_partners(&mut self, wanted: &[usize]) {
         let replicas = (0..SLOTS).flat_map(|slot| {
             let owner = self.draft.owners[usize::from(slot)];
             self.draft.replicas_of(slot).iter().filter(|node| **node != NO_NODE).map(move |node| (owner, *node))
@@ -77,7 +79,7 @@ impl PartnerChooser<'_> {
             pairs.chunk_by(|a, b| a == b).map(|run| (Reverse(run.len() as u32), run[0])).collect();
         counted.sort_unstable();
         for (Reverse(held), (owner, node)) in counted {
-            let Partners { nodes, part } = &self.all[usize::from(owner)];
+            let ReplicaPartners { nodes, part } = &self.all[usize::from(owner)];
             // Keep a partner only if it holds at least half a part. Fewer replicas may come from slots that changed
             // their owner.
             if nodes.len() < wanted[usize::from(owner)] && held >= part / 2 && !self.shares_zone(owner, node) {
@@ -86,36 +88,41 @@ impl PartnerChooser<'_> {
         }
     }
 
-    fn fill_up(&mut self, owner: u16, wanted: usize) {
+    fn add_missing_partners(&mut self, owner: u16, wanted: usize) {
         while self.all[usize::from(owner)].nodes.len() < wanted {
             let part = self.all[usize::from(owner)].part;
             let others = (0..self.all.len() as u16).filter(|&node| self.may_add(owner, node));
-            let best = others.min_by_key(|&node| (self.zone_penalty(owner, node), self.percent(node, part)));
+            let best = others.min_by_key(|&node| (self.zone_penalty(owner, node), self.load_percent_with(node, part)));
             self.add(owner, best.expect("there are more nodes than partners"));
         }
     }
 
     /// Moves a part to the emptiest node that can take one, from a fuller node. Returns whether that was needed and
     /// possible.
-    fn move_one(&mut self) -> bool {
+    fn replace_one_partner(&mut self) -> bool {
         const RECEIVERS_TRIED: usize = 8;
         let mut receivers: Vec<u16> = (0..self.all.len() as u16).collect();
-        receivers.sort_by_key(|&node| self.percent(node, 0));
+        receivers.sort_by_key(|&node| self.load_percent_with(node, 0));
         let best_for = |to: u16| {
             let parts =
                 (0..).zip(&self.all).flat_map(|(owner, of)| of.nodes.iter().map(move |from| (owner, *from, of.part)));
             let helps = |&(owner, from, part): &(u16, u16, u32)| {
-                let is_needed = self.percent(from, 0) > FULL_PERCENT || self.percent(to, 0) < EMPTY_PERCENT;
-                is_needed && self.percent(to, part) + 2 < self.percent(from, 0) && self.may_add(owner, to)
+                let is_needed = self.load_percent_with(from, 0) > OVERLOADED_PERCENT
+                    || self.load_percent_with(to, 0) < UNDERLOADED_PERCENT;
+                is_needed
+                    && self.load_percent_with(to, part) + 2 < self.load_percent_with(from, 0)
+                    && self.may_add(owner, to)
             };
             let is_apart = |owner, from| {
                 self.draft.zones[usize::from(from)] == self.draft.zones[usize::from(to)]
                     || self.zone_penalty(owner, to) == 0
             };
             // Give up separate zones only if the donor is above its upper bound and the receiver below its lower bound.
-            let is_forced = |from| self.loads.is_above(from, Level::Most) && self.loads.is_below(to, Level::Least);
+            let is_forced =
+                |from| self.loads.is_above(from, LoadLevel::Most) && self.loads.is_below(to, LoadLevel::Least);
             let possible = parts.filter(helps).filter(|&(owner, from, _)| is_apart(owner, from) || is_forced(from));
-            let best = possible.max_by_key(|&(owner, from, _)| (is_apart(owner, from), self.percent(from, 0)));
+            let best =
+                possible.max_by_key(|&(owner, from, _)| (is_apart(owner, from), self.load_percent_with(from, 0)));
             best.map(|(owner, from, _)| (owner, from, to))
         };
         let Some((owner, from, to)) = receivers.into_iter().take(RECEIVERS_TRIED).find_map(best_for) else {
@@ -153,8 +160,9 @@ impl PartnerChooser<'_> {
     }
 
     /// How full a node would be with `more` slots, in percent of its share.
-    fn percent(&self, node: u16, more: u32) -> u64 {
+    fn load_percent_with(&self, node: u16, more: u32) -> u64 {
         let node = usize::from(node);
-        u64::from(self.loads.load[node] + more) * 100 / u64::from(self.loads.share[node].at(Level::FairUp).max(1))
+        u64::from(self.loads.load[node] + more) * 100
+            / u64::from(self.loads.share[node].slots_at(LoadLevel::FairUp).max(1))
     }
 }

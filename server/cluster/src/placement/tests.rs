@@ -15,7 +15,7 @@ use super::{
     Candidate, Holders, MoveCounts,
     holders::NO_NODE,
     place,
-    shares::{Level, Share, shares},
+    shares::{LoadLevel, ShareThresholds, shares},
 };
 use crate::coordinator::placement::Placement;
 
@@ -27,7 +27,7 @@ fn candidate(id: u64) -> Candidate {
     Candidate { identity: identity(id), weight: 100, zone: String::new(), is_leaving: false }
 }
 
-fn equals(count: u64) -> Vec<Candidate> {
+fn equal_weight_nodes(count: u64) -> Vec<Candidate> {
     (1..=count).map(candidate).collect()
 }
 
@@ -35,7 +35,7 @@ fn in_zones(zones: &[&str]) -> Vec<Candidate> {
     (1..).zip(zones).map(|(id, zone)| Candidate { zone: (*zone).to_owned(), ..candidate(id) }).collect()
 }
 
-fn slots_of(placement: &Holders, node: u64) -> Vec<u16> {
+fn slots_owned_by(placement: &Holders, node: u64) -> Vec<u16> {
     (0..SLOTS).filter(|slot| placement.owner(*slot) == Some(identity(node))).collect()
 }
 
@@ -82,12 +82,12 @@ fn any_table() -> impl Strategy<Value = Holders> {
     })
 }
 
-fn able(nodes: &[Candidate]) -> Vec<&Candidate> {
+fn eligible_nodes(nodes: &[Candidate]) -> Vec<&Candidate> {
     nodes.iter().filter(|node| node.weight > 0 && !node.is_leaving).collect()
 }
 
 /// How many slots each able node owns, and how many it holds as owner or replica.
-fn loads(placement: &Holders, nodes: &[&Candidate]) -> (Vec<u32>, Vec<u32>) {
+fn owned_and_held_counts(placement: &Holders, nodes: &[&Candidate]) -> (Vec<u32>, Vec<u32>) {
     let (mut owned, mut held) = (vec![0; nodes.len()], vec![0; nodes.len()]);
     let index = |node| nodes.iter().position(|candidate| candidate.identity == node).expect("an able node");
     for slot in 0..SLOTS {
@@ -97,20 +97,22 @@ fn loads(placement: &Holders, nodes: &[&Candidate]) -> (Vec<u32>, Vec<u32>) {
     (owned, held)
 }
 
-fn is_even(loads: &[u32], shares: &[Share]) -> bool {
-    let is_within = |(load, share): (&u32, &Share)| (share.at(Level::Least)..=share.at(Level::Most)).contains(load);
+fn is_balanced(loads: &[u32], shares: &[ShareThresholds]) -> bool {
+    let is_within = |(load, share): (&u32, &ShareThresholds)| {
+        (share.slots_at(LoadLevel::Least)..=share.slots_at(LoadLevel::Most)).contains(load)
+    };
     loads.iter().zip(shares).all(is_within)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: proptest_case_count(), ..ProptestConfig::default() })]
 
     #[test]
     fn every_slot_has_an_owner_and_as_many_replicas_as_there_can_be(
         nodes in any_nodes(), table in any_table(), replicas in 0usize..4,
     ) {
         let placement = place(&nodes, &table, replicas);
-        let able = able(&nodes);
+        let able = eligible_nodes(&nodes);
         prop_assume!(!able.is_empty());
         for slot in 0..SLOTS {
             let holders: Vec<Identity> = placement.holders(slot).collect();
@@ -122,14 +124,14 @@ proptest! {
 
     #[test]
     fn every_node_holds_its_share(nodes in any_nodes(), table in any_table(), replicas in 0usize..4) {
-        let able = able(&nodes);
+        let able = eligible_nodes(&nodes);
         prop_assume!(!able.is_empty());
         let weights: Vec<u32> = able.iter().map(|node| node.weight).collect();
         let placement = place(&nodes, &table, replicas);
-        let (owned, held) = loads(&placement, &able);
+        let (owned, held) = owned_and_held_counts(&placement, &able);
         let (fair_owned, fair_held) = (shares(&weights, 1), shares(&weights, (replicas + 1).min(able.len())));
-        prop_assert!(is_even(&owned, &fair_owned), "{owned:?} {fair_owned:?}");
-        prop_assert!(is_even(&held, &fair_held), "{held:?} {fair_held:?}");
+        prop_assert!(is_balanced(&owned, &fair_owned), "{owned:?} {fair_owned:?}");
+        prop_assert!(is_balanced(&held, &fair_held), "{held:?} {fair_held:?}");
     }
 
     #[test]
@@ -151,43 +153,43 @@ proptest! {
     fn a_slot_only_leaves_an_owner_that_is_gone_or_has_more_than_its_share(
         nodes in any_nodes(), table in any_table(), replicas in 0usize..3,
     ) {
-        let able = able(&nodes);
+        let able = eligible_nodes(&nodes);
         let weights: Vec<u32> = able.iter().map(|node| node.weight).collect();
         let placement = place(&nodes, &table, replicas);
         for (node, share) in able.iter().zip(shares(&weights, 1)) {
             let before = (0..SLOTS).filter(|slot| table.owner(*slot) == Some(node.identity));
             let (kept, lost): (Vec<u16>, Vec<u16>) =
                 before.partition(|slot| placement.owner(*slot) == Some(node.identity));
-            prop_assert!(lost.is_empty() || kept.len() >= share.at(Level::Fair) as usize);
+            prop_assert!(lost.is_empty() || kept.len() >= share.slots_at(LoadLevel::Fair) as usize);
         }
     }
 }
 
 /// The number of random cases per property. `PROPTEST_CASES` can raise it.
-fn cases() -> u32 {
+fn proptest_case_count() -> u32 {
     std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(6)
 }
 
 #[test]
 fn a_node_alone_owns_everything() {
-    let placement = place(&equals(1), &Holders::default(), 1);
+    let placement = place(&equal_weight_nodes(1), &Holders::default(), 1);
     assert!((0..SLOTS).all(|slot| placement.holders(slot).eq([identity(1)])));
 }
 
 #[test]
 fn a_joiner_takes_its_share_and_nobody_else_gets_anything() {
-    let before = place(&equals(3), &Holders::default(), 1);
-    let after = place(&equals(4), &before, 1);
-    let taken = slots_of(&after, 4);
+    let before = place(&equal_weight_nodes(3), &Holders::default(), 1);
+    let after = place(&equal_weight_nodes(4), &before, 1);
+    let taken = slots_owned_by(&after, 4);
     assert_eq!(taken.len(), 4096);
     assert_eq!(MoveCounts::between(&before, &after), MoveCounts { owners: 4096, transfers: 8192 });
 }
 
 #[test]
 fn a_dead_nodes_slots_go_to_their_replicas() {
-    let before = place(&equals(5), &Holders::default(), 1);
-    let after = place(&equals(4), &before, 1);
-    let lost = slots_of(&before, 5);
+    let before = place(&equal_weight_nodes(5), &Holders::default(), 1);
+    let after = place(&equal_weight_nodes(4), &before, 1);
+    let lost = slots_owned_by(&before, 5);
     assert_eq!(MoveCounts::between(&before, &after).owners, lost.len());
     let inherited = lost.iter().filter(|slot| before.replicas(**slot).eq(after.owner(**slot))).count();
     assert!(inherited * 10 > lost.len() * 9, "{inherited} of {}", lost.len());
@@ -195,8 +197,8 @@ fn a_dead_nodes_slots_go_to_their_replicas() {
 
 #[test]
 fn a_leaving_node_gets_nothing_and_gives_everything() {
-    let before = place(&equals(3), &Holders::default(), 1);
-    let mut nodes = equals(3);
+    let before = place(&equal_weight_nodes(3), &Holders::default(), 1);
+    let mut nodes = equal_weight_nodes(3);
     nodes[1].is_leaving = true;
     let after = place(&nodes, &before, 1);
     assert!((0..SLOTS).all(|slot| after.holders(slot).all(|node| node != identity(2))));
@@ -204,8 +206,8 @@ fn a_leaving_node_gets_nothing_and_gives_everything() {
 
 #[test]
 fn the_last_node_keeps_its_slots_when_it_leaves() {
-    let before = place(&equals(2), &Holders::default(), 1);
-    let mut nodes = equals(2);
+    let before = place(&equal_weight_nodes(2), &Holders::default(), 1);
+    let mut nodes = equal_weight_nodes(2);
     nodes.iter_mut().for_each(|node| node.is_leaving = true);
     assert_eq!(place(&nodes, &before, 1), before);
     let alone = place(&nodes[1..], &before, 1);
@@ -214,15 +216,15 @@ fn the_last_node_keeps_its_slots_when_it_leaves() {
 
 #[test]
 fn without_nodes_nobody_owns_anything() {
-    let before = place(&equals(2), &Holders::default(), 1);
+    let before = place(&equal_weight_nodes(2), &Holders::default(), 1);
     let after = place(&[], &before, 1);
     assert!((0..SLOTS).all(|slot| after.owner(slot).is_none()));
 }
 
 #[test]
 fn a_restarted_node_holds_nothing_of_its_former_life() {
-    let before = place(&equals(3), &Holders::default(), 1);
-    let mut nodes = equals(3);
+    let before = place(&equal_weight_nodes(3), &Holders::default(), 1);
+    let mut nodes = equal_weight_nodes(3);
     let reborn = Identity { generation: 99, ..nodes[0].identity };
     nodes.push(Candidate { identity: reborn, ..nodes[0].clone() });
     let after = place(&nodes, &before, 1);
@@ -249,7 +251,7 @@ fn replicas_move_when_a_second_zone_appears() {
 fn a_zone_with_most_of_the_weight_keeps_some_replicas_to_itself() {
     let nodes = in_zones(&["a", "a", "a", "b"]);
     let placement = place(&nodes, &Holders::default(), 1);
-    let (_, held) = loads(&placement, &nodes.iter().collect::<Vec<_>>());
+    let (_, held) = owned_and_held_counts(&placement, &nodes.iter().collect::<Vec<_>>());
     assert!(held[3] > 8192 && held[3] <= 9012, "b holds what balance allows, not a replica of all of a: {held:?}");
     assert_eq!(slots_sharing_a_zone(&placement, &nodes), usize::from(SLOTS) - held[3] as usize);
 }
@@ -262,18 +264,24 @@ fn slots_with_the_same_holders_come_in_runs() {
     let bounds = if cfg!(debug_assertions) { &bounds[..5] } else { &bounds };
     println!("nodes  runs if all start together  if one joins after the other");
     for &(count, together_max, in_turn_max) in bounds {
-        let together = place(&equals(count), &Holders::default(), 1).run_count();
-        let in_turn = (1..=count).fold(Holders::default(), |placement, count| place(&equals(count), &placement, 1));
-        println!("{count:5}  {together:27}  {:30}", in_turn.run_count());
+        let together = place(&equal_weight_nodes(count), &Holders::default(), 1).slot_range_count();
+        let in_turn =
+            (1..=count).fold(Holders::default(), |placement, count| place(&equal_weight_nodes(count), &placement, 1));
+        println!("{count:5}  {together:27}  {:30}", in_turn.slot_range_count());
         assert!(together <= together_max, "{together} runs of {count} nodes that start together");
-        assert!(in_turn.run_count() <= in_turn_max, "{} runs of {count} nodes that join in turn", in_turn.run_count());
+        assert!(
+            in_turn.slot_range_count() <= in_turn_max,
+            "{} runs of {count} nodes that join in turn",
+            in_turn.slot_range_count()
+        );
     }
 }
 
 #[test]
 fn a_dead_nodes_slots_are_spread_evenly_from_the_first_moment() {
     for count in [3, 4, 5, 10] {
-        let before = (1..=count).fold(Holders::default(), |placement, count| place(&equals(count), &placement, 1));
+        let before =
+            (1..=count).fold(Holders::default(), |placement, count| place(&equal_weight_nodes(count), &placement, 1));
         for dead in (1..=count).map(identity) {
             let heir = |slot| before.holders(slot).find(|node| *node != dead).expect("a replica");
             let load = |node| (0..SLOTS).filter(|slot| heir(*slot) == node).count() as f64;
@@ -295,9 +303,10 @@ fn a_placement_of_a_thousand_nodes_is_small_on_the_bus() {
 
 #[test]
 fn two_deaths_among_48_nodes_rarely_share_a_slot() {
-    let together = place(&equals(48), &Holders::default(), 1);
-    let in_turn = (1..=48).fold(Holders::default(), |placement, count| place(&equals(count), &placement, 1));
-    let from_one = place(&equals(48), &place(&equals(1), &Holders::default(), 1), 1);
+    let together = place(&equal_weight_nodes(48), &Holders::default(), 1);
+    let in_turn =
+        (1..=48).fold(Holders::default(), |placement, count| place(&equal_weight_nodes(count), &placement, 1));
+    let from_one = place(&equal_weight_nodes(48), &place(&equal_weight_nodes(1), &Holders::default(), 1), 1);
     for placement in [together, in_turn, from_one] {
         let pairs: BTreeSet<Vec<Identity>> = (0..SLOTS).map(|slot| placement.holders(slot).collect()).collect();
         let sharing: BTreeSet<_> = pairs.iter().map(|pair| (pair[0].min(pair[1]), pair[0].max(pair[1]))).collect();
@@ -308,8 +317,8 @@ fn two_deaths_among_48_nodes_rarely_share_a_slot() {
 
 #[test]
 fn node_that_had_everything_keeps_no_more_than_its_fair_share() {
-    let nodes = equals(3);
+    let nodes = equal_weight_nodes(3);
     let placement = place(&nodes, &place(&nodes[..1], &Holders::default(), 1), 1);
-    let (_, held) = loads(&placement, &able(&nodes));
+    let (_, held) = owned_and_held_counts(&placement, &eligible_nodes(&nodes));
     assert!(held.iter().all(|count| count.abs_diff(10_923) < 110), "{held:?}");
 }

@@ -1,4 +1,4 @@
-//! May this node serve the data that it has? One pure function decides that: [`prove`].
+//! May this node serve the data that it has? One pure function decides that: [`judge_freshness`].
 //!
 //! A node that runs without interruption sees its slots' rows change, and needs no proof. During a *gap* (a freeze or a
 //! restart), other nodes may have served its slots, and their clients may have deleted keys.
@@ -18,7 +18,7 @@ use rondache_protocol::bus::identity::{ClusterId, Identity};
 
 use crate::{
     ownership::{Context, PartitionPolicy},
-    restart::{Header, Offer},
+    restart::{Offer, SnapshotHeader},
     table::Row,
 };
 
@@ -26,17 +26,17 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The node may serve the data.
-    Serve(Proof),
+    Serve(FreshnessProof),
     /// A proof may still arrive.
     Wait,
     /// The node must not serve the data. Only a whole database in memory is kept: it may hold job queues, which cannot
     /// be reloaded from the origin.
-    Flush(Doubt),
+    Flush(StalenessReason),
 }
 
 /// Why data may be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Proof {
+pub enum FreshnessProof {
     /// The members have shown that the node is still the owner, or a replica in sync.
     InSync,
     /// No other node can have executed writes.
@@ -52,7 +52,7 @@ pub enum Proof {
 /// Why data may be outdated. The text completes a message to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the texts describe the variants")]
-pub enum Doubt {
+pub enum StalenessReason {
     #[error("a node has served clients since")]
     ServedSince,
     #[error("another member may have served its slots")]
@@ -71,7 +71,7 @@ pub enum Doubt {
 
 /// The origin of a node's data, and the evidence about it.
 #[derive(Clone, Copy)]
-pub enum Facts<'a> {
+pub enum FreshnessEvidence<'a> {
     /// A slot's data was in memory while the node was frozen.
     Thawed {
         /// The members, and their answers.
@@ -95,7 +95,7 @@ pub enum Facts<'a> {
     /// The data is in a file, or was loaded from one.
     Saved {
         /// The file.
-        file: &'a File,
+        file: &'a SnapshotFile,
         /// The node's cluster.
         cluster: Option<ClusterId>,
         /// The members' reports of their last runs.
@@ -109,9 +109,9 @@ pub enum Facts<'a> {
 
 /// A snapshot, as a node has found it at its start.
 #[derive(Clone, Debug, Default)]
-pub struct File {
+pub struct SnapshotFile {
     /// `None`: the snapshot is the `dump.rdb` of a single node, or of another program.
-    pub header: Option<Header>,
+    pub header: Option<SnapshotHeader>,
     /// Whether the snapshot was older than `restore-max-age`.
     pub is_too_old: bool,
     /// Whether the snapshot's folder has a later snapshot of the same keys.
@@ -138,18 +138,18 @@ pub struct Witnesses {
 impl Witnesses {
     /// Whether one of the other live members may still answer.
     #[must_use]
-    pub fn are_awaited(&self, others: &[Identity]) -> bool {
+    pub fn has_pending_answers(&self, others: &[Identity]) -> bool {
         !self.is_overdue && others.iter().any(|node| !self.answered.contains(node))
     }
 }
 
 /// Decides whether a node may serve its data. Reads no clock and does no I/O.
 #[must_use]
-pub fn prove(facts: Facts<'_>) -> Verdict {
+pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
     use Verdict::{Flush, Serve, Wait};
     match facts {
-        Facts::Thawed { is_admitted: true, .. } => Serve(Proof::Admitted),
-        Facts::Thawed { context, row, is_in_sync, .. } => {
+        FreshnessEvidence::Thawed { is_admitted: true, .. } => Serve(FreshnessProof::Admitted),
+        FreshnessEvidence::Thawed { context, row, is_in_sync, .. } => {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
@@ -165,32 +165,34 @@ pub fn prove(facts: Facts<'_>) -> Verdict {
                     .iter()
                     .any(|node| has_answered(node) && (writes_need_quorum || !also_frozen.contains(node)));
             match is_in_sync {
-                _ if context.witnesses.are_awaited(context.others) => Wait,
-                false => Flush(Doubt::ServedSince),
-                true if known_before.is_empty() || is_irreplaceable => Serve(Proof::Alone),
-                true if are_enough && is_gap_covered => Serve(Proof::InSync),
+                _ if context.witnesses.has_pending_answers(context.others) => Wait,
+                false => Flush(StalenessReason::ServedSince),
+                true if known_before.is_empty() || is_irreplaceable => Serve(FreshnessProof::Alone),
+                true if are_enough && is_gap_covered => Serve(FreshnessProof::InSync),
                 true if writes_need_quorum && !has_quorum => Wait,
-                true => Flush(Doubt::NoWitness),
+                true => Flush(StalenessReason::NoWitness),
             }
         }
-        Facts::Stopping { have_all_parked: true, is_cut_off: false, awaits_proof: false } => Serve(Proof::Alone),
-        Facts::Stopping { .. } => Flush(Doubt::NoWitness),
-        Facts::Saved { file, cluster, offers, is_vacant, awaits_members } => {
+        FreshnessEvidence::Stopping { have_all_parked: true, is_cut_off: false, awaits_proof: false } => {
+            Serve(FreshnessProof::Alone)
+        }
+        FreshnessEvidence::Stopping { .. } => Flush(StalenessReason::NoWitness),
+        FreshnessEvidence::Saved { file, cluster, offers, is_vacant, awaits_members } => {
             let proof = match &file.header {
-                _ if file.has_successor => Err(Doubt::NewerFile),
-                None if file.is_node_alone => Ok(Proof::Configured),
-                Some(header) if Some(header.cluster) != cluster => Err(Doubt::OtherCluster),
+                _ if file.has_successor => Err(StalenessReason::NewerFile),
+                None if file.is_node_alone => Ok(FreshnessProof::Configured),
+                Some(header) if Some(header.cluster) != cluster => Err(StalenessReason::OtherCluster),
                 Some(header) if header.is_of_stop && !file.is_too_old => {
                     let is_outdated = offers.iter().any(|offer| header.is_outdated_by(offer));
-                    if is_outdated { Err(Doubt::ServedSince) } else { Ok(Proof::Restored) }
+                    if is_outdated { Err(StalenessReason::ServedSince) } else { Ok(FreshnessProof::Restored) }
                 }
-                Some(_) if file.has_save_points && !file.is_node_alone => Ok(Proof::Configured),
-                Some(header) if header.is_of_stop => Err(Doubt::TooOld),
-                Some(_) | None => Err(Doubt::NotConfigured),
+                Some(_) if file.has_save_points && !file.is_node_alone => Ok(FreshnessProof::Configured),
+                Some(header) if header.is_of_stop => Err(StalenessReason::TooOld),
+                Some(_) | None => Err(StalenessReason::NotConfigured),
             };
             match proof {
                 Err(doubt) => Flush(doubt),
-                Ok(_) if !is_vacant => Flush(Doubt::NotVacant),
+                Ok(_) if !is_vacant => Flush(StalenessReason::NotVacant),
                 Ok(_) if awaits_members => Wait,
                 Ok(proof) => Serve(proof),
             }

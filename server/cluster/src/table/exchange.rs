@@ -18,12 +18,12 @@ pub const BATCH_ROWS_MAX: usize = 2048;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowBatch {
     nodes: Vec<Identity>,
-    runs: Vec<Run>,
+    runs: Vec<RowRun>,
 }
 
 /// Consecutive slots whose rows differ only in the slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Run {
+struct RowRun {
     slot: u16,
     len: u16,
     epoch: u64,
@@ -37,11 +37,11 @@ struct Run {
 impl RowBatch {
     /// Splits rows into batches of at most [`BATCH_ROWS_MAX`]. If the rows are sorted by slot, the batches are smaller.
     #[must_use]
-    pub fn of(rows: impl IntoIterator<Item = Row>) -> Vec<Self> {
+    pub fn split_into_batches(rows: impl IntoIterator<Item = Row>) -> Vec<Self> {
         let mut batches = Vec::new();
         let mut rows = rows.into_iter().peekable();
         while rows.peek().is_some() {
-            batches.push(Self::one(rows.by_ref().take(BATCH_ROWS_MAX)));
+            batches.push(Self::from_rows(rows.by_ref().take(BATCH_ROWS_MAX)));
         }
         batches
     }
@@ -63,7 +63,7 @@ impl RowBatch {
         self.runs.len()
     }
 
-    fn one(rows: impl Iterator<Item = Row>) -> Self {
+    fn from_rows(rows: impl Iterator<Item = Row>) -> Self {
         let mut batch = Self::default();
         let mut numbers = HashMap::new();
         for row in rows {
@@ -77,14 +77,14 @@ impl RowBatch {
             let replicas = row.replicas.iter().map(|replica| number(*replica)).collect();
             let learners = row.learners.iter().map(|learner| number(*learner)).collect();
             let (slot, epoch, version, claim) = (row.slot, row.epoch, row.version, row.claim);
-            batch.push(Run { slot, len: 1, epoch, version, claim, owner, replicas, learners });
+            batch.push_or_extend_run(RowRun { slot, len: 1, epoch, version, claim, owner, replicas, learners });
         }
         batch
     }
 
-    fn push(&mut self, run: Run) {
+    fn push_or_extend_run(&mut self, run: RowRun) {
         if let Some(last) = self.runs.last_mut() {
-            let next = Run { slot: last.slot, len: last.len, ..run.clone() };
+            let next = RowRun { slot: last.slot, len: last.len, ..run.clone() };
             if last.slot.checked_add(last.len) == Some(run.slot) && *last == next {
                 last.len += 1;
                 return;
@@ -93,7 +93,7 @@ impl RowBatch {
         self.runs.push(run);
     }
 
-    fn expand(&self, run: &Run) -> impl Iterator<Item = Row> {
+    fn expand(&self, run: &RowRun) -> impl Iterator<Item = Row> {
         let node = |number: &u16| self.nodes.get(usize::from(*number)).copied();
         let all = |numbers: &[u16]| numbers.iter().map(node).collect::<Option<Vec<_>>>();
         let first = || {
@@ -115,31 +115,31 @@ impl RowBatch {
 
 /// The number of ranges, each of which has a digest. Comparing 512 bytes narrows a difference down to 256 of the 16384
 /// rows.
-pub const RANGES: usize = 64;
+pub const DIGEST_RANGE_COUNT: usize = 64;
 
 /// For each range, the XOR of its rows' hashes. So a changed row costs two hashes, however large the range is.
 #[derive(Clone, Debug)]
-pub(super) struct Digests([u64; RANGES]);
+pub(super) struct Digests([u64; DIGEST_RANGE_COUNT]);
 
 impl Default for Digests {
     fn default() -> Self {
-        Self([0; RANGES])
+        Self([0; DIGEST_RANGE_COUNT])
     }
 }
 
 impl Digests {
     /// Adds a row to the digests. If it was added before, removes it.
-    pub(super) fn toggle(&mut self, slots: u16, row: &Row) {
+    pub(super) fn xor_row(&mut self, slots: u16, row: &Row) {
         self.0[range_of(slots, row.slot)] ^= hash(row);
     }
 
-    pub(super) fn ranges(&self) -> &[u64; RANGES] {
+    pub(super) fn ranges(&self) -> &[u64; DIGEST_RANGE_COUNT] {
         &self.0
     }
 
     /// One digest of all ranges.
-    pub(super) fn whole(&self) -> u64 {
-        let mut bytes = [0; RANGES * 8];
+    pub(super) fn combined_digest(&self) -> u64 {
+        let mut bytes = [0; DIGEST_RANGE_COUNT * 8];
         for (place, digest) in bytes.chunks_exact_mut(8).zip(self.0) {
             place.copy_from_slice(&digest.to_le_bytes());
         }
@@ -149,12 +149,12 @@ impl Digests {
 
 /// The range of a slot.
 fn range_of(slots: u16, slot: u16) -> usize {
-    usize::from(slot) * RANGES / usize::from(slots)
+    usize::from(slot) * DIGEST_RANGE_COUNT / usize::from(slots)
 }
 
 /// The slots of a range, in a table of `slots` slots.
-pub(super) fn slots_of(slots: u16, range: usize) -> Range<u16> {
-    let begin = |range: usize| (range.min(RANGES) * usize::from(slots)).div_ceil(RANGES) as u16;
+pub(super) fn slots_of_range(slots: u16, range: usize) -> Range<u16> {
+    let begin = |range: usize| (range.min(DIGEST_RANGE_COUNT) * usize::from(slots)).div_ceil(DIGEST_RANGE_COUNT) as u16;
     begin(range)..begin(range.saturating_add(1))
 }
 

@@ -18,7 +18,7 @@ use rondache_protocol::bus::identity::Identity;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use self::exchange::{Digests, RANGES, RowBatch};
+use self::exchange::{DIGEST_RANGE_COUNT, Digests, RowBatch};
 use crate::interned::Interned;
 
 /// The largest number of nodes in a row. While a slot moves, the row names the planned replicas and those that they
@@ -45,7 +45,7 @@ impl Claim {
 
     /// A claim that wins over this one, but loses to the next firm one.
     #[must_use]
-    pub const fn raised(self) -> Self {
+    pub const fn next_provisional(self) -> Self {
         Self { provisional: self.provisional.saturating_add(1), ..self }
     }
 }
@@ -85,7 +85,7 @@ impl Row {
     pub fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
         let mut hash = Xxh3Default::new();
         (maker, self.epoch, self.version, self.claim).hash(&mut hash);
-        (epoch_count(self.epoch.max(after)) + 1).min(u32::MAX.into()) << u32::BITS | hash.finish() >> u32::BITS
+        (epoch_counter(self.epoch.max(after)) + 1).min(u32::MAX.into()) << u32::BITS | hash.finish() >> u32::BITS
     }
 
     /// The owner, the replicas and the learners.
@@ -95,14 +95,14 @@ impl Row {
 
     /// Whether the node is one of the holders.
     #[must_use]
-    pub fn names(&self, node: &Identity) -> bool {
+    pub fn has_holder(&self, node: &Identity) -> bool {
         self.holders().any(|holder| holder == node)
     }
 
     /// The row by which the owner declines the slot. It names generation 0 of the owner, which every member considers
     /// dead, so the replicas take the slot over.
     #[must_use]
-    pub fn resigned(&self) -> Self {
+    pub fn with_owner_resigned(&self) -> Self {
         let owner = Identity { generation: 0, ..self.owner };
         Self { epoch: self.next_epoch(0, self.owner), version: 1, owner, ..self.clone() }
     }
@@ -117,7 +117,7 @@ impl Row {
 
 /// The counter in an epoch's high 32 bits. Each new epoch of a slot raises it.
 #[must_use]
-pub const fn epoch_count(epoch: u64) -> u64 {
+pub const fn epoch_counter(epoch: u64) -> u64 {
     epoch >> u32::BITS
 }
 
@@ -136,7 +136,7 @@ pub enum MergeResult {
 /// A row for each known slot.
 #[derive(Debug)]
 pub struct SlotTable {
-    nodes: Nodes,
+    nodes: NodeInterner,
     rows: Interned<Option<PackedRow>>,
     digests: Digests,
     known: usize,
@@ -146,7 +146,7 @@ impl SlotTable {
     /// A table of `slots` slots without any rows.
     #[must_use]
     pub fn new(slots: u16) -> Self {
-        Self { nodes: Nodes::default(), rows: Interned::new(slots), digests: Digests::default(), known: 0 }
+        Self { nodes: NodeInterner::default(), rows: Interned::new(slots), digests: Digests::default(), known: 0 }
     }
 
     /// The number of slots.
@@ -222,36 +222,36 @@ impl SlotTable {
             return MergeResult::Stale;
         };
         match &before {
-            Some(before) => self.digests.toggle(self.slots(), before),
+            Some(before) => self.digests.xor_row(self.slots(), before),
             None => self.known += 1,
         }
-        self.digests.toggle(self.slots(), row);
+        self.digests.xor_row(self.slots(), row);
         self.rows.set(row.slot, Some(packed));
         MergeResult::Newer
     }
 
-    /// The digests of the table's [`RANGES`] ranges.
+    /// The digests of the table's [`DIGEST_RANGE_COUNT`] ranges.
     #[must_use]
-    pub fn digests(&self) -> &[u64; RANGES] {
+    pub fn digests(&self) -> &[u64; DIGEST_RANGE_COUNT] {
         self.digests.ranges()
     }
 
     /// One digest of the whole table.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.digests.whole()
+        self.digests.combined_digest()
     }
 
     /// The slots of a range.
     #[must_use]
-    pub fn range(&self, range: usize) -> Range<u16> {
-        exchange::slots_of(self.slots(), range)
+    pub fn slots_of_range(&self, range: usize) -> Range<u16> {
+        exchange::slots_of_range(self.slots(), range)
     }
 
     /// The rows of some slots, in batches.
     #[must_use]
-    pub fn batches(&self, slots: impl IntoIterator<Item = u16>) -> Vec<RowBatch> {
-        RowBatch::of(slots.into_iter().filter_map(|slot| self.row(slot)))
+    pub fn row_batches(&self, slots: impl IntoIterator<Item = u16>) -> Vec<RowBatch> {
+        RowBatch::split_into_batches(slots.into_iter().filter_map(|slot| self.row(slot)))
     }
 
     fn packed(&self, slot: u16) -> Option<&PackedRow> {
@@ -264,7 +264,7 @@ impl SlotTable {
             return Some(packed);
         }
         let rows: Vec<Row> = (0..self.slots()).filter_map(|slot| self.row(slot)).collect();
-        let mut nodes = Nodes::default();
+        let mut nodes = NodeInterner::default();
         for kept in &rows {
             self.rows.set(kept.slot, nodes.pack(kept));
         }
@@ -291,7 +291,7 @@ pub fn supersedes(row: &Row, other: &Row) -> bool {
 /// Marks an unused place for a replica.
 const NO_NODE: u16 = u16::MAX;
 
-/// A row without its slot. Nodes are replaced by their numbers in [`Nodes`].
+/// A row without its slot. Nodes are replaced by their numbers in [`NodeInterner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct PackedRow {
     epoch: u64,
@@ -317,12 +317,12 @@ impl PackedRow {
 
 /// The nodes (each in one generation) that a table's rows name, by number. Bound: [`NO_NODE`] nodes.
 #[derive(Debug, Default)]
-struct Nodes {
+struct NodeInterner {
     names: Vec<Identity>,
     numbers: HashMap<Identity, u16>,
 }
 
-impl Nodes {
+impl NodeInterner {
     /// The node with a number from a packed row.
     fn get(&self, number: u16) -> Identity {
         self.names[usize::from(number)]
@@ -333,13 +333,13 @@ impl Nodes {
         &self.names
     }
 
-    /// Packs a sound row. `None`: all numbers are used up.
+    /// Packs a well-formed row. `None`: all node numbers are used up.
     fn pack(&mut self, row: &Row) -> Option<PackedRow> {
         let mut others = [NO_NODE; HOLDERS_MAX - 1];
         for (place, node) in others.iter_mut().zip(row.holders().skip(1)) {
-            *place = self.number(*node)?;
+            *place = self.intern(*node)?;
         }
-        let (owner, replicas_len) = (self.number(row.owner)?, row.replicas.len() as u8);
+        let (owner, replicas_len) = (self.intern(row.owner)?, row.replicas.len() as u8);
         Some(PackedRow { epoch: row.epoch, claim: row.claim, version: row.version, owner, others, replicas_len })
     }
 
@@ -356,7 +356,7 @@ impl Nodes {
         }
     }
 
-    fn number(&mut self, node: Identity) -> Option<u16> {
+    fn intern(&mut self, node: Identity) -> Option<u16> {
         if let Some(number) = self.numbers.get(&node) {
             return Some(*number);
         }

@@ -70,18 +70,18 @@ proptest! {
         right in proptest::collection::vec(any_row(), 0..60),
     ) {
         let (left, right) = (table_of(&left), table_of(&right));
-        for range in 0..RANGES {
-            let is_same = left.range(range).all(|slot| left.row(slot) == right.row(slot));
+        for range in 0..DIGEST_RANGE_COUNT {
+            let is_same = left.slots_of_range(range).all(|slot| left.row(slot) == right.row(slot));
             prop_assert_eq!(left.digests()[range] == right.digests()[range], is_same);
         }
         prop_assert_eq!(left.digest() == right.digest(), left.digests() == right.digests());
     }
 
     #[test]
-    fn rows_survive_the_journey(rows in proptest::collection::vec(any_row(), 0..60)) {
+    fn rows_round_trip_through_batches(rows in proptest::collection::vec(any_row(), 0..60)) {
         let table = table_of(&rows);
         let mut arrived = SlotTable::new(SLOTS);
-        for batch in table.batches(0..SLOTS) {
+        for batch in table.row_batches(0..SLOTS) {
             for row in batch.rows() {
                 arrived.merge(&row);
             }
@@ -109,13 +109,13 @@ fn a_firm_claim_wins_over_any_number_of_provisional_failovers() {
 fn every_slot_is_in_exactly_one_range() {
     for slots in [1, 7, 64, 100, 16384] {
         let table = SlotTable::new(slots);
-        let all: Vec<u16> = (0..RANGES).flat_map(|range| table.range(range)).collect();
+        let all: Vec<u16> = (0..DIGEST_RANGE_COUNT).flat_map(|range| table.slots_of_range(range)).collect();
         assert_eq!(all, (0..slots).collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn a_row_of_no_slot_or_of_nonsense_is_refused() {
+fn malformed_row_or_row_of_unknown_slot_is_refused() {
     let good = Row { replicas: vec![node(2)], ..Row::first(1, node(1), Claim::default()) };
     let bad = [
         Row { slot: SLOTS, ..good.clone() },
@@ -131,9 +131,9 @@ fn a_row_of_no_slot_or_of_nonsense_is_refused() {
 }
 
 #[test]
-fn neighbours_that_are_alike_travel_as_one() {
+fn equal_rows_of_adjacent_slots_share_one_run() {
     let row = |slot| Row { replicas: vec![node(2)], ..Row::first(slot, node(1), Claim::default()) };
-    let batches = RowBatch::of((0..BATCH_ROWS_MAX as u16 * 2).map(row));
+    let batches = RowBatch::split_into_batches((0..BATCH_ROWS_MAX as u16 * 2).map(row));
     assert_eq!(batches.len(), 2);
     assert!(batches.iter().all(|batch| batch.rows().count() == BATCH_ROWS_MAX && batch.runs_len() == 1));
 }

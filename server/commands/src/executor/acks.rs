@@ -11,11 +11,11 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::CommandError,
-    keys::{SlotSet, Slots, slot_of_database, slots_of, split_of},
+    keys::{SlotSet, Slots, slots_of, split_of, whole_database_slot_for},
 };
-use rondache_store::keyspace::Written;
+use rondache_store::keyspace::WrittenSlot;
 
-use super::{execute::Executor, place::Place};
+use super::{execute::Executor, place::ExecutionTarget};
 
 /// The error for a write without a quorum. It starts with Redis Cluster's text.
 const NO_MAJORITY: CommandError = CommandError::coded(
@@ -23,7 +23,7 @@ const NO_MAJORITY: CommandError = CommandError::coded(
      partition-policy is 'majority'; nothing was executed",
 );
 
-fn too_few(in_sync: usize, wanted: usize) -> CommandError {
+fn too_few_replicas_error(in_sync: usize, wanted: usize) -> CommandError {
     CommandError::Other(
         format!(
             "NOREPLICAS Not enough good replicas to write: {in_sync} in sync, and write-acks is {wanted}; nothing was executed. \
@@ -48,19 +48,19 @@ impl Executor<'_, '_> {
         db: Database,
         spec: &'static CommandSpec,
         args: &Args<'_>,
-    ) -> Result<Option<Place>, CommandError> {
+    ) -> Result<Option<ExecutionTarget>, CommandError> {
         if !self.node.cluster.may_write() {
             return Err(NO_MAJORITY);
         }
         let awaited = &self.node.cluster.awaited;
         let wanted = self.settings.cluster.write_acks;
-        if spec.is_flush() && slot_of_database(db, spec).is_none() {
-            return self.check_flush(wanted);
+        if spec.is_flush() && whole_database_slot_for(db, spec).is_none() {
+            return self.check_replicas_for_flush(wanted);
         }
         let (mut fewest, mut is_full) = (wanted, false);
         let slots = slots_of(db, spec, args, |slot| {
             if self.ks.holds(usize::from(slot) % rondache_store::SHARDS) {
-                let replicas = self.ks.listed_replicas(slot);
+                let replicas = self.ks.listed_replica_count(slot);
                 if replicas < wanted {
                     awaited.insert(slot);
                 }
@@ -75,22 +75,22 @@ impl Executor<'_, '_> {
             return Ok(None);
         }
         let place = match slots {
-            Slots::One(slot) => Some(Place::Owner(slot)),
-            _ => split_of(spec, args).map(Place::Split),
+            Slots::One(slot) => Some(ExecutionTarget::Owner(slot)),
+            _ => split_of(spec, args).map(ExecutionTarget::Split),
         };
         match place {
-            Some(place) if self.terms.is_clustered && awaited.possible() >= wanted => Ok(Some(place)),
-            _ => Err(too_few(fewest, wanted)),
+            Some(place) if self.terms.is_clustered && awaited.possible_replica_count() >= wanted => Ok(Some(place)),
+            _ => Err(too_few_replicas_error(fewest, wanted)),
         }
     }
 
     /// Checks that all slots of this node have `wanted` replicas, before a command empties them. Returns `Some` if the
     /// command must wait for new replicas.
-    fn check_flush(&mut self, wanted: usize) -> Result<Option<Place>, CommandError> {
+    fn check_replicas_for_flush(&mut self, wanted: usize) -> Result<Option<ExecutionTarget>, CommandError> {
         let awaited = &self.node.cluster.awaited;
         let (mut lacking, mut fewest) = (Vec::new(), wanted);
-        self.ks.for_each_slot(|shard, slot| {
-            let replicas = shard.listed_replicas(slot);
+        self.ks.for_each_served_slot(|shard, slot| {
+            let replicas = shard.listed_replica_count(slot);
             if replicas < wanted {
                 lacking.push(slot);
             }
@@ -100,37 +100,39 @@ impl Executor<'_, '_> {
         match lacking.is_empty() {
             true => Ok(None),
             // The entry node has sent the command to every owner, and will retry it.
-            false if self.terms.caller.is_node() && awaited.possible() >= wanted => Ok(Some(Place::Here)),
-            false => Err(too_few(fewest, wanted)),
+            false if self.terms.caller.is_node() && awaited.possible_replica_count() >= wanted => {
+                Ok(Some(ExecutionTarget::Here))
+            }
+            false => Err(too_few_replicas_error(fewest, wanted)),
         }
     }
 
     /// Whether the running command empties all slots of this node.
     pub(super) fn empties_all_slots(&self, spec: &CommandSpec) -> bool {
-        spec.is_flush() && slot_of_database(self.ks.database(), spec).is_none()
+        spec.is_flush() && whole_database_slot_for(self.ks.database(), spec).is_none()
     }
 
     /// Makes the reply of FLUSHALL, FLUSHDB or INVALIDATE wait for the acknowledgements of all slots. If `invalidates`
     /// is set, it waits even with `write-acks 0`, for the slots that have a replica.
     #[cold]
-    pub(super) fn await_acks_of_flush(&mut self, reply: Range<usize>, invalidates: bool) {
+    pub(super) fn hold_flush_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
         if wanted == 0 && !invalidates {
             return;
         }
         let mut slots = Vec::new();
-        self.ks.for_each_slot(|shard, slot| {
-            slots.push((Written { slot, at: shard.position(slot) }, shard.replica_positions(slot)));
+        self.ks.for_each_served_slot(|shard, slot| {
+            slots.push((WrittenSlot { slot, at: shard.position(slot) }, shard.replica_positions(slot)));
         });
         let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
-        self.scratch.unacked.append(&mut UnackedWrite::grouped(slots, wanted.max(1), &reply, nth));
+        self.scratch.unacked.append(&mut UnackedWrite::group_by_replicas(slots, wanted.max(1), &reply, nth));
     }
 
     /// Whether the last command has deleted or replaced a key that the shield protects. Resets that flag. Always
     /// `false` on a single node. The reply must wait for a replica then, or a failover could revive the old value.
     #[inline]
-    pub(super) fn invalidates(&mut self, out: &mut Vec<u8>) -> bool {
-        if !self.ks.take_invalidating() || !self.terms.is_clustered {
+    pub(super) fn take_shield_invalidation(&mut self, out: &mut Vec<u8>) -> bool {
+        if !self.ks.take_invalidation_flag() || !self.terms.is_clustered {
             return false;
         }
         // Copy long strings into the buffer. The batch's replies now wait for a replica, and only the buffer is kept
@@ -141,9 +143,9 @@ impl Executor<'_, '_> {
         true
     }
 
-    /// Appends a no-op effect to each slot that the last writes left unchanged, so that [`Executor::await_acks`] has
-    /// something to wait for. A DEL may find nothing because of a write that no replica has yet, or because this node
-    /// has lost the slot without knowing it.
+    /// Appends a no-op effect to each slot that the last writes left unchanged, so that
+    /// [`Executor::hold_reply_for_acks`] has something to wait for. A DEL may find nothing because of a write that no
+    /// replica has yet, or because this node has lost the slot without knowing it.
     #[cold]
     pub(super) fn append_noop_effects<'a>(
         &mut self,
@@ -154,7 +156,7 @@ impl Executor<'_, '_> {
             return;
         }
         let mut written = SlotSet::default();
-        self.ks.written().iter().for_each(|write| written.insert(write.slot));
+        self.ks.written_slots().iter().for_each(|write| written.insert(write.slot));
         for (db, spec, args) in writes {
             slots_of(db, spec, args, |slot| {
                 if !written.contains(slot) {
@@ -168,11 +170,11 @@ impl Executor<'_, '_> {
     /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. If `invalidates` is
     /// set, it waits even with `write-acks 0`, for the slots that have a replica.
     #[cold]
-    pub(super) fn await_acks(&mut self, reply: Range<usize>, invalidates: bool) {
+    pub(super) fn hold_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
         let nth = self.served.map(|served| served.nth);
         let unacked = &mut self.scratch.unacked;
-        self.ks.take_written_to(|written, replicas| {
+        self.ks.drain_written_slots(|written, replicas| {
             if wanted > 0 || invalidates && !replicas.is_empty() {
                 unacked.push(UnackedWrite {
                     written,
@@ -194,13 +196,13 @@ impl Executor<'_, '_> {
     pub(super) fn replay_reply(&mut self, session: &mut Session, slot: u16, reply: &[u8], out: &mut Vec<u8>) {
         let from = out.len();
         out.extend_from_slice(reply);
-        self.ks.forget_written();
+        self.ks.clear_written_slots();
         self.ks.note_retried_write(slot);
-        self.note_written(session);
+        self.record_write_positions(session);
         // The first attempt may have deleted or replaced a protected key.
         let may_invalidate = self.ks.is_shielding();
         if self.terms.guards_writes || may_invalidate {
-            self.await_acks(from..out.len(), may_invalidate);
+            self.hold_reply_for_acks(from..out.len(), may_invalidate);
         }
     }
 }

@@ -16,12 +16,12 @@ use rondache_config::{cluster::ReadFrom, settings::SettingsView};
 use rondache_node::{
     Node,
     session::{ReadWait, Session},
-    state::blocked::Blocked,
+    state::blocked::BlockedHandle,
 };
 use rondache_protocol::{
-    bus::forward::{Patience, Status},
+    bus::forward::{LoadWaitMode, Status},
     command::{CommandSpec, Flags},
-    resp::request::{ArgRange, ProtocolError, RequestLimits, RequestParser, Step},
+    resp::request::{ArgRange, ParseStep, ProtocolError, RequestLimits, RequestParser},
 };
 use rondache_request::{
     args::{Args, LongArg, OwnedArgs},
@@ -38,7 +38,7 @@ use rondache_store::{
 use rondache_system::{clock, secret::secret_u64};
 
 use super::{
-    execute::{Detour, Executor, Outcome, Planned, Served, ServedRequest, Tools},
+    execute::{Executor, ForwardedGroupState, Outcome, PreparedCommand, RemoteRoute, ServedRequest, ThreadResources},
     foreign,
 };
 use crate::handlers::{ctx::Command, long_replies::LongReplies, registry};
@@ -51,13 +51,13 @@ pub(crate) const BATCH_LEN_MAX: usize = 64;
 const PREFETCHED_KEYS_MAX: usize = 1024;
 
 /// The keys of a command with more arguments are not prefetched, which limits the memory for keys.
-const PLANNED_ARGS_MAX: usize = 4096;
+const PREFETCH_ARGS_MAX: usize = 4096;
 
 /// A batch stops when its replies exceed this many bytes. They are sent before further requests are executed.
-pub const REPLY_BYTES_MAX: usize = 256 * 1024;
+pub const REPLY_FLUSH_THRESHOLD_BYTES: usize = 256 * 1024;
 
 /// A pipeline that has run for longer than this yields to other clients.
-const TURN_MS: u64 = 1;
+const YIELD_AFTER_MS: u64 = 1;
 
 /// Why a batch ended.
 #[derive(Debug)]
@@ -67,16 +67,16 @@ pub enum BatchEnd {
     /// The replies, also those of other nodes, must be sent before the next requests.
     Flush,
     /// A command is blocked.
-    Blocked(Blocked),
+    Blocked(BlockedHandle),
     /// The connection must be closed after the replies.
     Close,
     /// The next command was not executed, and runs again after a wait.
-    Before(Delay),
+    Before(DelayReason),
 }
 
 /// What the next command of a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delay {
+pub enum DelayReason {
     /// The replies to all earlier requests, because the command must be alone in its batch.
     Replies,
     /// The worker's other connections, which run first so that a long pipeline cannot starve them.
@@ -90,7 +90,7 @@ pub enum Delay {
 }
 
 /// The pause before a pending request is retried: a quarter of the time that it has waited, from 1 to 100 ms.
-pub fn pause_after(waited_ms: u32) -> Duration {
+pub fn retry_backoff(waited_ms: u32) -> Duration {
     Duration::from_millis((waited_ms / 4).clamp(1, 100).into())
 }
 
@@ -111,7 +111,7 @@ struct ParsedRequest {
     args_to: u32,
     /// Offset after the request.
     end: u32,
-    /// Index in the command table, or [`UNKNOWN`].
+    /// Index in the command table, or [`UNKNOWN_COMMAND`].
     command: u16,
     slot: u16,
     /// The first key's argument index. 0 if there is no key.
@@ -122,7 +122,7 @@ struct ParsedRequest {
     keys_to: u32,
 }
 
-const UNKNOWN: u16 = u16::MAX;
+const UNKNOWN_COMMAND: u16 = u16::MAX;
 
 /// The buffers of a batch, which all connections of a worker share.
 #[derive(Default)]
@@ -152,12 +152,12 @@ impl Batch {
         if !session.read_wait.continues {
             session.read_wait = ReadWait::default();
         }
-        let end = self.run_all(executor, session, input, out, mode);
+        let end = self.parse_and_execute_all(executor, session, input, out, mode);
         session.read_wait.continues = !matches!(end, BatchEnd::Drained);
         end
     }
 
-    fn run_all(
+    fn parse_and_execute_all(
         &mut self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
@@ -167,10 +167,10 @@ impl Batch {
     ) -> BatchEnd {
         self.reads_from = None;
         loop {
-            executor.ks.select(session.db);
+            executor.ks.select_db(session.db);
             let stop = self.parse(executor, parser, buf, *from);
             if executor.ks.is_shielding() && !executor.terms.caller.is_node() && self.reads_from.is_none() {
-                self.reads_from = self.find_last_reads(buf, *from, stop.is_none());
+                self.reads_from = self.find_start_of_trailing_reads(buf, *from, stop.is_none());
             }
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
@@ -179,13 +179,13 @@ impl Batch {
             match stop {
                 None if *from < buf.len()
                     && !executor.terms.caller.is_node()
-                    && clock::unix_ms() > executor.ks.now_ms() + TURN_MS =>
+                    && clock::unix_ms() > executor.ks.now_ms() + YIELD_AFTER_MS =>
                 {
-                    return BatchEnd::Before(Delay::Turn);
+                    return BatchEnd::Before(DelayReason::Turn);
                 }
-                None | Some(Ok(Step::Request { .. })) => {}
-                Some(Ok(Step::Incomplete)) => return BatchEnd::Drained,
-                Some(Ok(Step::Inline { args, end })) => {
+                None | Some(Ok(ParseStep::Request { .. })) => {}
+                Some(Ok(ParseStep::Incomplete)) => return BatchEnd::Drained,
+                Some(Ok(ParseStep::Inline { args, end })) => {
                     match run_inline(executor, session, &OwnedArgs::from_parts(args), end == buf.len(), out, mode) {
                         Some(held @ BatchEnd::Before(_)) => {
                             parser.restart();
@@ -206,11 +206,11 @@ impl Batch {
                     parser.restart();
                 }
                 Some(Err(error)) => {
-                    executor.reply(session, out).error(CommandError::from(error).to_string());
+                    executor.reply_writer(session, out).error(CommandError::from(error).to_string());
                     return BatchEnd::Close;
                 }
             }
-            if executor.reply_bytes(out) >= mode.full_at() {
+            if executor.reply_bytes(out) >= mode.flush_threshold_bytes() {
                 return BatchEnd::Flush;
             }
         }
@@ -218,13 +218,13 @@ impl Batch {
 
     /// Returns the offset at which the buffer's trailing run of reads begins. Only those reads may wait for another
     /// client's load, because they delay no other command. Returns `None` if the last parsed request is not a read.
-    fn find_last_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
+    fn find_start_of_trailing_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
         let mut reads_from = other.map_or(from, |other| other.end as usize);
         if is_full {
             let (mut parser, mut args) = (RequestParser::new(RequestLimits::default()), Vec::new());
-            while let Ok(Step::Request { end, .. }) = parser.next(buf, at, &mut args) {
+            while let Ok(ParseStep::Request { end, .. }) = parser.next(buf, at, &mut args) {
                 let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
                 if !name.and_then(rondache_protocol::command::lookup).is_some_and(is_read) {
                     reads_from = end;
@@ -238,14 +238,16 @@ impl Batch {
 
     /// Decides how the request at offset `begin` may wait for another client's load: by blocking, by retries, or not at
     /// all.
-    fn patience(&self, request: &ParsedRequest, begin: usize, buf_len: usize) -> Patience {
-        let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else { return Patience::None };
+    fn load_wait_mode(&self, request: &ParsedRequest, begin: usize, buf_len: usize) -> LoadWaitMode {
+        let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else {
+            return LoadWaitMode::None;
+        };
         let blocks = |command: &Command| command.spec.single_key && command.spec.flags.contains(Flags::READONLY);
         let is_alone = begin == reads_from && request.end as usize == buf_len;
         if is_alone && registry::by_index(request.command).is_some_and(blocks) {
-            Patience::Blocks
+            LoadWaitMode::Blocks
         } else {
-            Patience::Retries
+            LoadWaitMode::Retries
         }
     }
 
@@ -262,7 +264,7 @@ impl Batch {
         parser: &mut RequestParser,
         buf: &[u8],
         from: usize,
-    ) -> Option<Result<Step, ProtocolError>> {
+    ) -> Option<Result<ParseStep, ProtocolError>> {
         self.args.clear();
         self.requests.clear();
         self.keys.clear();
@@ -270,10 +272,10 @@ impl Batch {
         while self.requests.len() < BATCH_LEN_MAX {
             let args_from = self.args.len();
             match parser.next(buf, at, &mut self.args) {
-                Ok(Step::Request { end, .. }) => {
+                Ok(ParseStep::Request { end, .. }) => {
                     let long = self.long.as_ref().filter(|_| at == 0);
                     if let Some(place) = long.and_then(|long| self.args.get_mut(args_from + long.index)) {
-                        *place = LongArg::RANGE;
+                        *place = LongArg::PLACEHOLDER_RANGE;
                     }
                     at = end;
                     let args = Args::new(buf, &self.args[args_from..]).with_long(long);
@@ -281,14 +283,14 @@ impl Batch {
                         args_from: args_from as u32,
                         args_to: self.args.len() as u32,
                         end: end as u32,
-                        command: UNKNOWN,
+                        command: UNKNOWN_COMMAND,
                         slot: 0,
                         key_index: 0,
                         hash: 0,
                         keys_from: 0,
                         keys_to: 0,
                     };
-                    plan(executor, &mut parsed, &args, &mut self.keys);
+                    resolve_and_prefetch(executor, &mut parsed, &args, &mut self.keys);
                     self.requests.push(parsed);
                 }
                 other => return Some(other),
@@ -321,7 +323,7 @@ impl Batch {
         out: &mut Vec<u8>,
         mode: &mut BatchMode<'_>,
     ) -> Option<BatchEnd> {
-        let full_at = mode.full_at();
+        let full_at = mode.flush_threshold_bytes();
         let hashed_in = session.db;
         let mut ran = ExecutedRequests::default();
         for request in &self.requests {
@@ -330,9 +332,9 @@ impl Batch {
                 continue;
             }
             let long = self.long.as_ref().filter(|_| begin == 0);
-            let mut planned = Planned {
+            let mut planned = PreparedCommand {
                 args: Args::new(buf, &self.args[request.args_from as usize..request.args_to as usize]).with_long(long),
-                index: (request.command != UNKNOWN).then_some(request.command),
+                index: (request.command != UNKNOWN_COMMAND).then_some(request.command),
                 hashed: HashedKeys {
                     first: (request.key_index != 0).then_some(HashedKey {
                         index: usize::from(request.key_index),
@@ -346,23 +348,23 @@ impl Batch {
                 // The slots of the keys may differ after a SELECT.
                 planned.hashed = HashedKeys::default();
             }
-            let patience = self.patience(request, begin, buf.len());
+            let patience = self.load_wait_mode(request, begin, buf.len());
             let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
             let end = run_one(executor, session, &planned, (raw, patience), out, mode);
             if matches!(end, Some(BatchEnd::Before(_))) {
                 *from = begin;
             } else {
                 ran.add(&planned, &end);
-                executor.audit(session, &planned);
+                executor.audit_if_flagged(session, &planned);
             }
             if let Some(end) = end.or_else(|| (executor.reply_bytes(out) >= full_at).then_some(BatchEnd::Flush)) {
-                ran.note(session);
+                ran.record_for_client_list(session);
                 // The remaining requests will be parsed again, so the parser must forget its position.
                 parser.restart();
                 return Some(end);
             }
         }
-        ran.note(session);
+        ran.record_for_client_list(session);
         None
     }
 }
@@ -380,8 +382,8 @@ fn is_read(command: u16) -> bool {
 fn run_one(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
-    planned: &Planned<'_>,
-    (raw, patience): (Option<&[u8]>, Patience),
+    planned: &PreparedCommand<'_>,
+    (raw, patience): (Option<&[u8]>, LoadWaitMode),
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
@@ -391,22 +393,22 @@ fn run_one(
         executor.served =
             Some(ServedRequest { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
     } else if executor.ks.is_shielding() {
-        circumstances.reader = session.reader(patience, circumstances.now_ms);
+        circumstances.reader = session.shield_reader(patience, circumstances.now_ms);
     }
-    executor.ks.begin(circumstances);
+    executor.ks.begin_command(circumstances);
     match (executor.run(session, planned, out), mode) {
         (Outcome::Blocked(blocked), _) => return Some(BatchEnd::Blocked(blocked)),
-        (Outcome::Paused, _) => return Some(BatchEnd::Before(Delay::Pause)),
+        (Outcome::Paused, _) => return Some(BatchEnd::Before(DelayReason::Pause)),
         (outcome, BatchMode::Serve(served)) => {
             let has_lease = std::mem::take(&mut session.read_wait.is_over);
             let status = match outcome {
                 Outcome::Remote(detour) => {
-                    executor.refuse(detour.place);
+                    executor.defer_later_requests_for_slot(detour.place);
                     if detour.lacks_replicas { Status::TooFewReplicas } else { Status::NotMine }
                 }
                 Outcome::Pending => Status::Pending,
                 Outcome::Unknown => Status::Unknown,
-                _ if has_lease && served.reader.patience == Patience::Retries => Status::Leased,
+                _ if has_lease && served.reader.patience == LoadWaitMode::Retries => Status::Leased,
                 _ => Status::Done,
             };
             served.ends.push((status, out.len()));
@@ -415,20 +417,20 @@ fn run_one(
             if planned.index.is_some_and(is_read) {
                 session.read_wait.since_ms.get_or_insert(circumstances.now_ms);
             }
-            return Some(BatchEnd::Before(Delay::Pending(pause_after(circumstances.reader.waited_ms))));
+            return Some(BatchEnd::Before(DelayReason::Pending(retry_backoff(circumstances.reader.waited_ms))));
         }
         (Outcome::Remote(detour), BatchMode::Collect(remote)) => {
             // The replies of all nodes are later combined by their offsets in `out`.
             if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
                 long.copy_into(out);
             }
-            if let end @ Some(_) = remote.join(executor, session, planned, detour, raw, out.len()) {
+            if let end @ Some(_) = remote.add_request(executor, session, planned, detour, raw, out.len()) {
                 return end;
             }
         }
         // A single node owns every slot. This happens only at the moment when another node joins.
         (Outcome::Remote(_), BatchMode::Alone) => {
-            executor.reply(session, out).error(CommandError::from(ForwardFailure::BetweenOwners).to_string());
+            executor.reply_writer(session, out).error(CommandError::from(ForwardFailure::BetweenOwners).to_string());
         }
         (Outcome::Done | Outcome::Unknown, _) => {}
     }
@@ -444,13 +446,13 @@ struct ExecutedRequests<'a> {
 
 impl<'a> ExecutedRequests<'a> {
     #[inline]
-    fn add(&mut self, planned: &Planned<'a>, end: &Option<BatchEnd>) {
+    fn add(&mut self, planned: &PreparedCommand<'a>, end: &Option<BatchEnd>) {
         // A blocked command is counted when its reply is sent.
         self.count += u64::from(!matches!(end, Some(BatchEnd::Blocked(_))));
         self.last = planned.index.map(|index| (index, planned.args)).or(self.last);
     }
 
-    fn note(&self, session: &Session) {
+    fn record_for_client_list(&self, session: &Session) {
         if let Some((index, args)) = &self.last {
             session.client.note_commands(self.count, LastCommand::of(*index, args));
         }
@@ -459,8 +461,13 @@ impl<'a> ExecutedRequests<'a> {
 
 /// Looks up a request's command, hashes its keys, and prefetches their buckets.
 #[inline]
-fn plan(executor: &Executor<'_, '_>, parsed: &mut ParsedRequest, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
-    let Some(index) = executor.settings.command(args.get(0)) else { return };
+fn resolve_and_prefetch(
+    executor: &Executor<'_, '_>,
+    parsed: &mut ParsedRequest,
+    args: &Args<'_>,
+    keys: &mut Vec<HashedKey>,
+) {
+    let Some(index) = executor.settings.command_index(args.get(0)) else { return };
     parsed.command = index;
     let Some(command) = registry::by_index(index) else { return };
     let key_index = command.spec.first_key;
@@ -471,16 +478,16 @@ fn plan(executor: &Executor<'_, '_>, parsed: &mut ParsedRequest, args: &Args<'_>
         if command.spec.flags.contains(Flags::WRITE) {
             executor.node.store.prefetch_slot(key.slot);
         }
-        if !command.spec.single_key && command.spec.has_plain_keys() && args.len() <= PLANNED_ARGS_MAX {
+        if !command.spec.single_key && command.spec.has_fixed_key_positions() && args.len() <= PREFETCH_ARGS_MAX {
             parsed.keys_from = keys.len() as u32;
-            plan_keys(executor, command.spec, args, keys);
+            hash_and_prefetch_keys(executor, command.spec, args, keys);
             parsed.keys_to = keys.len() as u32;
         }
     }
 }
 
 /// Hashes all keys of a command with several consecutive keys, and prefetches their buckets.
-fn plan_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
+fn hash_and_prefetch_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
     let store = &executor.node.store;
     for index in spec.legacy_keys.indexes(args.len()) {
         let key = executor.ks.key(args.get(index));
@@ -506,19 +513,19 @@ fn run_inline(
     if foreign::is_foreign_line(&args) {
         executor.close_foreign_client(session);
         if foreign::is_binary(&args) {
-            out.extend_from_slice(foreign::NO_TLS);
+            out.extend_from_slice(foreign::PLAINTEXT_PORT_ERROR);
         }
         return Some(BatchEnd::Close);
     }
-    let index = executor.settings.command(args.get(0));
-    let planned = Planned { args, index, hashed: HashedKeys::default() };
-    let patience = if is_last && index.is_some_and(is_read) { Patience::Retries } else { Patience::None };
+    let index = executor.settings.command_index(args.get(0));
+    let planned = PreparedCommand { args, index, hashed: HashedKeys::default() };
+    let patience = if is_last && index.is_some_and(is_read) { LoadWaitMode::Retries } else { LoadWaitMode::None };
     let end = run_one(executor, session, &planned, (None, patience), out, mode);
     if !matches!(end, Some(BatchEnd::Before(_))) {
         let mut ran = ExecutedRequests::default();
         ran.add(&planned, &end);
-        ran.note(session);
-        executor.audit(session, &planned);
+        ran.record_for_client_list(session);
+        executor.audit_if_flagged(session, &planned);
     }
     end
 }
@@ -532,13 +539,13 @@ pub struct Runner {
     /// The settings, as this thread last saw them.
     pub settings: SettingsView,
     /// Counters and buffers.
-    pub tools: Tools,
+    pub tools: ThreadResources,
 }
 
 impl Runner {
     /// Creates a runner, and registers its counters with the node.
     pub fn new(node: &Node) -> Self {
-        let tools = Tools::counting(secret_u64(), node.stats.register());
+        let tools = ThreadResources::with_stats(secret_u64(), node.stats.register_worker());
         Self { long: None, batch: Batch::default(), settings: node.settings.view(), tools }
     }
 
@@ -558,12 +565,16 @@ impl Runner {
         let keeps_replies = caller.is_node() || node.cluster.routing.is_clustered();
         let options = Options {
             access_policy: settings.access_policy(),
-            retention: if keeps_replies { settings.cluster.retention(clock::boot_ms()) } else { Retention::default() },
+            retention: if keeps_replies {
+                settings.cluster.write_id_retention(clock::boot_ms())
+            } else {
+                Retention::default()
+            },
             rules: Some(&settings.shield),
             random: self.tools.scratch.rng.u64(..),
             ..Options::default()
         };
-        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::at(now_ms), options);
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
         let terms = &mut executor.terms;
         (terms.caller, terms.is_clustered) = (caller, mode.is_clustered());
@@ -601,15 +612,15 @@ pub fn keep_last_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, u
 }
 
 /// Collects the remote requests of a batch.
-pub trait Collector {
+pub trait RemoteRequestCollector {
     /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
     /// batch's local replies. Returns `None` if the batch continues.
-    fn join(
+    fn add_request(
         &mut self,
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
-        planned: &Planned<'_>,
-        detour: Detour,
+        planned: &PreparedCommand<'_>,
+        detour: RemoteRoute,
         raw: Option<&[u8]>,
         at: usize,
     ) -> Option<BatchEnd>;
@@ -620,9 +631,9 @@ pub enum BatchMode<'a> {
     /// A client's batch on a single node: all requests run locally.
     Alone,
     /// A client's batch in a cluster: requests for other nodes are collected for forwarding.
-    Collect(&'a mut dyn Collector),
+    Collect(&'a mut dyn RemoteRequestCollector),
     /// A batch from another node: requests for a third node are refused. The end of each reply is recorded.
-    Serve(&'a mut Served),
+    Serve(&'a mut ForwardedGroupState),
 }
 
 impl BatchMode<'_> {
@@ -644,10 +655,10 @@ impl BatchMode<'_> {
 
     /// The length of replies at which the batch stops.
     #[inline]
-    pub(crate) fn full_at(&self) -> usize {
+    pub(crate) fn flush_threshold_bytes(&self) -> usize {
         match self {
             Self::Serve(served) => served.full_at,
-            _ => super::batch::REPLY_BYTES_MAX,
+            _ => super::batch::REPLY_FLUSH_THRESHOLD_BYTES,
         }
     }
 }

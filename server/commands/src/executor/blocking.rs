@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
-    clients::hub::tracking::OWN_ORIGIN,
+    clients::hub::tracking::LOCAL_ORIGIN_ID,
     session::{ReplyMode, Session, caller::Caller},
-    state::blocked::{Answer, Blocked, BlockedCommand},
+    state::blocked::{BlockedCommand, BlockedHandle, BlockedReply},
 };
 use rondache_protocol::{command::Group, resp::writer::ReplyWriter};
 use rondache_request::{args::Args, keys::HashedKeys};
@@ -30,7 +30,7 @@ use rondache_store::{
 };
 use rondache_system::clock;
 
-use super::execute::{Executor, Tools};
+use super::execute::{Executor, ThreadResources};
 use crate::handlers::{
     ctx,
     ctx::{BlockSpec, Command},
@@ -44,20 +44,20 @@ pub(super) fn block_on_keys(
     args: &Args<'_>,
     command: u16,
     spec: BlockSpec,
-) -> Blocked {
+) -> BlockedHandle {
     let client = match executor.terms.caller == Caller::Link {
         // Many remote clients share one link. Give this one its own client entry, so that its wait can be ended
         // individually.
-        true => executor.node.clients.for_remote_reader(executor.ks.circumstances().reader.id, &session.client),
+        true => executor.node.clients.for_remote_reader(executor.ks.command_context().reader.id, &session.client),
         false => session.client.clone(),
     };
     let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.records_reads());
     let waiting = BlockedCommand {
-        circumstances: CommandContext { client_id: client.id, ..*executor.ks.circumstances() },
+        circumstances: CommandContext { client_id: client.id, ..*executor.ks.command_context() },
         client,
-        turn: executor.node.blocked.take_turn(session.earlier_turn()),
+        turn: executor.node.blocked.assign_queue_position(session.previous_queue_position()),
         resp: session.resp,
-        tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((OWN_ORIGIN, session.client.id))),
+        tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((LOCAL_ORIGIN_ID, session.client.id))),
         command,
         has_rewritten_args: spec.resolved.is_some(),
         args: spec.resolved.unwrap_or_else(|| args.to_owned_args()),
@@ -69,51 +69,51 @@ pub(super) fn block_on_keys(
         is_replaced: false.into(),
         answer: Mutex::default(),
     };
-    if executor.retry().is_some() {
-        executor.node.blocked.replace(executor.ks, &waiting);
+    if executor.retry_age_ms().is_some() {
+        executor.node.blocked.supersede_earlier_attempts(executor.ks, &waiting);
     }
     let is_silent = matches!(session.modes.reply_mode, ReplyMode::Off | ReplyMode::Skipping);
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
 
 /// Serves blocked commands after background work has removed their keys, or has offered them a lease.
-pub fn serve_removed<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
-    if !ks.has_ready() {
+pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
+    if !ks.has_ready_keys() {
         return;
     }
     let settings = node.settings.load();
-    let mut tools = Tools::new(fastrand::u64(..));
+    let mut tools = ThreadResources::new(fastrand::u64(..));
     let mut executor = Executor::new(node, &settings, ks, &mut tools);
     // The key may exist again, so the blocked commands may write. They must check that this node owns the slot, and
     // wait for the replicas.
     executor.terms.is_clustered = node.cluster.routing.is_clustered();
     executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
-    serve_ready(&mut executor);
+    serve_clients_of_ready_keys(&mut executor);
 }
 
 /// Runs the commands that wait for keys which the last command has changed. They may change further keys.
-pub(super) fn serve_ready(executor: &mut Executor<'_, '_>) {
+pub(super) fn serve_clients_of_ready_keys(executor: &mut Executor<'_, '_>) {
     executor.ks.release();
     // The previous commands may have taken long. Keys that they have written may have expired since.
-    executor.ks.begin(CommandContext::at(executor.ks.now_ms() + executor.timer.lap_ms()));
-    while executor.ks.has_ready() {
-        for (db, bytes) in executor.ks.take_ready() {
-            serve_key(executor, db, &bytes);
+    executor.ks.begin_command(CommandContext::background_at(executor.ks.now_ms() + executor.timer.lap_ms()));
+    while executor.ks.has_ready_keys() {
+        for (db, bytes) in executor.ks.take_ready_keys() {
+            serve_clients_blocked_on(executor, db, &bytes);
         }
         executor.ks.offer_free_lease();
     }
 }
 
-fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
+fn serve_clients_blocked_on(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
     let shard = executor.node.store.key(db, bytes).shard();
     let line = executor
         .ks
-        .with_shard(shard, |shard| shard.waiters.as_ref().map(|waiters| waiters.line(db, bytes)))
+        .with_shard(shard, |shard| shard.waiters.as_ref().map(|waiters| waiters.queued_tickets(db, bytes)))
         .unwrap_or_default();
     let blocked = &executor.node.blocked;
     let mut is_gone = false;
     for ticket in line {
-        let Some(waiting) = blocked.waiting(ticket).filter(|waiting| !is_gone || waiting.wakes_on_delete) else {
+        let Some(waiting) = blocked.find_by_ticket(ticket).filter(|waiting| !is_gone || waiting.wakes_on_delete) else {
             continue;
         };
         let mut answer = waiting.answer.lock();
@@ -121,23 +121,23 @@ fn serve_key(executor: &mut Executor<'_, '_>, db: usize, bytes: &[u8]) {
         if answer.is_none() || waiting.client.mailbox.is_closing() {
             continue;
         }
-        match run_again(executor, &waiting, bytes) {
-            Served::Answered(answered) => {
+        match retry_blocked_command(executor, &waiting, bytes) {
+            RetryOutcome::Answered(answered) => {
                 executor.stats.count_call(waiting.command);
                 if let Some(sender) = answer.take() {
-                    blocked.answer(ticket, &waiting, sender, answered, |_| {});
+                    blocked.unregister_and_reply(ticket, &waiting, sender, answered, |_| {});
                 }
             }
-            Served::StillBlocked => {}
-            Served::NothingLeft => is_gone = true,
+            RetryOutcome::StillBlocked => {}
+            RetryOutcome::NothingLeft => is_gone = true,
         }
     }
 }
 
 /// The result of running a waiting command again.
-enum Served {
+enum RetryOutcome {
     /// The command has completed with this reply.
-    Answered(Answer),
+    Answered(BlockedReply),
     /// The command still finds nothing, and stays blocked.
     StillBlocked,
     /// The key does not exist any more, so most of the following clients in the queue would find nothing either.
@@ -145,14 +145,14 @@ enum Served {
 }
 
 /// Runs a waiting command again, because the key `bytes` has changed.
-fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &[u8]) -> Served {
-    let Some(command) = registry::by_index(waiting.command) else { return Served::StillBlocked };
+fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &[u8]) -> RetryOutcome {
+    let Some(command) = registry::by_index(waiting.command) else { return RetryOutcome::StillBlocked };
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
     let db = executor.node.store.database(waiting.circumstances.db);
     rondache_request::keys::add_shards(db, command.spec, &args, &mut shards);
-    executor.ks.hold_many(&mut shards);
-    executor.ks.begin(CommandContext {
+    executor.ks.hold_shards(&mut shards);
+    executor.ks.begin_command(CommandContext {
         now_ms: executor.ks.now_ms(),
         role: executor.terms.role,
         ..waiting.circumstances
@@ -160,12 +160,14 @@ fn run_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &
     // The slot may have moved to another owner since the change.
     let is_here = !executor.terms.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
-        _ if !is_here || waiting.is_replaced.load(Relaxed) => Served::StillBlocked,
-        _ if waiting.wakes_on_delete => call_again(executor, waiting, command, &args),
-        None => Served::NothingLeft,
+        _ if !is_here || waiting.is_replaced.load(Relaxed) => RetryOutcome::StillBlocked,
+        _ if waiting.wakes_on_delete => rerun_handler(executor, waiting, command, &args),
+        None => RetryOutcome::NothingLeft,
         // A value of another type does not end the wait.
-        Some(kind) if awaited_kind(command.spec.group).is_some_and(|awaited| awaited != kind) => Served::StillBlocked,
-        Some(_) => call_again(executor, waiting, command, &args),
+        Some(kind) if awaited_kind(command.spec.group).is_some_and(|awaited| awaited != kind) => {
+            RetryOutcome::StillBlocked
+        }
+        Some(_) => rerun_handler(executor, waiting, command, &args),
     };
     executor.ks.release();
     served
@@ -181,25 +183,37 @@ const fn awaited_kind(group: Group) -> Option<Kind> {
     }
 }
 
-fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command: &Command, args: &Args<'_>) -> Served {
+fn rerun_handler(
+    executor: &mut Executor<'_, '_>,
+    waiting: &BlockedCommand,
+    command: &Command,
+    args: &Args<'_>,
+) -> RetryOutcome {
     let mut session = Session::new(waiting.client.clone(), Caller::Node);
     (session.db, session.resp, session.pushes.tracked_by) =
         (waiting.circumstances.db, waiting.resp, waiting.tracked_by);
-    session.refresh_mode();
-    let (mut reply, messages_before) = (Vec::new(), waiting.client.mailbox.received());
-    executor.ks.forget_written();
-    let called = executor.call(&mut session, command, args, HashedKeys::default(), ctx::Waiting::Served, &mut reply);
+    session.update_is_plain();
+    let (mut reply, messages_before) = (Vec::new(), waiting.client.mailbox.received_count());
+    executor.ks.clear_written_slots();
+    let called = executor.call_handler(
+        &mut session,
+        command,
+        args,
+        HashedKeys::default(),
+        ctx::BlockingContext::Served,
+        &mut reply,
+    );
     match called {
-        (Ok(()), Some(_)) => Served::StillBlocked,
+        (Ok(()), Some(_)) => RetryOutcome::StillBlocked,
         (Ok(()), None) => {
             // The unblocked client waits for the replicas' acknowledgement. The client whose command unblocked it does
             // not.
             let own = executor.scratch.unacked.len();
-            let written = executor.ks.written().to_vec();
+            let written = executor.ks.written_slots().to_vec();
             if executor.terms.guards_writes {
-                executor.await_acks(0..reply.len(), false);
+                executor.hold_reply_for_acks(0..reply.len(), false);
             }
-            Served::Answered(Answer {
+            RetryOutcome::Answered(BlockedReply {
                 reply,
                 unacked: executor.scratch.unacked.split_off(own),
                 written,
@@ -210,14 +224,14 @@ fn call_again(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, command
             executor.stats.count_failure(command.index, &error);
             reply.clear();
             ReplyWriter::new(&mut reply, waiting.resp).error(error.to_string());
-            Served::Answered(Answer { reply, messages_before, ..Answer::default() })
+            RetryOutcome::Answered(BlockedReply { reply, messages_before, ..BlockedReply::default() })
         }
     }
 }
 
 /// Runs `evict` outside any command, and then serves blocked clients and sends invalidations. Returns `None` without
 /// running it during CLIENT PAUSE, when no key may change.
-pub fn with_keyspace<R>(
+pub fn with_background_keyspace<R>(
     node: &Node,
     evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,
 ) -> Option<R> {
@@ -226,10 +240,10 @@ pub fn with_keyspace<R>(
         return None;
     }
     node.stay_awake();
-    let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::at(now_ms));
+    let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(now_ms));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
-    serve_removed(node, &mut ks);
+    serve_blocked_after_background_work(node, &mut ks);
     node.stats.count_outside_batch(|stats| stats.add_keyspace(&ks.take_counts()));
-    node.hub.tracking.flush();
+    node.hub.tracking.flush_bcast_invalidations();
     Some(result)
 }

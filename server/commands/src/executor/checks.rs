@@ -3,7 +3,7 @@
 
 use rondache_acl::{call::Call, log::Context};
 use rondache_node::{
-    peers::obstacles::Cause,
+    peers::obstacles::ObstacleCause,
     report::audit::Event,
     session::{
         Session,
@@ -23,19 +23,19 @@ use rondache_request::{
 
 use super::{
     blocking,
-    execute::{Executor, Outcome, Planned},
+    execute::{Executor, Outcome, PreparedCommand},
     place::changes_session,
 };
-use crate::handlers::{ctx::Command, scripting, server::debug, subcommand};
+use crate::handlers::{ctx::Command, resolve_subcommand, scripting, server::debug};
 
 /// The flags of commands that CLIENT PAUSE … WRITE delays.
-const REPLICATED: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
+const WRITE_PAUSE_FLAGS: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
 
 impl Executor<'_, '_> {
     /// Applies the state of the connection and the node to a command: refuses it, delays it, queues it in the open
     /// transaction, or executes that transaction at EXEC. Also shows it to MONITOR. `None`: the caller runs it.
     #[cold]
-    pub(crate) fn check_mode(
+    pub(crate) fn intercept_by_session_state(
         &mut self,
         session: &mut Session,
         command: &Command,
@@ -48,7 +48,7 @@ impl Executor<'_, '_> {
         if session.caller.is_on_sentinel_port() {
             return Ok(None);
         }
-        if let Some(refusal) = self.node.scripts.busy.refusal(spec.flags | named_subcommand(spec, args).flags) {
+        if let Some(refusal) = self.node.scripts.busy.busy_error_for(spec.flags | named_subcommand(spec, args).flags) {
             if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
                 // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
                 end(session, self.ks);
@@ -90,7 +90,7 @@ impl Executor<'_, '_> {
                 self.node.monitor_command(session, spec, args);
                 Ok(None)
             }
-            _ => self.queue(session, spec, index, args, out),
+            _ => self.queue_in_transaction(session, spec, index, args, out),
         }
     }
 
@@ -112,14 +112,14 @@ impl Executor<'_, '_> {
             return Ok(Some(outcome));
         }
         self.apply_reply_mode(session, reply_from, out);
-        if self.ks.has_ready() {
-            blocking::serve_ready(self);
+        if self.ks.has_ready_keys() {
+            blocking::serve_clients_of_ready_keys(self);
         }
         Ok(Some(Outcome::Done))
     }
 
     /// Checks a command, adds it to the open transaction, and replies `QUEUED`.
-    fn queue(
+    fn queue_in_transaction(
         &mut self,
         session: &mut Session,
         spec: &'static CommandSpec,
@@ -134,9 +134,11 @@ impl Executor<'_, '_> {
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
             return Err(CommandError::OutOfMemory);
         }
-        let db = self.node.store.database(session.queueing_db());
+        let db = self.node.store.database(session.db_for_next_command());
         if !session.is_redirected(&self.node.store) || spec.is_flush() {
-            let queued = self.check_queued(db, spec, args).inspect_err(|_| self.note_refusal(session, spec, args));
+            let queued = self
+                .check_allowed_in_cluster_transaction(db, spec, args)
+                .inspect_err(|_| self.record_cluster_obstacle(session, spec, args));
             let checked = queued.and_then(|()| self.check_session_change(session, db, spec, args));
             if self.terms.is_clustered {
                 checked?;
@@ -147,14 +149,14 @@ impl Executor<'_, '_> {
         }
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
         let len = transaction.bytes() + args.encoded_len();
-        self.node.memory.check_len(len, len)?;
+        self.node.memory.check_value_fits(len, len)?;
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
         {
             let mut facts = session.client.facts.lock();
             (facts.queued, facts.queued_bytes) = (Some(transaction.len()), transaction.bytes());
         }
         let reply_from = out.len();
-        self.reply(session, out).simple("QUEUED");
+        self.reply_writer(session, out).simple("QUEUED");
         self.apply_reply_mode(session, reply_from, out);
         Ok(Some(Outcome::Done))
     }
@@ -175,7 +177,7 @@ impl Executor<'_, '_> {
             transaction.has_keys || is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
         if transaction.has_keys && transaction.changes_session {
             let name = "a transaction with keys that changes its connection's state";
-            self.node.note_obstacle(session, session.db, name, Cause::NeedsOneNode);
+            self.node.record_cluster_incompatibility(session, session.db, name, ObstacleCause::NeedsOneNode);
             return Err(CommandError::err(
                 "a transaction with keys cannot change the state of its connection in a cluster: send HELLO, SUBSCRIBE, \
                  CLIENT TRACKING and their like before MULTI",
@@ -188,19 +190,20 @@ impl Executor<'_, '_> {
     fn is_paused_for(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
         let pause = &self.node.pause;
         let may_write = |spec, args: &Args<'_>| {
-            named_subcommand(spec, args).flags.intersects(REPLICATED)
+            named_subcommand(spec, args).flags.intersects(WRITE_PAUSE_FLAGS)
                 && !scripting::declares_no_writes(self.node, spec, args)
         };
         let queued =
             || session.transaction.iter().flat_map(|open| open.specs()).any(|(spec, args)| may_write(spec, &args));
         let writes = || may_write(spec, args) || spec.connection == ConnectionEffect::Executes && queued();
-        pause.is_set() && pause.holds(writes(), self.ks.now_ms())
+        pause.may_be_active() && pause.delays_command(writes(), self.ks.now_ms())
     }
 
     /// Refuses a command of a client that must log in first.
     #[inline]
     pub(crate) fn check_login(&self, session: &Session, spec: &CommandSpec) -> CommandResult {
-        let must_log_in = !session.login.is_authenticated && !self.settings.users.default_user().is_open();
+        let must_log_in =
+            !session.login.is_authenticated && !self.settings.users.default_user().allows_login_without_password();
         match must_log_in && !spec.flags.contains(Flags::NO_AUTH) {
             true => Err(CommandError::NoAuth),
             false => Ok(()),
@@ -219,10 +222,10 @@ impl Executor<'_, '_> {
         if !command.spec.subcommands.is_empty() && args.len() > 1 {
             // Reject an unknown subcommand before the ACL check. Client libraries probe for newer ones, which should
             // not fill ACL LOG.
-            subcommand(command.spec, args)?;
+            resolve_subcommand(command.spec, args)?;
         }
-        let call = Call::new(command.index, args, session.queueing_db());
-        if !call.spec().accepts(args.len()) {
+        let call = Call::new(command.index, args, session.db_for_next_command());
+        if !call.spec().accepts_arg_count(args.len()) {
             // Check the arity first, or the ACL check would look for keys in missing arguments.
             return Err(CommandError::Arity(call.name()));
         }
@@ -237,14 +240,14 @@ impl Executor<'_, '_> {
 
     /// Adds an administrative command to the audit log, after it has run or was sent to other nodes.
     #[inline]
-    pub(crate) fn audit(&self, session: &mut Session, planned: &Planned<'_>) {
+    pub(crate) fn audit_if_flagged(&self, session: &mut Session, planned: &PreparedCommand<'_>) {
         if std::mem::take(&mut session.login.needs_audit_line) {
             self.add_to_audit(session, planned);
         }
     }
 
     #[cold]
-    fn add_to_audit(&self, session: &Session, planned: &Planned<'_>) {
+    fn add_to_audit(&self, session: &Session, planned: &PreparedCommand<'_>) {
         let audit = &self.node.records.audit;
         if let Some(index) = planned.index.filter(|_| audit.is_on()) {
             let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, &planned.args).name());
@@ -255,7 +258,7 @@ impl Executor<'_, '_> {
 
 /// Whether a restricted user's call needs no further check. Inlining it would slow the commands of all other users.
 #[inline(never)]
-pub(super) fn is_plainly_allowed(session: &Session, command: &Command, args: &Args<'_>) -> bool {
+pub(super) fn is_allowed_by_acl_fast_path(session: &Session, command: &Command, args: &Args<'_>) -> bool {
     session.login.is_authenticated
         && session.login.user.as_ref().is_some_and(|user| user.allows_fast_path(command.index, command.spec, args))
 }

@@ -10,11 +10,11 @@ use rondache_node::{
     Node,
     report::stats::WorkerStats,
     session::{ReplyMode, Session, caller::Caller, take_reply_suppression},
-    state::{blocked::Blocked, unacked::UnackedWrite},
+    state::{blocked::BlockedHandle, unacked::UnackedWrite},
 };
 use rondache_protocol::{
     bus::{
-        forward::{Group, Status},
+        forward::{RequestGroup, Status},
         identity::WriteId,
     },
     command,
@@ -29,17 +29,17 @@ use rondache_request::{
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{Busy, CommandContext, ExpiryRole, Keyspace, Shards, Written, shielded::ReadingClient},
+    keyspace::{Busy, CommandContext, ExpiryRole, Keyspace, ShardsToLock, WrittenSlot, shielded::ReadingClient},
     replicate::recent::RetryStatus,
 };
 
-use super::{blocking, checks, foreign, place::Place};
+use super::{blocking, checks, foreign, place::ExecutionTarget};
 use crate::handlers::{
-    ctx::{BlockSpec, Command, Ctx, Waiting, remember_keys},
-    long_replies::{LongReplies, StringReplies},
+    ctx::{BlockSpec, BlockingContext, Command, Ctx, track_read_keys},
+    long_replies::{LongReplies, StringReplyWriter},
     registry, sentinel, timing,
-    timing::{BatchTimer, SharedRuns},
-    unknown_command,
+    timing::{BatchTimer, FastCommandRuns},
+    unknown_command_error,
 };
 
 /// The result of a command.
@@ -48,23 +48,23 @@ pub(crate) enum Outcome {
     /// The command's reply is written. The next command may run.
     Done,
     /// The command is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
-    Blocked(Blocked),
+    Blocked(BlockedHandle),
     /// The command was not executed, because CLIENT PAUSE delays it.
     Paused,
     /// The command has no reply yet, and must run again a little later: another client is loading its value, or it has
     /// further steps.
     Pending,
     /// The command was not executed, because other nodes have to run it, or because it waits for replicas.
-    Remote(Detour),
+    Remote(RemoteRoute),
     /// The command is a retry of a write, and it is unknown whether the first attempt was executed.
     Unknown,
 }
 
 /// Why a command does not run here and now, and where it runs instead.
 #[derive(Clone, Copy, Debug)]
-pub struct Detour {
+pub struct RemoteRoute {
     /// Where the request has to run.
-    pub place: Place,
+    pub place: ExecutionTarget,
     /// Whether the request is a read that a replica may serve.
     pub reads_replica: bool,
     /// Whether the request could run here, except that its slot has too few replicas.
@@ -73,13 +73,13 @@ pub struct Detour {
 
 impl Outcome {
     /// The outcome of a command that has to run at `place`.
-    pub(super) fn remote(place: Place) -> Self {
-        Self::Remote(Detour { place, reads_replica: false, lacks_replicas: false })
+    pub(super) fn remote(place: ExecutionTarget) -> Self {
+        Self::Remote(RemoteRoute { place, reads_replica: false, lacks_replicas: false })
     }
 
     /// The outcome of a write that has to wait for new replicas.
-    pub(super) fn lacking_replicas(place: Place) -> Self {
-        Self::Remote(Detour { place, reads_replica: false, lacks_replicas: true })
+    pub(super) fn lacking_replicas(place: ExecutionTarget) -> Self {
+        Self::Remote(RemoteRoute { place, reads_replica: false, lacks_replicas: true })
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct BatchConditions {
     pub(crate) reads_replicas: bool,
     /// Whether commands delete the expired keys that they find.
     pub(crate) role: ExpiryRole,
-    /// The size of request or reply from which [`Executor::log_large`] must be called.
+    /// The size of request or reply from which [`Executor::log_large_request_or_reply`] must be called.
     logged_bytes_min: u64,
 }
 
@@ -139,7 +139,7 @@ pub struct Scratch {
     /// Writes that replicas must acknowledge before the replies are sent.
     pub unacked: Vec<UnackedWrite>,
     /// The slots that another node's requests have written to, with their positions.
-    pub written: Vec<Written>,
+    pub written: Vec<WrittenSlot>,
 }
 
 impl Scratch {
@@ -153,7 +153,7 @@ impl Scratch {
 
 /// A command that was looked up, with its hashed keys.
 #[derive(Clone, Copy)]
-pub struct Planned<'a> {
+pub struct PreparedCommand<'a> {
     /// The command's name and arguments.
     pub args: Args<'a>,
     /// The command's index in the table. `None`: its name is unknown.
@@ -164,17 +164,22 @@ pub struct Planned<'a> {
 impl<'e, 's> Executor<'e, 's> {
     /// An executor that runs every command here, and does not wait for replicas. Its `BatchConditions` may be changed before the
     /// first command.
-    pub fn new(node: &'s Node, settings: &'e Settings, ks: &'e mut Keyspace<'s>, tools: &'e mut Tools) -> Self {
-        let logged_bytes_min = settings.request_log.amount_min().min(settings.reply_log.amount_min());
+    pub fn new(
+        node: &'s Node,
+        settings: &'e Settings,
+        ks: &'e mut Keyspace<'s>,
+        tools: &'e mut ThreadResources,
+    ) -> Self {
+        let logged_bytes_min = settings.request_log.effective_threshold().min(settings.reply_log.effective_threshold());
         let terms = BatchConditions {
             caller: Caller::Replication,
             is_clustered: false,
             guards_writes: false,
             reads_replicas: false,
-            role: ks.circumstances().role,
+            role: ks.command_context().role,
             logged_bytes_min,
         };
-        let Tools { stats, shared_runs, scratch } = tools;
+        let ThreadResources { stats, shared_runs, scratch } = tools;
         let timer = BatchTimer::start(settings, shared_runs);
         Self { node, settings, ks, stats, timer, scratch, long: None, terms, served: None }
     }
@@ -183,75 +188,85 @@ impl<'e, 's> Executor<'e, 's> {
     #[inline(always)]
     pub(super) fn context_of(&self, session: &Session) -> CommandContext {
         let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
-        CommandContext { db, client_id, touch, role: self.terms.role, ..CommandContext::at(self.ks.now_ms()) }
+        CommandContext {
+            db,
+            client_id,
+            touch,
+            role: self.terms.role,
+            ..CommandContext::background_at(self.ks.now_ms())
+        }
     }
 
     /// The age in ms of the running request, if an owner may have executed it before.
     #[inline]
-    pub(super) fn retry(&self) -> Option<u32> {
+    pub(super) fn retry_age_ms(&self) -> Option<u32> {
         self.served?.retry
     }
 
-    /// Executes a command that [`Keyspace::begin`] has begun, and appends its reply to `out`. Push messages for the
-    /// client may precede and follow it.
+    /// Executes a command that [`Keyspace::begin_command`] has begun, and appends its reply to `out`. Push messages for
+    /// the client may precede and follow it.
     #[inline(always)]
-    pub(crate) fn run(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
+    pub(crate) fn run(&mut self, session: &mut Session, planned: &PreparedCommand<'_>, out: &mut Vec<u8>) -> Outcome {
         let outcome = self.run_command(session, planned, out);
         if !session.is_plain && !matches!(outcome, Outcome::Paused | Outcome::Pending) {
             let is_remote = matches!(outcome, Outcome::Remote(_));
             if is_remote {
-                self.remember_remote_reads(session, planned);
+                self.track_remote_read_keys(session, planned);
             }
-            finish_pushes(session, planned, is_remote, out);
+            reset_caching_and_deliver_pushes(session, planned, is_remote, out);
         }
         outcome
     }
 
     #[inline(always)]
-    fn run_command(&mut self, session: &mut Session, planned: &Planned<'_>, out: &mut Vec<u8>) -> Outcome {
+    fn run_command(&mut self, session: &mut Session, planned: &PreparedCommand<'_>, out: &mut Vec<u8>) -> Outcome {
         let args = &planned.args;
-        if session.caller.is_on_sentinel_port() && !sentinel::is_shared(args) && !foreign::is_http_command(args) {
-            return match sentinel::run(self.node, session, args, &mut self.reply(session, out)) {
+        if session.caller.is_on_sentinel_port()
+            && !sentinel::uses_main_port_handler(args)
+            && !foreign::is_http_command(args)
+        {
+            return match sentinel::run(self.node, session, args, &mut self.reply_writer(session, out)) {
                 Ok(()) => Outcome::Done,
-                Err(error) => self.fail(session, None, error, out),
+                Err(error) => self.reject_before_handler(session, None, error, out),
             };
         }
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
                 return self.close_foreign_client(session);
             }
-            return self.fail(session, None, unknown_command(args), out);
+            return self.reject_before_handler(session, None, unknown_command_error(args), out);
         };
         let spec = command.spec;
-        if !spec.accepts(args.len()) {
-            return self.fail(session, Some(index), CommandError::Arity(spec.name.into()), out);
+        if !spec.accepts_arg_count(args.len()) {
+            return self.reject_before_handler(session, Some(index), CommandError::Arity(spec.name.into()), out);
         }
-        if session.login.is_restricted && !checks::is_plainly_allowed(session, command, args)
+        if session.login.is_restricted && !checks::is_allowed_by_acl_fast_path(session, command, args)
             || spec.flags.contains(Flags::AUDITED)
         {
             match self.check_access(session, command, args) {
                 Ok(needs_audit_line) => session.login.needs_audit_line = needs_audit_line,
-                Err(error) => return self.fail(session, Some(index), error, out),
+                Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
         if !session.is_plain || self.node.needs_command_checks() {
-            match self.check_mode(session, command, index, args, out) {
+            match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
-                Err(error) => return self.fail(session, Some(index), error, out),
+                Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
-        match self.admit(session, spec, planned, out) {
+        match self.check_and_lock(session, spec, planned, out) {
             Ok(None) => {}
             Ok(Some(outcome)) => return outcome,
             // An error would tell the client that nothing was executed. But this is a retry, and its first attempt may
             // have run, here or on another node.
-            Err(_) if self.retry().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
-            Err(error) => return self.fail(session, Some(index), error, out),
+            Err(_) if self.retry_age_ms().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
+            Err(error) => return self.reject_before_handler(session, Some(index), error, out),
         }
         let reply_from = out.len();
-        self.ks.forget_written();
-        let (result, blocked) = self.call(session, command, args, planned.hashed, Waiting::Arriving, out);
+        self.ks.clear_written_slots();
+        let (result, blocked) =
+            self.call_handler(session, command, args, planned.hashed, BlockingContext::Arriving, out);
         match result {
             Err(CommandError::NeedsOwner) => return self.send_to_owner(session, command, planned, reply_from, out),
             Err(CommandError::Pending) => return self.defer_command(spec, planned, reply_from, out),
@@ -259,53 +274,53 @@ impl<'e, 's> Executor<'e, 's> {
         }
         // A blocked command is counted when its wait ends.
         if blocked.is_none() {
-            self.stats.count_call(table::counter_of(index, spec, args));
+            self.stats.count_call(table::counter_index_of(index, spec, args));
         }
         let outcome = match (result, blocked) {
             (Err(error), _) => {
                 self.discard_reply(reply_from, out);
-                let outcome = self.fail_executed(session, index, error, out);
-                self.remember_if_unchanged(spec, planned, reply_from, out);
+                let outcome = self.reply_with_handler_error(session, index, error, out);
+                self.store_noop_write_reply(spec, planned, reply_from, out);
                 return outcome;
             }
             (Ok(()), Some(spec)) => Outcome::Blocked(blocking::block_on_keys(self, session, args, index, spec)),
             (Ok(()), None) => {
-                self.remember_if_unchanged(spec, planned, reply_from, out);
+                self.store_noop_write_reply(spec, planned, reply_from, out);
                 Outcome::Done
             }
         };
         let answered = matches!(outcome, Outcome::Done).then_some(args);
-        self.follow_up(session, spec, answered, reply_from, out);
+        self.finish_command(session, spec, answered, reply_from, out);
         outcome
     }
 
     /// Checks that a command may run here and now, evicts keys to make room, and locks the command's shards. Returns
     /// `Some` if the handler must not run: the command is remote, waits for replicas, or is a retry that may have run.
     #[inline(always)]
-    fn admit(
+    fn check_and_lock(
         &mut self,
         session: &mut Session,
         spec: &'static CommandSpec,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
         let is_redirected = session.is_redirected(&self.node.store);
         let reads_replica =
-            self.terms.reads_replicas && reads_only(spec) && !is_redirected && may_read_replicas(session);
-        let remote = |place| Ok(Some(Outcome::Remote(Detour { place, reads_replica, lacks_replicas: false })));
+            self.terms.reads_replicas && is_servable_by_replica(spec) && !is_redirected && may_read_replicas(session);
+        let remote = |place| Ok(Some(Outcome::Remote(RemoteRoute { place, reads_replica, lacks_replicas: false })));
         // Commands inside an open transaction are never forwarded.
         let is_routed =
             !is_redirected || !spec.single_key && named_subcommand(spec, &planned.args).spans_cluster_at_any_port();
         if self.terms.is_clustered && is_routed && session.transaction.is_none() {
             match self
-                .place(spec, planned, reads_replica)
-                .inspect_err(|_| self.note_refusal(session, spec, &planned.args))?
+                .route_command(spec, planned, reads_replica)
+                .inspect_err(|_| self.record_cluster_obstacle(session, spec, &planned.args))?
             {
-                Place::Here => {}
+                ExecutionTarget::Here => {}
                 place => return remote(place),
             }
         } else if !spec.single_key && !self.terms.is_clustered && !is_redirected {
-            self.check_as_cluster(session, spec, planned);
+            self.record_if_cluster_would_refuse(session, spec, planned);
         }
         // For a script, only make room here. Each of its commands is checked when the script calls it.
         // Any write to a hash may make a compressed one plain.
@@ -318,29 +333,29 @@ impl<'e, 's> Executor<'e, 's> {
             let has_room = self.make_room();
             if spec.flags.contains(Flags::DENYOOM) {
                 has_room.then_some(()).ok_or(CommandError::OutOfMemory)?;
-                self.node.memory.check_kept(self.settings, session.db, spec, &planned.args)?;
+                self.node.memory.check_kept_keys_limit(self.settings, session.db, spec, &planned.args)?;
             }
         }
-        if !session.is_plain && !session.caller.is_node() && session.client.mailbox.is_filled() {
+        if !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending() {
             // Invalidations of keys that were evicted for this command must precede its reply.
             session.client.mailbox.take(out);
         }
         self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if is_redirected {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
-                return remote(Place::Owner(slot));
+                return remote(ExecutionTarget::Owner(slot));
             }
         } else if self.terms.is_clustered && session.transaction.is_none() {
             // Routes change only while their shards are locked, so the result stays valid from here on.
-            match self.place(spec, planned, reads_replica)? {
-                Place::Here if reads_replica => self.read_as_replica(),
-                Place::Here => {}
+            match self.route_command(spec, planned, reads_replica)? {
+                ExecutionTarget::Here if reads_replica => self.read_as_replica(),
+                ExecutionTarget::Here => {}
                 place => return remote(place),
             }
-            if self.retry().is_some()
+            if self.retry_age_ms().is_some()
                 && spec.flags.contains(Flags::WRITE)
                 && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
-                && let Some(outcome) = self.look_up_retry(session, slot, out)
+                && let Some(outcome) = self.deduplicate_retried_write(session, slot, out)
             {
                 return Ok(Some(outcome));
             }
@@ -353,24 +368,24 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Lets the running command hide expired keys instead of deleting them.
     pub(super) fn read_as_replica(&mut self) {
-        self.ks.begin(CommandContext { role: ExpiryRole::Replica, ..*self.ks.circumstances() });
+        self.ks.begin_command(CommandContext { role: ExpiryRole::Replica, ..*self.ks.command_context() });
     }
 
     /// Stores the reply of another node's write that has changed nothing, so that a retry gets the same reply.
     #[inline(always)]
-    fn remember_if_unchanged(
+    fn store_noop_write_reply(
         &mut self,
         spec: &'static CommandSpec,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
         reply_from: usize,
         out: &[u8],
     ) {
         if self.terms.caller.is_node()
             && spec.flags.contains(Flags::WRITE)
-            && self.ks.written().is_empty()
+            && self.ks.written_slots().is_empty()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
         {
-            self.ks.remember_unchanged(slot, &out[reply_from..]);
+            self.ks.remember_noop_write_reply(slot, &out[reply_from..]);
         }
     }
 
@@ -380,7 +395,7 @@ impl<'e, 's> Executor<'e, 's> {
     fn defer_command(
         &mut self,
         spec: &'static CommandSpec,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
         from: usize,
         out: &mut Vec<u8>,
     ) -> Outcome {
@@ -388,10 +403,10 @@ impl<'e, 's> Executor<'e, 's> {
         if self.terms.caller.is_node()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
         {
-            self.refuse(Place::Owner(slot));
+            self.defer_later_requests_for_slot(ExecutionTarget::Owner(slot));
         }
-        if self.ks.has_ready() {
-            blocking::serve_ready(self);
+        if self.ks.has_ready_keys() {
+            blocking::serve_clients_of_ready_keys(self);
         }
         Outcome::Pending
     }
@@ -402,21 +417,21 @@ impl<'e, 's> Executor<'e, 's> {
         &mut self,
         session: &mut Session,
         command: &Command,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
         reply_from: usize,
         out: &mut Vec<u8>,
     ) -> Outcome {
         self.discard_reply(reply_from, out);
-        match self.place(command.spec, planned, false) {
+        match self.route_command(command.spec, planned, false) {
             Ok(place) => Outcome::remote(place),
-            Err(error) => self.fail(session, Some(command.index), error, out),
+            Err(error) => self.reject_before_handler(session, Some(command.index), error, out),
         }
     }
 
     /// Applies CLIENT REPLY to an executed command, makes a write wait for replicas, and serves unblocked clients. The
     /// reply starts at `reply_from`. `answered` holds the arguments, unless the command is blocked.
     #[inline(always)]
-    fn follow_up(
+    fn finish_command(
         &mut self,
         session: &mut Session,
         spec: &'static CommandSpec,
@@ -429,46 +444,50 @@ impl<'e, 's> Executor<'e, 's> {
         }
         if spec.flags.contains(Flags::WRITE) {
             if self.terms.is_clustered {
-                self.note_written(session);
+                self.record_write_positions(session);
             }
-            let invalidates = self.invalidates(out);
+            let invalidates = self.take_shield_invalidation(out);
             if self.terms.guards_writes || invalidates {
-                if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written().is_empty()) {
+                if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written_slots().is_empty()) {
                     self.append_noop_effects([(self.ks.database(), spec, args)], invalidates);
                 }
                 match self.empties_all_slots(spec) {
-                    true => self.await_acks_of_flush(reply_from..out.len(), invalidates),
-                    false => self.await_acks(reply_from..out.len(), invalidates),
+                    true => self.hold_flush_reply_for_acks(reply_from..out.len(), invalidates),
+                    false => self.hold_reply_for_acks(reply_from..out.len(), invalidates),
                 }
             }
         }
-        if self.ks.has_ready() {
-            blocking::serve_ready(self);
+        if self.ks.has_ready_keys() {
+            blocking::serve_clients_of_ready_keys(self);
         }
     }
 
     /// Calls the handler, and records its effects and its duration. Returns its result and, if the command blocks, what
     /// it waits for.
     #[inline(always)]
-    pub fn call(
+    pub fn call_handler(
         &mut self,
         session: &mut Session,
         command: &Command,
         args: &Args<'_>,
         hashed: HashedKeys<'_>,
-        waiting: Waiting,
+        waiting: BlockingContext,
         out: &mut Vec<u8>,
     ) -> (CommandResult, Option<BlockSpec>) {
-        self.ks.select(session.db);
+        self.ks.select_db(session.db);
         let bytes_before = self.reply_bytes(out);
-        let is_repeatable = command.spec.flags.contains(Flags::READONLY) && !waiting.is_atomic();
+        let is_repeatable = command.spec.flags.contains(Flags::READONLY) && !waiting.is_in_transaction_or_script();
         // Limit the memory: one write can unblock thousands of readers before any of their replies is sent.
-        if waiting == Waiting::Served && is_repeatable && self.node.memory.is_batch_too_large() {
+        if waiting == BlockingContext::Served && is_repeatable && self.node.memory.is_batch_too_large() {
             return (Err(CommandError::ReplyTooLarge), None);
         }
         let mut ctx = Ctx {
             reply: self.node.memory.reply_writer(out, session.resp, is_repeatable),
-            strings: StringReplies(if waiting == Waiting::Arriving { self.long.as_deref_mut() } else { None }),
+            strings: StringReplyWriter(if waiting == BlockingContext::Arriving {
+                self.long.as_deref_mut()
+            } else {
+                None
+            }),
             ks: self.ks,
             session,
             node: self.node,
@@ -480,23 +499,23 @@ impl<'e, 's> Executor<'e, 's> {
             blocked: None,
             waiting,
         };
-        let began = self.timer.begin(command.spec);
-        let result = ctx.run(command.handler, args, |ctx| {
-            let counter = table::counter_of(command.index, command.spec, args);
+        let began = self.timer.begin_command(command.spec);
+        let result = ctx.run_handler(command.handler, args, |ctx| {
+            let counter = table::counter_index_of(command.index, command.spec, args);
             match began {
                 // A blocked command has not been executed yet. It is reported when it is served.
                 _ if ctx.blocked.is_some() => {}
                 Some(began) => {
-                    let ns = self.timer.end(ctx.stats, counter, began);
-                    timing::tell(ctx.node, ctx.settings, ctx.session, command.spec, args, ns);
+                    let ns = self.timer.end_timed_command(ctx.stats, counter, began);
+                    timing::report_if_slow(ctx.node, ctx.settings, ctx.session, command.spec, args, ns);
                 }
-                None => self.timer.share(counter),
+                None => self.timer.count_untimed_command(counter),
             }
         });
         let blocked = ctx.blocked;
         let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
         if reply_len.max(args.encoded_len_bound()) as u64 >= self.terms.logged_bytes_min && blocked.is_none() {
-            self.log_large(session, command.spec, args, reply_len);
+            self.log_large_request_or_reply(session, command.spec, args, reply_len);
         }
         (result, blocked)
     }
@@ -504,17 +523,17 @@ impl<'e, 's> Executor<'e, 's> {
     /// Remembers the positions of the slots that were just written to, for WAIT. For another node's request, that
     /// node's connection remembers them.
     #[inline]
-    pub(super) fn note_written(&mut self, session: &mut Session) {
+    pub(super) fn record_write_positions(&mut self, session: &mut Session) {
         match self.terms.caller.is_node() {
-            true => self.scratch.written.extend_from_slice(self.ks.written()),
-            false => session.note_written(self.ks.written()),
+            true => self.scratch.written.extend_from_slice(self.ks.written_slots()),
+            false => session.note_written(self.ks.written_slots()),
         }
     }
 
     /// Records that a request belongs to another node. Later requests for its slots must wait, too.
     #[cold]
-    pub(super) fn refuse(&mut self, place: Place) {
-        if let Place::Owner(slot) | Place::Unit(slot) = place {
+    pub(super) fn defer_later_requests_for_slot(&mut self, place: ExecutionTarget) {
+        if let ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot) = place {
             self.scratch.refused.insert(slot);
         }
     }
@@ -533,19 +552,20 @@ impl<'e, 's> Executor<'e, 's> {
             self.node.monitor_command(session, command.spec, args);
         }
         // The transaction may contain CLIENT NO-TOUCH.
-        self.ks.begin(CommandContext { touch: !session.modes.no_touch, ..*self.ks.circumstances() });
-        let result = self.node.check_growth(self.ks, command.spec.flags);
-        let result =
-            result.and_then(|()| self.call(session, command, args, HashedKeys::default(), Waiting::Never, out).0);
-        self.stats.count_call(table::counter_of(index, command.spec, args));
+        self.ks.begin_command(CommandContext { touch: !session.modes.no_touch, ..*self.ks.command_context() });
+        let result = self.node.check_transaction_memory(self.ks, command.spec.flags);
+        let result = result.and_then(|()| {
+            self.call_handler(session, command, args, HashedKeys::default(), BlockingContext::Never, out).0
+        });
+        self.stats.count_call(table::counter_index_of(index, command.spec, args));
         if let Err(error) = result {
             out.truncate(reply_from);
             self.stats.count_failure(index, &error);
-            self.reply(session, out).error(error.to_string());
+            self.reply_writer(session, out).error(error.to_string());
         }
     }
 
-    pub(super) fn reply<'o>(&self, session: &Session, out: &'o mut Vec<u8>) -> ReplyWriter<'o> {
+    pub(super) fn reply_writer<'o>(&self, session: &Session, out: &'o mut Vec<u8>) -> ReplyWriter<'o> {
         ReplyWriter::new(out, session.resp)
     }
 
@@ -553,7 +573,7 @@ impl<'e, 's> Executor<'e, 's> {
     pub(super) fn make_room(&mut self) -> bool {
         if !self.settings.keep.is_empty() {
             self.ks.release();
-            self.node.memory.measure_kept(&self.node.store, self.settings, 0);
+            self.node.memory.advance_kept_keys_scan(&self.node.store, self.settings, 0);
         }
         if self.node.memory.has_room() {
             return true;
@@ -566,14 +586,20 @@ impl<'e, 's> Executor<'e, 's> {
     /// [`foreign`](super::foreign).
     #[cold]
     pub(crate) fn close_foreign_client(&mut self, session: &mut Session) -> Outcome {
-        self.node.incidents.foreign_request(session.client.addr);
+        self.node.incidents.log_cross_protocol_request(session.client.addr);
         session.modes.closes = true;
         Outcome::Done
     }
 
     /// Writes and counts an error from before the handler ran. An open transaction will fail at EXEC.
     #[cold]
-    fn fail(&mut self, session: &mut Session, index: Option<u16>, error: CommandError, out: &mut Vec<u8>) -> Outcome {
+    fn reject_before_handler(
+        &mut self,
+        session: &mut Session,
+        index: Option<u16>,
+        error: CommandError,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
         if let Some(transaction) = &mut session.transaction {
             transaction.is_broken = true;
         }
@@ -583,7 +609,13 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Writes and counts an error of the handler. An open transaction will fail at EXEC.
     #[cold]
-    fn fail_executed(&mut self, session: &mut Session, index: u16, error: CommandError, out: &mut Vec<u8>) -> Outcome {
+    fn reply_with_handler_error(
+        &mut self,
+        session: &mut Session,
+        index: u16,
+        error: CommandError,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
         if let Some(transaction) = &mut session.transaction {
             // MULTI or WATCH inside of MULTI is a bug of the client, so EXEC must fail.
             transaction.is_broken = true;
@@ -594,7 +626,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     fn write_error(&mut self, session: &mut Session, error: &CommandError, out: &mut Vec<u8>) -> Outcome {
         let reply_from = out.len();
-        self.reply(session, out).error(error.to_string());
+        self.reply_writer(session, out).error(error.to_string());
         self.apply_reply_mode(session, reply_from, out);
         Outcome::Done
     }
@@ -611,7 +643,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// The length of the replies in `out`, including the long strings that they refer to.
     #[inline]
     pub(crate) fn reply_bytes(&self, out: &[u8]) -> usize {
-        out.len() + self.long.as_ref().map_or(0, |long| long.bytes())
+        out.len() + self.long.as_ref().map_or(0, |long| long.total_bytes())
     }
 
     /// Removes the reply from `reply_from` on, if the client does not want it (CLIENT REPLY).
@@ -628,9 +660,14 @@ impl<'e, 's> Executor<'e, 's> {
     /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
     /// `None` if the write was never executed, and `Unknown` if its reply was too large or may be forgotten.
     #[cold]
-    pub(super) fn look_up_retry(&mut self, session: &mut Session, slot: u16, out: &mut Vec<u8>) -> Option<Outcome> {
-        let (id, age_ms) = (self.ks.circumstances().write_id?, self.retry()?);
-        match self.ks.retried(slot, id, age_ms) {
+    pub(super) fn deduplicate_retried_write(
+        &mut self,
+        session: &mut Session,
+        slot: u16,
+        out: &mut Vec<u8>,
+    ) -> Option<Outcome> {
+        let (id, age_ms) = (self.ks.command_context().write_id?, self.retry_age_ms()?);
+        match self.ks.retry_status(slot, id, age_ms) {
             RetryStatus::NotExecuted => None,
             RetryStatus::Done(reply) => {
                 self.replay_reply(session, slot, &reply, out);
@@ -642,27 +679,27 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// Records the keys that the client is going to read at other nodes, before the request is sent.
     #[cold]
-    fn remember_remote_reads(&self, session: &Session, planned: &Planned<'_>) {
+    fn track_remote_read_keys(&self, session: &Session, planned: &PreparedCommand<'_>) {
         let Some(command) = planned.index.and_then(registry::by_index) else { return };
-        remember_keys(self.node, session, command.spec, &planned.args);
+        track_read_keys(self.node, session, command.spec, &planned.args);
         for (spec, args) in session.transaction.iter().flat_map(|transaction| transaction.specs()) {
-            remember_keys(self.node, session, spec, &args);
+            track_read_keys(self.node, session, spec, &args);
         }
     }
 
     /// Locks the shards of the command's keys, if it has any.
     #[inline(always)]
-    fn lock_keys(&mut self, spec: &'static CommandSpec, planned: &Planned<'_>) -> Result<(), Busy> {
+    fn lock_keys(&mut self, spec: &'static CommandSpec, planned: &PreparedCommand<'_>) -> Result<(), Busy> {
         if spec.single_key
             && let Some(first) = &planned.hashed.first
         {
-            return self.ks.lock(Shards::One(usize::from(first.slot) % SHARDS));
+            return self.ks.lock(ShardsToLock::One(usize::from(first.slot) % SHARDS));
         }
         let (shards, db) = (&mut self.scratch.shards, self.ks.database());
         shards.clear();
         shards.extend(planned.hashed.all.iter().map(|key| usize::from(key.slot) % SHARDS));
         if !shards.is_empty() {
-            return self.ks.lock(Shards::Many(shards));
+            return self.ks.lock(ShardsToLock::Many(shards));
         }
         add_shards(db, spec, &planned.args, shards);
         if shards.is_empty() {
@@ -670,18 +707,22 @@ impl<'e, 's> Executor<'e, 's> {
             self.ks.release();
             return Ok(());
         }
-        self.ks.lock(if uses_all_slots(db, spec, &planned.args) { Shards::All } else { Shards::Many(shards) })
+        self.ks.lock(if uses_all_slots(db, spec, &planned.args) {
+            ShardsToLock::All
+        } else {
+            ShardsToLock::Many(shards)
+        })
     }
 
     /// Reports an executed command to the logs of large commands.
     #[cold]
-    fn log_large(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
+    fn log_large_request_or_reply(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
         if self.terms.caller == Caller::Replication {
             return;
         }
         let (logs, settings) = (&self.node.command_logs, self.settings);
-        if args.encoded_len_bound() as u64 >= settings.request_log.amount_min() {
-            logs.large_requests.offer(
+        if args.encoded_len_bound() as u64 >= settings.request_log.effective_threshold() {
+            logs.large_requests.add_if_over_threshold(
                 spec,
                 args,
                 || session.client_addr_and_name(),
@@ -689,13 +730,19 @@ impl<'e, 's> Executor<'e, 's> {
                 settings.request_log,
             );
         }
-        logs.large_replies.offer(spec, args, || session.client_addr_and_name(), reply_len as u64, settings.reply_log);
+        logs.large_replies.add_if_over_threshold(
+            spec,
+            args,
+            || session.client_addr_and_name(),
+            reply_len as u64,
+            settings.reply_log,
+        );
     }
 }
 
 /// Whether a command only reads keys that it names. Commands that visit all keys do not include replicas, and only
 /// owners wake clients that wait for a key.
-fn reads_only(spec: &CommandSpec) -> bool {
+fn is_servable_by_replica(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::READONLY) && !spec.flags.intersects(Flags::WHOLE_KEYSPACE | Flags::BLOCKING)
 }
 
@@ -708,7 +755,12 @@ fn may_read_replicas(session: &Session) -> bool {
 /// Runs after a command on a connection with special state, such as tracking: resets CLIENT CACHING and delivers push
 /// messages.
 #[cold]
-fn finish_pushes(session: &mut Session, planned: &Planned<'_>, is_remote: bool, out: &mut Vec<u8>) {
+fn reset_caching_and_deliver_pushes(
+    session: &mut Session,
+    planned: &PreparedCommand<'_>,
+    is_remote: bool,
+    out: &mut Vec<u8>,
+) {
     let configures =
         |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
     // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.
@@ -721,37 +773,37 @@ fn finish_pushes(session: &mut Session, planned: &Planned<'_>, is_remote: bool, 
     }
     // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
     // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
-    if !is_remote && !session.caller.is_node() && session.client.mailbox.is_filled() {
+    if !is_remote && !session.caller.is_node() && session.client.mailbox.has_pending() {
         session.client.mailbox.take(out);
     }
 }
 
 /// The counters and buffers that an [`Executor`] borrows from its thread.
-pub struct Tools {
+pub struct ThreadResources {
     /// The counters of this thread.
     pub stats: Arc<CachePadded<WorkerStats>>,
-    shared_runs: SharedRuns,
+    shared_runs: FastCommandRuns,
     /// Buffers that commands reuse.
     pub scratch: Scratch,
 }
 
-impl Tools {
+impl ThreadResources {
     /// Creates tools whose `seed` determines the commands' random choices. The commands do not count in the node's
     /// statistics.
     pub fn new(seed: u64) -> Self {
-        Self::counting(seed, Arc::default())
+        Self::with_stats(seed, Arc::default())
     }
 
     /// Creates tools whose commands count in `stats`. `seed` determines their random choices.
-    pub(crate) fn counting(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
+    pub(crate) fn with_stats(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
         let scratch = Scratch { rng: fastrand::Rng::with_seed(seed), ..Scratch::default() };
-        Self { stats, shared_runs: SharedRuns::new(), scratch }
+        Self { stats, shared_runs: FastCommandRuns::new(), scratch }
     }
 }
 
 /// Requests from another node, while they are executed.
 #[derive(Debug)]
-pub struct Served {
+pub struct ForwardedGroupState {
     /// The outcome of each request, and the end of its reply.
     pub ends: Vec<(Status, usize)>,
     /// The id of the first request. The others have consecutive ids, except in a transaction, where all share it.
@@ -771,9 +823,9 @@ pub struct Served {
     pub full_at: usize,
 }
 
-impl Served {
+impl ForwardedGroupState {
     /// The state for executing `group`. `ends` is an empty buffer. `link` is the client id of the other node's link.
-    pub fn new(ends: Vec<(Status, usize)>, group: &Group<'_>, link: u64, full_at: usize) -> Self {
+    pub fn new(ends: Vec<(Status, usize)>, group: &RequestGroup<'_>, link: u64, full_at: usize) -> Self {
         let manner = &group.manner;
         let id = reader_id(link, manner.client | manner.reader);
         Self {

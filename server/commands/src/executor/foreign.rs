@@ -13,7 +13,7 @@ pub(super) fn is_http_command(args: &Args<'_>) -> bool {
 }
 
 /// The reply to a client that uses TLS or another binary protocol on a port without it. A web page cannot read it.
-pub(super) const NO_TLS: &[u8] = b"-ERR Protocol error: this port speaks RESP, without TLS\r\n";
+pub(super) const PLAINTEXT_PORT_ERROR: &[u8] = b"-ERR Protocol error: this port speaks RESP, without TLS\r\n";
 
 /// Whether a line is the start of a binary message, such as that of TLS.
 pub(super) fn is_binary(args: &Args<'_>) -> bool {

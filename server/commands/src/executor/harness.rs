@@ -14,7 +14,7 @@ use rondache_node::{
     },
 };
 use rondache_protocol::{
-    bus::forward::{Group, RequestOptions},
+    bus::forward::{RequestGroup, RequestOptions},
     resp::{
         request::{RequestLimits, RequestParser},
         writer::RespVersion,
@@ -27,8 +27,8 @@ use rondache_store::{
 use rondache_system::clock;
 
 use super::{
-    batch::{Batch, BatchEnd, BatchMode, Delay, Input},
-    execute::{Executor, Served, Tools},
+    batch::{Batch, BatchEnd, BatchMode, DelayReason, Input},
+    execute::{Executor, ForwardedGroupState, ThreadResources},
 };
 
 /// The time of commands, unless a test sets another.
@@ -38,7 +38,7 @@ pub const NOW_MS: u64 = 1_700_000_000_000;
 pub struct Harness {
     node: Arc<Node>,
     session: Session,
-    tools: Tools,
+    tools: ThreadResources,
     tap: EffectTap,
     /// The time of the next command.
     pub now_ms: u64,
@@ -52,12 +52,12 @@ impl Harness {
         let node = Node::new(settings);
         let tap = EffectTap::new(&node.store);
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
-        Self { node, session, tools: Tools::new(1), tap, now_ms: NOW_MS, role: ExpiryRole::Owner }
+        let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW_MS));
+        Self { node, session, tools: ThreadResources::new(1), tap, now_ms: NOW_MS, role: ExpiryRole::Owner }
     }
 
     /// A node whose connection is at the redirect port.
-    pub fn redirecting() -> Self {
+    pub fn on_redirect_port() -> Self {
         let mut harness = Self::new(Settings::default());
         harness.session.caller = Caller::Client(PortKind::Redirect);
         harness
@@ -75,20 +75,20 @@ impl Harness {
     }
 
     /// A node without TTL jitter.
-    pub fn unjittered() -> Self {
+    pub fn without_ttl_jitter() -> Self {
         Self::new(Settings { ttl_jitter_percent: 0, ..Settings::default() })
     }
 
     /// Sets the seed of the commands' random choices. The default is 1.
     pub fn with_seed(mut self, seed: u64) -> Self {
-        self.tools = Tools::new(seed);
+        self.tools = ThreadResources::new(seed);
         self
     }
 
     /// Runs the next commands as another client.
     pub fn switch_client(&mut self) {
         let addr = self.session.client.addr;
-        self.session = Session::logged_in(self.node.clients.admit(addr, addr, -1, NOW_MS));
+        self.session = Session::logged_in(self.node.clients.register(addr, addr, -1, NOW_MS));
     }
 
     /// Changes the client to RESP3.
@@ -105,10 +105,10 @@ impl Harness {
     }
 
     /// Executes a command. Returns the lines of its reply without the lengths, separated by spaces.
-    pub fn call(&mut self, line: &str) -> String {
+    pub fn run_flattened(&mut self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let reply = String::from_utf8_lossy(&self.run_words(&words)).into_owned();
-        let lines: Vec<&str> = reply.split_terminator("\r\n").filter(|line| !is_length(line)).collect();
+        let lines: Vec<&str> = reply.split_terminator("\r\n").filter(|line| !is_length_header(line)).collect();
         lines.join(" ")
     }
 
@@ -121,20 +121,20 @@ impl Harness {
     }
 
     fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
-        let circumstances = CommandContext { role: self.role, ..CommandContext::at(self.now_ms) };
+        let circumstances = CommandContext { role: self.role, ..CommandContext::background_at(self.now_ms) };
         run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
     }
 
     /// The reply to a write that another node has forwarded.
     pub fn run_forwarded(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let write_id = Some(rondache_protocol::bus::identity::WriteId { origin: 1, number: 2 });
-        let circumstances = CommandContext { write_id, ..CommandContext::at(self.now_ms) };
+        let circumstances = CommandContext { write_id, ..CommandContext::background_at(self.now_ms) };
         run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
     }
 
     /// The effects since the last call, in order of execution. Each is a line of words.
-    pub fn effects(&self) -> Vec<String> {
-        self.tap.drain().iter().map(show).collect()
+    pub fn take_effects(&self) -> Vec<String> {
+        self.tap.drain().iter().map(show_effect).collect()
     }
 
     /// Applies the effects since the last call to another node, as a replica.
@@ -144,19 +144,19 @@ impl Harness {
             replica.session.db = effect.db;
             let words: Vec<&[u8]> = effect.args.iter().map(|arg| &**arg).collect();
             let reply = replica.run_words(&words);
-            assert!(!reply.starts_with(b"-"), "{}: {}", show(&effect), reply.escape_ascii());
+            assert!(!reply.starts_with(b"-"), "{}: {}", show_effect(&effect), reply.escape_ascii());
         }
     }
 }
 
 /// Executes the lines on an empty node without TTL jitter. Returns the effects of the last line.
-pub fn effects_of(lines: &[&str]) -> Vec<String> {
-    let mut harness = Harness::unjittered();
+pub fn effects_of_last(lines: &[&str]) -> Vec<String> {
+    let mut harness = Harness::without_ttl_jitter();
     let (last, before) = lines.split_last().expect("at least one line");
     before.iter().for_each(|line| drop(harness.run(line)));
-    harness.effects();
+    harness.take_effects();
     harness.run(last);
-    harness.effects()
+    harness.take_effects()
 }
 
 /// The bytes of a reply, escaped, with `|` for line ends.
@@ -164,7 +164,7 @@ pub fn show_reply(reply: &[u8]) -> String {
     reply.escape_ascii().to_string().replace("\\r\\n", "|")
 }
 
-fn show(effect: &RecordedEffect) -> String {
+fn show_effect(effect: &RecordedEffect) -> String {
     effect.args.iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
 }
 
@@ -173,15 +173,18 @@ fn show(effect: &RecordedEffect) -> String {
 pub fn run_on(
     node: &Arc<Node>,
     session: &mut Session,
-    tools: &mut Tools,
+    tools: &mut ThreadResources,
     words: &[&[u8]],
     circumstances: CommandContext,
 ) -> Vec<u8> {
-    let request = rondache_protocol::resp::client::request(words);
+    let request = rondache_protocol::resp::client::encode_request(words);
     let settings = node.settings.load();
     let options = Options {
         rules: Some(&settings.shield).filter(|_| circumstances.role == ExpiryRole::Owner),
-        retention: circumstances.write_id.map(|_| settings.cluster.retention(clock::boot_ms())).unwrap_or_default(),
+        retention: circumstances
+            .write_id
+            .map(|_| settings.cluster.write_id_retention(clock::boot_ms()))
+            .unwrap_or_default(),
         ..Options::default()
     };
     let mut keyspace = Keyspace::with_options(&node.store, &node.hub, circumstances, options);
@@ -189,8 +192,9 @@ pub fn run_on(
     let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
     executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
     executor.terms.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
-    let group = |first| Group { manner: RequestOptions::default(), count: 1, first, requests: &[] };
-    let mut served = circumstances.write_id.map(|first| Served::new(Vec::new(), &group(first), 0, usize::MAX));
+    let group = |first| RequestGroup { manner: RequestOptions::default(), count: 1, first, requests: &[] };
+    let mut served =
+        circumstances.write_id.map(|first| ForwardedGroupState::new(Vec::new(), &group(first), 0, usize::MAX));
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();
     let end = Batch::default().run(
@@ -203,12 +207,12 @@ pub fn run_on(
     session.read_wait.continues = false;
     match end {
         BatchEnd::Blocked(_) => b"(blocked)".to_vec(),
-        BatchEnd::Before(Delay::Pending(_)) => b"(pending)".to_vec(),
+        BatchEnd::Before(DelayReason::Pending(_)) => b"(pending)".to_vec(),
         _ => out,
     }
 }
 
 /// Whether a line of a reply is only a length.
-fn is_length(line: &str) -> bool {
+fn is_length_header(line: &str) -> bool {
     line.strip_prefix(['$', '*']).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }

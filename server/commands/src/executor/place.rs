@@ -1,6 +1,6 @@
 //! Decides which node executes a command: this node, the owner of the command's slot, or several nodes.
 
-use rondache_node::{peers::obstacles::Cause, session::Session};
+use rondache_node::{peers::obstacles::ObstacleCause, session::Session};
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread},
     slot::Database,
@@ -8,11 +8,11 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::CommandError,
-    keys::{Slots, Split, named_subcommand, slot_of_database, slots_of, split_of, uses_all_slots},
+    keys::{Slots, Split, named_subcommand, slots_of, split_of, uses_all_slots, whole_database_slot_for},
 };
 use rondache_store::scan::SlotCursor;
 
-use super::execute::{Executor, Planned};
+use super::execute::{Executor, PreparedCommand};
 use crate::handlers::{generic, server::info};
 
 /// The error for keys in several slots. It begins with Redis Cluster's text, which clients check.
@@ -23,7 +23,7 @@ pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
 
 /// Where a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ExecutionTarget {
     /// On this node.
     Here,
     /// At the owner of this slot. That is another node, or was unknown when an earlier request of the batch was placed.
@@ -46,54 +46,54 @@ impl Executor<'_, '_> {
     /// Decides where a command runs. The result may change until the shards are locked, so this must be called again
     /// afterwards. `reads_replica`: it may run on this node's replicas, too.
     #[inline(always)]
-    pub(crate) fn place(
+    pub(crate) fn route_command(
         &self,
         spec: &'static CommandSpec,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
         reads_replica: bool,
-    ) -> Result<Place, CommandError> {
+    ) -> Result<ExecutionTarget, CommandError> {
         if spec.single_key
             && let Some(first) = &planned.hashed.first
             && spec.group != Group::PubSub
         {
-            return Ok(self.place_at(first.slot, reads_replica));
+            return Ok(self.route_to_slot(first.slot, reads_replica));
         }
-        self.place_general(spec, planned, reads_replica)
+        self.route_general_case(spec, planned, reads_replica)
     }
 
     #[inline]
-    fn place_at(&self, slot: u16, reads_replica: bool) -> Place {
-        if self.runs(slot, reads_replica) { Place::Here } else { Place::Owner(slot) }
+    fn route_to_slot(&self, slot: u16, reads_replica: bool) -> ExecutionTarget {
+        if self.can_run_slot_here(slot, reads_replica) { ExecutionTarget::Here } else { ExecutionTarget::Owner(slot) }
     }
 
     /// Whether this node executes a slot's commands, and no earlier request of the batch waits for the slot's owner.
     #[inline]
-    fn runs(&self, slot: u16, reads_replica: bool) -> bool {
+    fn can_run_slot_here(&self, slot: u16, reads_replica: bool) -> bool {
         let routing = &self.node.cluster.routing;
         (routing.is_mine(slot) || reads_replica && routing.is_replica(slot)) && !self.scratch.refused.contains(slot)
     }
 
-    fn place_general(
+    fn route_general_case(
         &self,
         spec: &'static CommandSpec,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
         reads_replica: bool,
-    ) -> Result<Place, CommandError> {
+    ) -> Result<ExecutionTarget, CommandError> {
         let (db, args) = (self.ks.database(), &planned.args);
-        if let Some(place) = self.place_keyspace_command(db, spec, args)? {
+        if let Some(place) = self.route_keyspace_command(db, spec, args)? {
             return Ok(place);
         }
         let mut runs_here = true;
-        match slots_of(db, spec, args, |slot| runs_here &= self.runs(slot, reads_replica)) {
-            Slots::None => Ok(Place::Here),
-            Slots::One(_) if runs_here => Ok(Place::Here),
-            Slots::One(slot) => Ok(Place::Owner(slot)),
+        match slots_of(db, spec, args, |slot| runs_here &= self.can_run_slot_here(slot, reads_replica)) {
+            Slots::None => Ok(ExecutionTarget::Here),
+            Slots::One(_) if runs_here => Ok(ExecutionTarget::Here),
+            Slots::One(slot) => Ok(ExecutionTarget::Owner(slot)),
             Slots::Many => match split_of(spec, args) {
-                Some(_) if runs_here => Ok(Place::Here),
-                Some(split) => Ok(Place::Split(split)),
-                None if spec.spread == Spread::FirstReady => Ok(Place::FirstReady),
+                Some(_) if runs_here => Ok(ExecutionTarget::Here),
+                Some(split) => Ok(ExecutionTarget::Split(split)),
+                None if spec.spread == Spread::FirstReady => Ok(ExecutionTarget::FirstReady),
                 // The handler returns the error about the number of arguments before it accesses any key.
-                None if spec.lacks_last_value(args.len()) => Ok(Place::Here),
+                None if spec.lacks_last_value(args.len()) => Ok(ExecutionTarget::Here),
                 None => Err(CROSS_SLOT),
             },
         }
@@ -101,52 +101,61 @@ impl Executor<'_, '_> {
 
     /// On a single node, records a command that a cluster would refuse. Scripts are recorded separately, by name.
     #[inline(never)]
-    pub(super) fn check_as_cluster(&self, session: &mut Session, spec: &'static CommandSpec, planned: &Planned<'_>) {
+    pub(super) fn record_if_cluster_would_refuse(
+        &self,
+        session: &mut Session,
+        spec: &'static CommandSpec,
+        planned: &PreparedCommand<'_>,
+    ) {
         let always_works = matches!(spec.spread, Spread::Split(_) | Spread::FirstReady | Spread::AllNodes(_));
         if !always_works
             && !spec.flags.contains(Flags::RUNS_COMMANDS)
-            && self.place_general(spec, planned, false).is_err()
+            && self.route_general_case(spec, planned, false).is_err()
         {
-            self.note_refusal(session, spec, &planned.args);
+            self.record_cluster_obstacle(session, spec, &planned.args);
         }
     }
 
     /// Records a command that a cluster refuses, with the cause, for the report of obstacles to clustering.
     #[cold]
-    pub(super) fn note_refusal(&self, session: &mut Session, spec: &CommandSpec, args: &Args<'_>) {
+    pub(super) fn record_cluster_obstacle(&self, session: &mut Session, spec: &CommandSpec, args: &Args<'_>) {
         let mut names_a_database = false;
-        spec.databases.for_each(args.len(), |index| args.get(index), |_| names_a_database = true);
+        spec.databases.for_each_index(args.len(), |index| args.get(index), |_| names_a_database = true);
         let cause = match spec.flags.contains(Flags::WHOLE_KEYSPACE) {
             // WAIT is refused only for invalid arguments, which has nothing to do with the cluster.
             _ if spec.waits_for_replicas() => return,
-            _ if names_a_database => Cause::NeedsOneNode,
-            false => Cause::SeveralSlots,
-            true if spec.has_keys() => Cause::UnnamedKeys,
-            true if spec.reaches_whole_database() => Cause::AllKeys,
-            true => Cause::NeedsOneNode,
+            _ if names_a_database => ObstacleCause::NeedsOneNode,
+            false => ObstacleCause::SeveralSlots,
+            true if spec.has_keys() => ObstacleCause::UnnamedKeys,
+            true if spec.may_use_unnamed_keys() => ObstacleCause::AllKeys,
+            true => ObstacleCause::NeedsOneNode,
         };
-        self.node.note_obstacle(session, session.queueing_db(), spec.name, cause);
+        self.node.record_cluster_incompatibility(session, session.db_for_next_command(), spec.name, cause);
     }
 
     /// Decides where a command runs that uses keys it does not name, such as KEYS. Returns `None` if it is routed by
     /// its keys as usual.
-    fn place_keyspace_command(
+    fn route_keyspace_command(
         &self,
         db: Database,
         spec: &'static CommandSpec,
         args: &Args<'_>,
-    ) -> Result<Option<Place>, CommandError> {
+    ) -> Result<Option<ExecutionTarget>, CommandError> {
         let place = match named_subcommand(spec, args).spread {
-            _ if slot_of_database(db, spec).is_some() => return Ok(None),
-            Spread::AllNodes(_) | Spread::AllSlots(_) if self.terms.caller.is_node() => Place::Here,
+            _ if whole_database_slot_for(db, spec).is_some() => return Ok(None),
+            Spread::AllNodes(_) | Spread::AllSlots(_) if self.terms.caller.is_node() => ExecutionTarget::Here,
             Spread::AllNodes(Merge::Replicas) => {
-                generic::wait::check(args)?;
-                if self.node.cluster.routing.has_others() { Place::Everywhere(Merge::Replicas) } else { Place::Here }
+                generic::wait::validate_args(args)?;
+                if self.node.cluster.routing.has_live_peers() {
+                    ExecutionTarget::Everywhere(Merge::Replicas)
+                } else {
+                    ExecutionTarget::Here
+                }
             }
-            Spread::AllNodes(Merge::Keyspace) if !info::is_asked_for(args) => Place::Here,
-            Spread::AllNodes(merge) => Place::Everywhere(merge),
-            Spread::AllSlots(merge) => Place::AllSlots(merge),
-            Spread::Cursor => self.place_at(SlotCursor::parse(args.get(1)).slot, false),
+            Spread::AllNodes(Merge::Keyspace) if !info::includes_keyspace_section(args) => ExecutionTarget::Here,
+            Spread::AllNodes(merge) => ExecutionTarget::Everywhere(merge),
+            Spread::AllSlots(merge) => ExecutionTarget::AllSlots(merge),
+            Spread::Cursor => self.route_to_slot(SlotCursor::parse(args.get(1)).slot, false),
             Spread::Never => {
                 return Err(CommandError::err(format_args!(
                     "{} is not allowed in a cluster: every node would have to run it at once",
@@ -166,20 +175,24 @@ impl Executor<'_, '_> {
 
     /// Decides where a transaction runs. `slots` covers its keys and the client's watched keys. `watched` covers only
     /// the watched keys.
-    pub(crate) fn place_unit(&self, slots: Slots, watched: Slots) -> Result<Place, CommandError> {
+    pub(crate) fn route_transaction_slots(
+        &self,
+        slots: Slots,
+        watched: Slots,
+    ) -> Result<ExecutionTarget, CommandError> {
         match slots {
             // The watched keys must share a slot, because one owner decides for the whole transaction whether they have
             // changed.
             Slots::Many if watched == Slots::Many || self.terms.caller.is_node() => Err(CROSS_SLOT),
-            Slots::Many => Ok(Place::Units),
-            Slots::One(slot) if !self.runs(slot, false) => Ok(Place::Unit(slot)),
-            _ => Ok(Place::Here),
+            Slots::Many => Ok(ExecutionTarget::Units),
+            Slots::One(slot) if !self.can_run_slot_here(slot, false) => Ok(ExecutionTarget::Unit(slot)),
+            _ => Ok(ExecutionTarget::Here),
         }
     }
 
     /// Checks that a command may be part of a transaction: all of its keys must be in one slot, unless it can be split,
     /// and it must not concern all nodes.
-    pub(crate) fn check_queued(
+    pub(crate) fn check_allowed_in_cluster_transaction(
         &self,
         db: Database,
         spec: &'static CommandSpec,
@@ -190,7 +203,7 @@ impl Executor<'_, '_> {
         }
         // In a transaction, INFO reports on the node that executes it.
         let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
-        if may_walk && self.place_keyspace_command(db, spec, args)?.is_some() {
+        if may_walk && self.route_keyspace_command(db, spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a transaction in a cluster: it concerns every node",
                 spec.name.to_ascii_uppercase()
@@ -201,7 +214,7 @@ impl Executor<'_, '_> {
 }
 
 /// Whether a command without keys concerns the client's connection or its node, so that it must run at the entry node.
-pub(super) fn concerns_entry_node(spec: &CommandSpec) -> bool {
+pub(super) fn must_run_on_entry_node(spec: &CommandSpec) -> bool {
     match spec.group {
         Group::Connection => !matches!(spec.connection, ConnectionEffect::Probes | ConnectionEffect::Selects),
         Group::PubSub => !spec.flags.contains(Flags::MAY_REPLICATE),

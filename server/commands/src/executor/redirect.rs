@@ -24,7 +24,7 @@ use rondache_request::{
 };
 use rondache_store::keyspace::ExpiryRole;
 
-use super::execute::{Executor, Planned};
+use super::execute::{Executor, PreparedCommand};
 
 /// The error for keys in several slots, in Redis's words.
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -44,7 +44,7 @@ pub(crate) enum RedirectDecision {
 }
 
 /// Where a command runs whose keys are all in `slot`.
-pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) -> RedirectDecision {
+pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot: u16) -> RedirectDecision {
     let routing = &node.cluster.routing;
     let reads = flags.contains(Flags::READONLY);
     match routing.route(slot) {
@@ -61,12 +61,12 @@ pub(crate) fn place_of(node: &Node, session: &Session, flags: Flags, slot: u16) 
         Route::Peer(_) if session.caller.is_on_replica_port() => return RedirectDecision::Proxied(slot),
         Route::Peer(_) => {}
     }
-    moved(node, session, slot).map_or(RedirectDecision::Proxied(slot), RedirectDecision::Refused)
+    moved_error_for_owner(node, session, slot).map_or(RedirectDecision::Proxied(slot), RedirectDecision::Refused)
 }
 
 /// `MOVED` to the owner of a slot. `None` if the next owner is not known yet, or has no port with TLS for a client that
 /// uses it.
-fn moved(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
+fn moved_error_for_owner(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
     let Route::Peer(peer) = node.cluster.routing.route(slot) else { return None };
     let owner = node.cluster.routing.peer(peer).filter(|peer| !peer.is_dead)?;
     let addrs = owner.addrs.for_clients(session.client.uses_tls())?;
@@ -78,7 +78,7 @@ fn moved(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
 fn moved_to_own_port(node: &Node, session: &Session, slot: u16) -> CommandError {
     let settings = node.settings.load();
     let ports = settings.client_ports(session.client.uses_tls());
-    moved_to(slot, settings.reached_at(&ports.redirect, session.client.local_addr.ip()))
+    moved_to(slot, settings.addr_reachable_by_client(&ports.redirect, session.client.local_addr.ip()))
 }
 
 fn moved_to(slot: u16, addr: SocketAddr) -> CommandError {
@@ -90,7 +90,7 @@ fn moved_to(slot: u16, addr: SocketAddr) -> CommandError {
 ///
 /// # Errors
 /// The keys are in several slots.
-pub(crate) fn only_slot(
+pub(crate) fn single_slot_of_keys(
     db: Database,
     spec: &'static CommandSpec,
     args: &Args<'_>,
@@ -102,14 +102,14 @@ pub(crate) fn only_slot(
         return Ok(Some(first.slot));
     }
     if !hashed.all.is_empty() {
-        return same(hashed.all.iter().map(|key| key.slot));
+        return require_same_slot(hashed.all.iter().map(|key| key.slot));
     }
     let mut slots = Vec::new();
     for_each_slot(db, spec, args, |slot| slots.push(slot));
-    same(slots.into_iter())
+    require_same_slot(slots.into_iter())
 }
 
-fn same(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
+fn require_same_slot(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
     let Some(first) = slots.next() else { return Ok(None) };
     if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(CommandError::coded(CROSS_SLOT)) }
 }
@@ -121,10 +121,12 @@ impl Executor<'_, '_> {
         &mut self,
         session: &Session,
         spec: &'static CommandSpec,
-        planned: &Planned<'_>,
+        planned: &PreparedCommand<'_>,
     ) -> Result<Option<u16>, CommandError> {
-        let Some(slot) = only_slot(self.ks.database(), spec, &planned.args, &planned.hashed)? else { return Ok(None) };
-        match place_of(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
+        let Some(slot) = single_slot_of_keys(self.ks.database(), spec, &planned.args, &planned.hashed)? else {
+            return Ok(None);
+        };
+        match decide_redirect(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
             // An earlier request of the batch waits for the slot's owner, and must be executed first.
             RedirectDecision::Here | RedirectDecision::OnReplica if self.scratch.refused.contains(slot) => {
                 Ok(Some(slot))
@@ -148,7 +150,7 @@ impl Executor<'_, '_> {
     ) -> Result<ExpiryRole, CommandError> {
         let (mut only, mut writes) = (None, false);
         for (db, spec, args) in commands {
-            let Some(slot) = only_slot(db, spec, &args, &HashedKeys::default())? else { continue };
+            let Some(slot) = single_slot_of_keys(db, spec, &args, &HashedKeys::default())? else { continue };
             if *only.get_or_insert(slot) != slot {
                 return Err(CommandError::coded(CROSS_SLOT));
             }
@@ -156,11 +158,11 @@ impl Executor<'_, '_> {
         }
         let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };
-        match place_of(self.node, session, flags, slot) {
+        match decide_redirect(self.node, session, flags, slot) {
             RedirectDecision::Here => Ok(ExpiryRole::Owner),
             RedirectDecision::OnReplica => Ok(ExpiryRole::Replica),
             RedirectDecision::Proxied(slot) => {
-                Err(moved(self.node, session, slot).unwrap_or_else(|| no_owner_error(self.node, slot)))
+                Err(moved_error_for_owner(self.node, session, slot).unwrap_or_else(|| no_owner_error(self.node, slot)))
             }
             RedirectDecision::Refused(error) => Err(error),
         }
@@ -190,8 +192,8 @@ mod tests {
 
     /// A connection at the redirect port of a node that shares the slots with one other node. The other node owns the
     /// slot of `theirs`.
-    fn sharing(theirs: &str, is_replica: bool) -> Harness {
-        let harness = Harness::redirecting();
+    fn harness_with_peer_owning(theirs: &str, is_replica: bool) -> Harness {
+        let harness = Harness::on_redirect_port();
         let at = |port| ([127, 0, 0, 1], port).into();
         let peer = Peer {
             identity: Identity { generation: 1, id: NodeId(7) },
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_key_of_another_node_is_redirected_to_its_redirect_port() {
-        let mut harness = sharing("foo", false);
+        let mut harness = harness_with_peer_owning("foo", false);
         assert_eq!(harness.run("SET foo 1"), "-MOVED 12182 127.0.0.1:8001|");
         assert_eq!(harness.run("MGET foo foo"), "-MOVED 12182 127.0.0.1:8001|");
         assert_eq!(harness.run("OBJECT ENCODING foo"), "-MOVED 12182 127.0.0.1:8001|");
@@ -224,14 +226,14 @@ mod tests {
 
     #[test]
     fn client_with_tls_is_redirected_to_the_port_with_tls() {
-        let mut harness = sharing("foo", false);
+        let mut harness = harness_with_peer_owning("foo", false);
         harness.node().clients.all()[0].uses_tls.store(true, Ordering::Relaxed);
         assert_eq!(harness.run("GET foo"), "-MOVED 12182 127.0.0.1:8101|");
     }
 
     #[test]
     fn keys_in_several_slots_are_refused_even_if_this_node_owns_them() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         for line in ["MGET a b", "MSET a 1 b 2", "DEL a b", "SUNION a b", "ZUNION 2 a b", "RENAME a b"] {
             assert!(harness.run(line).starts_with("-CROSSSLOT "), "{line}");
         }
@@ -240,14 +242,14 @@ mod tests {
 
     #[test]
     fn a_slot_between_owners_is_not_redirected() {
-        let mut harness = sharing("bar", false);
+        let mut harness = harness_with_peer_owning("bar", false);
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Parked, false);
         assert!(harness.run("GET foo").starts_with("-TRYAGAIN "));
     }
 
     #[test]
     fn replica_serves_reads_after_readonly() {
-        let mut harness = sharing("foo", true);
+        let mut harness = harness_with_peer_owning("foo", true);
         assert!(harness.run("GET foo").starts_with("-MOVED "));
         assert_eq!(harness.run("READONLY"), "+OK|");
         assert_eq!(harness.run("GET foo"), "$-1|");
@@ -258,14 +260,14 @@ mod tests {
 
     #[test]
     fn the_replica_port_serves_reads_of_any_slot_and_redirects_everything_else() {
-        let mut harness = sharing("foo", true).on_replica_port();
+        let mut harness = harness_with_peer_owning("foo", true).on_replica_port();
         assert!(harness.run("GET foo").starts_with("-MOVED 12182 127.0.0.1:8001"), "there was no READONLY");
         harness.run("READONLY");
         assert_eq!(harness.run("GET foo"), "$-1|", "a replica");
         assert_eq!(harness.run("GET bar"), "$-1|", "a slot of its own");
         assert!(harness.run("SET foo 1").starts_with("-MOVED 12182 127.0.0.1:8001|"));
         assert_eq!(harness.run("SET bar 1"), "-MOVED 5061 127.0.0.1:7379|", "its own redirect port");
-        let mut harness = sharing("foo", false).on_replica_port();
+        let mut harness = harness_with_peer_owning("foo", false).on_replica_port();
         harness.run("READONLY");
         assert!(harness.run("GET foo").starts_with("-TRYAGAIN "), "without other nodes to forward it to");
         harness.run("MULTI");
@@ -274,9 +276,9 @@ mod tests {
 
     #[test]
     fn transaction_on_a_replica_does_not_delete_expired_keys() {
-        let mut harness = sharing("bar", false);
+        let mut harness = harness_with_peer_owning("bar", false);
         harness.run("SET foo 1 PX 10");
-        harness.effects();
+        harness.take_effects();
         let routing = &harness.node().cluster.routing;
         let Route::Peer(peer) = routing.route(slot_of(b"bar")) else { panic!("bar is the other node's") };
         routing.set(slot_of(b"foo"), Route::Peer(peer), true);
@@ -285,15 +287,15 @@ mod tests {
             harness.run(line);
         }
         assert_eq!(harness.run("EXEC"), "*1|$-1|");
-        assert_eq!(harness.effects(), [""; 0]);
+        assert_eq!(harness.take_effects(), [""; 0]);
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Mine, false);
         assert_eq!(harness.run("GET foo"), "$-1|");
-        assert_eq!(harness.effects(), ["DEL foo"], "it was still there for the owner to delete");
+        assert_eq!(harness.take_effects(), ["DEL foo"], "it was still there for the owner to delete");
     }
 
     #[test]
     fn transaction_must_use_one_slot_of_this_node() {
-        let mut harness = sharing("foo", false);
+        let mut harness = harness_with_peer_owning("foo", false);
         harness.run("MULTI");
         assert!(harness.run("SET foo 1").starts_with("-MOVED "));
         assert!(harness.run("EXEC").starts_with("-EXECABORT "));
@@ -304,12 +306,12 @@ mod tests {
         harness.run("MULTI");
         assert_eq!(harness.run("SET {a}1 1"), "+QUEUED|");
         assert_eq!(harness.run("SET {a}2 1"), "+QUEUED|");
-        assert_eq!(harness.call("EXEC"), "+OK +OK");
+        assert_eq!(harness.run_flattened("EXEC"), "+OK +OK");
     }
 
     #[test]
     fn transaction_on_a_slot_between_owners_gets_tryagain() {
-        let mut harness = sharing("bar", false);
+        let mut harness = harness_with_peer_owning("bar", false);
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Down, false);
         for (refuses, code) in [(false, "-TRYAGAIN "), (true, "-CLUSTERDOWN Hash slot not served")] {
             harness.node().cluster.routing.set_refuses_writes(refuses);
@@ -322,7 +324,7 @@ mod tests {
 
     #[test]
     fn transaction_is_refused_if_its_slot_goes_down_before_exec() {
-        let mut harness = sharing("bar", false);
+        let mut harness = harness_with_peer_owning("bar", false);
         harness.node().cluster.routing.set_refuses_writes(true);
         harness.run("MULTI");
         assert_eq!(harness.run("SET foo 1"), "+QUEUED|");
@@ -337,7 +339,7 @@ mod tests {
 
     #[test]
     fn redirect_port_has_only_database_0() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         assert_eq!(harness.run("SELECT 0"), "+OK|");
         assert!(harness.run("SELECT 1").starts_with("-ERR SELECT is not allowed"));
         assert!(harness.run("SWAPDB 0 1").starts_with("-ERR SWAPDB is not allowed"));

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use rondache_config::settings::EvictionPolicy;
-use rondache_node::{Node, memory::budget::SMALL_BYTES_MAX};
+use rondache_node::{Node, memory::budget::SMALL_BUFFER_BYTES_MAX};
 use rondache_system::clock;
 
-use super::blocking::with_keyspace;
+use super::blocking::with_background_keyspace;
 
 /// The number of bytes that one eviction step makes room for.
-const STEP_BYTES: usize = 128 * 1024;
+const EVICTION_STEP_BYTES: usize = 128 * 1024;
 
 /// Called before a buffer of this size stops counting as memory in flight. Its content may be in the store now, and the
 /// next write of any client would have to evict for all of it. So the bytes stay charged as in flight, and a task
 /// releases the charge in steps, evicting after each.
 pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
-    if bytes <= SMALL_BYTES_MAX
+    if bytes <= SMALL_BUFFER_BYTES_MAX
         || !node.memory.is_limited()
         || node.settings.load().maxmemory_policy == EvictionPolicy::NoEviction
     {
@@ -26,9 +26,11 @@ pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
         // Yield, so that the task that takes over the buffer's content can account for it first.
         tokio::task::yield_now().await;
         while charge.bytes() > 0 && !node.pause.delays_writes(clock::unix_ms()) {
-            charge.set(charge.bytes().saturating_sub(STEP_BYTES));
+            charge.set(charge.bytes().saturating_sub(EVICTION_STEP_BYTES));
             if !node.memory.has_room() {
-                if with_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng)) != Some(true) {
+                if with_background_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng))
+                    != Some(true)
+                {
                     return;
                 }
                 tokio::task::yield_now().await;

@@ -2,7 +2,7 @@
 
 use rondache_acl::{call::Call, log::Context};
 use rondache_node::{
-    peers::obstacles::Cause,
+    peers::obstacles::ObstacleCause,
     session::{
         Session, Watch,
         transaction::{Transaction, end},
@@ -18,11 +18,11 @@ use rondache_request::{
     keys::{Slots, add_shards, selected_db, slots_of, uses_all_slots},
     table::LastCommand,
 };
-use rondache_store::keyspace::{Busy, ExpiryRole, Shards};
+use rondache_store::keyspace::{Busy, ExpiryRole, ShardsToLock};
 
 use super::{
     execute::{Executor, Outcome},
-    place::{Place, concerns_entry_node},
+    place::{ExecutionTarget, must_run_on_entry_node},
 };
 use crate::handlers::{ctx::Command, generic, registry};
 
@@ -35,42 +35,42 @@ struct QueuedCommand<'q> {
 }
 
 impl QueuedCommand<'_> {
-    fn has(&self, flags: Flags) -> bool {
+    fn has_flags(&self, flags: Flags) -> bool {
         self.command.spec.flags.contains(flags)
     }
 }
 
 /// The queued commands of a transaction that begins in `db`.
-fn looked_up(transaction: &Transaction, mut db: Database) -> impl Iterator<Item = QueuedCommand<'_>> {
+fn resolve_queued_commands(transaction: &Transaction, mut db: Database) -> impl Iterator<Item = QueuedCommand<'_>> {
     transaction.commands().filter_map(move |(index, args)| {
         let command = registry::by_index(index)?;
-        db = selected_db(command.spec, &args).map_or(db, |number| db.other(number));
+        db = selected_db(command.spec, &args).map_or(db, |number| db.sibling_database(number));
         Some(QueuedCommand { command, index, args, db })
     })
 }
 
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
-    fn place_transaction(&self, session: &Session, transaction: &Transaction) -> Result<Place, CommandError> {
+    fn route_transaction(&self, session: &Session, transaction: &Transaction) -> Result<ExecutionTarget, CommandError> {
         if !self.terms.is_clustered || session.is_redirected(&self.node.store) {
-            return Ok(Place::Here);
+            return Ok(ExecutionTarget::Here);
         }
         let watched = session.watched_slots(&self.node.store);
         let (mut slots, mut has_own_part) = (watched, false);
-        for queued in looked_up(transaction, self.node.store.database(session.db)) {
+        for queued in resolve_queued_commands(transaction, self.node.store.database(session.db)) {
             let own = slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
-            has_own_part |= own == Slots::None && concerns_entry_node(queued.command.spec);
+            has_own_part |= own == Slots::None && must_run_on_entry_node(queued.command.spec);
         }
         if has_own_part && slots != Slots::None && !self.terms.caller.is_node() {
             // Commands that must run on the entry node form a separate part, so treat the transaction as spanning
             // several slots.
             slots = Slots::Many;
         }
-        let place = self.place_unit(slots, watched)?;
-        if place == Place::Units {
+        let place = self.route_transaction_slots(slots, watched)?;
+        if place == ExecutionTarget::Units {
             // Check the commands again: the node may have joined a cluster since they were queued.
-            for queued in looked_up(transaction, self.node.store.database(session.db)) {
-                self.check_queued(queued.db, queued.command.spec, &queued.args)?;
+            for queued in resolve_queued_commands(transaction, self.node.store.database(session.db)) {
+                self.check_allowed_in_cluster_transaction(queued.db, queued.command.spec, &queued.args)?;
             }
         }
         Ok(place)
@@ -81,16 +81,16 @@ impl Executor<'_, '_> {
         let Some(transaction) = session.transaction.take() else {
             return Err(CommandError::err("EXEC without MULTI"));
         };
-        session.refresh_mode();
+        session.update_is_plain();
         let executed = match self.exec_queue(session, &transaction, out) {
             // An error would mean that nothing ran, but this is a retry, and its first attempt may have been executed.
-            Err(_) if self.retry().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
+            Err(_) if self.retry_age_ms().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
             executed => executed,
         };
         self.ks.release();
         if let Ok(Outcome::Remote(_)) = executed {
             session.transaction = Some(transaction);
-            session.refresh_mode();
+            session.update_is_plain();
         } else {
             end(session, self.ks);
         }
@@ -110,15 +110,15 @@ impl Executor<'_, '_> {
             self.recheck_permissions(session, transaction)?;
         }
         if session.watched_slots(&self.node.store) == Slots::Many && !session.is_redirected(&self.node.store) {
-            self.node.note_obstacle(session, session.db, "exec", Cause::Watch);
+            self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Watch);
         }
-        match self.place_transaction(session, transaction)? {
-            Place::Here => {}
+        match self.route_transaction(session, transaction)? {
+            ExecutionTarget::Here => {}
             place => return Ok(Outcome::remote(place)),
         }
         let mut commands = Vec::with_capacity(transaction.len());
-        commands.extend(looked_up(transaction, self.node.store.database(session.db)));
-        let has = |flag| commands.iter().any(|queued| queued.has(flag));
+        commands.extend(resolve_queued_commands(transaction, self.node.store.database(session.db)));
+        let has = |flag| commands.iter().any(|queued| queued.has_flags(flag));
         // A script cannot evict while it holds shards, so room is made for it here.
         if (has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS)) && !self.make_room() && has(Flags::DENYOOM) {
             return Err(CommandError::coded(
@@ -128,7 +128,7 @@ impl Executor<'_, '_> {
         let mut db = session.db;
         for QueuedCommand { command, args, .. } in commands.iter().filter(|_| !self.settings.keep.is_empty()) {
             if command.spec.flags.contains(Flags::DENYOOM)
-                && let Err(error) = self.node.memory.check_kept(self.settings, db, command.spec, args)
+                && let Err(error) = self.node.memory.check_kept_keys_limit(self.settings, db, command.spec, args)
             {
                 return Err(CommandError::Other(format!("EXECABORT Transaction discarded because of: {error}").into()));
             }
@@ -138,18 +138,18 @@ impl Executor<'_, '_> {
             // Compute WAIT's reply before the transaction locks its shards, because that needs the shards of earlier
             // writes.
             self.ks.release();
-            session.remote.acknowledged = generic::wait::acknowledged(self.node, session, &wait.args);
+            session.remote.acknowledged = generic::wait::acknowledged_replica_count(self.node, session, &wait.args);
         }
-        self.lock_queue(session, &commands).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
+        self.lock_transaction_shards(session, &commands).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if self.terms.is_clustered {
             // Routes change only while their shards are locked, so the result stays valid from here on.
-            match self.place_transaction(session, transaction)? {
-                Place::Here => {}
+            match self.route_transaction(session, transaction)? {
+                ExecutionTarget::Here => {}
                 place => return Ok(Outcome::remote(place)),
             }
-            if self.retry().is_some()
-                && let Some(slot) = first_only_slot(&commands)
-                && let Some(executed) = self.look_up_retry(session, slot, out)
+            if self.retry_age_ms().is_some()
+                && let Some(slot) = slot_of_first_single_slot_command(&commands)
+                && let Some(executed) = self.deduplicate_retried_write(session, slot, out)
             {
                 return Ok(executed);
             }
@@ -162,9 +162,12 @@ impl Executor<'_, '_> {
         }
         // Keys that are watched at a node that no longer owns them may have changed unnoticed.
         let is_stale = session.remote.watched != Slots::None
-            || session.watch.as_ref().is_some_and(|watch| watch.flag.is_raised() || self.any_expired(watch));
+            || session
+                .watch
+                .as_ref()
+                .is_some_and(|watch| watch.flag.is_raised() || self.any_watched_key_expired(watch));
         if is_stale {
-            self.reply(session, out).null_array();
+            self.reply_writer(session, out).null_array();
             return Ok(Outcome::Done);
         }
         self.run_all(session, &commands, out)
@@ -175,7 +178,7 @@ impl Executor<'_, '_> {
     fn recheck_permissions(&self, session: &Session, transaction: &Transaction) -> CommandResult {
         let Some(user) = &session.login.user else { return Ok(()) };
         let mut db = session.db;
-        for queued in looked_up(transaction, self.node.store.database(session.db)) {
+        for queued in resolve_queued_commands(transaction, self.node.store.database(session.db)) {
             let call = Call::new(queued.command.index, &queued.args, db);
             if let Err(denial) = user.check(&call) {
                 let exec = LastCommand { index: const { index_of("exec") }, subcommand: None };
@@ -184,7 +187,7 @@ impl Executor<'_, '_> {
                     format!(
                         "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
                          This command is no longer allowed for the following reason: {}",
-                        denial.in_transaction()
+                        denial.reason_at_exec()
                     )
                     .into(),
                 ));
@@ -201,43 +204,45 @@ impl Executor<'_, '_> {
         commands: &[QueuedCommand<'_>],
         out: &mut Vec<u8>,
     ) -> Result<Outcome, CommandError> {
-        let is_guarded = self.terms.guards_writes && commands.iter().any(|queued| queued.has(Flags::WRITE));
+        let is_guarded = self.terms.guards_writes && commands.iter().any(|queued| queued.has_flags(Flags::WRITE));
         if is_guarded && let Some(place) = self.check_writes(commands)? {
             return Ok(Outcome::lacking_replicas(place));
         }
         let reply_from = out.len();
-        self.ks.forget_written();
+        self.ks.clear_written_slots();
         self.ks.begin_transaction();
-        self.reply(session, out).array(commands.len());
+        self.reply_writer(session, out).array(commands.len());
         for queued in commands {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);
         }
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
         if self.terms.caller.is_node()
-            && self.ks.written().is_empty()
-            && commands.iter().any(|queued| queued.has(Flags::WRITE))
-            && let Some(slot) = first_only_slot(commands)
+            && self.ks.written_slots().is_empty()
+            && commands.iter().any(|queued| queued.has_flags(Flags::WRITE))
+            && let Some(slot) = slot_of_first_single_slot_command(commands)
         {
-            self.ks.remember_unchanged(slot, &out[reply_from..]);
+            self.ks.remember_noop_write_reply(slot, &out[reply_from..]);
         }
         if self.terms.is_clustered {
-            self.note_written(session);
+            self.record_write_positions(session);
         }
-        let invalidates = self.invalidates(out);
+        let invalidates = self.take_shield_invalidation(out);
         if is_guarded || invalidates {
-            let writes = commands.iter().filter(|queued| queued.has(Flags::WRITE));
+            let writes = commands.iter().filter(|queued| queued.has_flags(Flags::WRITE));
             self.append_noop_effects(writes.map(|queued| (queued.db, queued.command.spec, &queued.args)), invalidates);
-            self.await_acks(reply_from..out.len(), invalidates);
+            self.hold_reply_for_acks(reply_from..out.len(), invalidates);
         }
         Ok(Outcome::Done)
     }
 
     /// Checks the quorum and the replicas for each write of a transaction. Returns where to retry the transaction if it
     /// must wait for a new replica.
-    fn check_writes(&mut self, commands: &[QueuedCommand<'_>]) -> Result<Option<Place>, CommandError> {
-        for queued in commands.iter().filter(|queued| queued.has(Flags::WRITE)) {
-            if let Some(Place::Owner(slot)) = self.check_write(queued.db, queued.command.spec, &queued.args)? {
-                return Ok(Some(Place::Unit(slot)));
+    fn check_writes(&mut self, commands: &[QueuedCommand<'_>]) -> Result<Option<ExecutionTarget>, CommandError> {
+        for queued in commands.iter().filter(|queued| queued.has_flags(Flags::WRITE)) {
+            if let Some(ExecutionTarget::Owner(slot)) =
+                self.check_write(queued.db, queued.command.spec, &queued.args)?
+            {
+                return Ok(Some(ExecutionTarget::Unit(slot)));
             }
         }
         Ok(None)
@@ -245,34 +250,34 @@ impl Executor<'_, '_> {
 
     /// Locks the shards of all queued commands and watched keys. Locks all shards if a command walks the keyspace, or
     /// if a script runs on a single node, where it may use any key.
-    fn lock_queue(&mut self, session: &Session, commands: &[QueuedCommand<'_>]) -> Result<(), Busy> {
+    fn lock_transaction_shards(&mut self, session: &Session, commands: &[QueuedCommand<'_>]) -> Result<(), Busy> {
         let mut shards = Vec::new();
         for queued in commands {
             if uses_all_slots(queued.db, queued.command.spec, &queued.args)
-                || queued.has(Flags::RUNS_COMMANDS) && !self.terms.is_clustered
+                || queued.has_flags(Flags::RUNS_COMMANDS) && !self.terms.is_clustered
             {
-                return self.ks.lock(Shards::All);
+                return self.ks.lock(ShardsToLock::All);
             }
             add_shards(queued.db, queued.command.spec, &queued.args, &mut shards);
         }
         for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
             shards.push(self.node.store.key(*db, key).shard());
         }
-        self.ks.lock(Shards::Many(&mut shards))
+        self.ks.lock(ShardsToLock::Many(&mut shards))
     }
 
     /// Whether a watched key that existed when the watch started has expired since.
-    fn any_expired(&mut self, watch: &Watch) -> bool {
+    fn any_watched_key_expired(&mut self, watch: &Watch) -> bool {
         watch.keys.iter().any(|((db, bytes), was_live)| {
-            self.ks.select(*db);
+            self.ks.select_db(*db);
             let key = self.ks.key(bytes);
-            *was_live && !self.ks.exists(&key) && self.ks.stored(&key).is_some()
+            *was_live && !self.ks.exists(&key) && self.ks.peek_including_expired(&key).is_some()
         })
     }
 }
 
 /// The slot of the first command whose keys are all in one slot.
-fn first_only_slot(commands: &[QueuedCommand<'_>]) -> Option<u16> {
+fn slot_of_first_single_slot_command(commands: &[QueuedCommand<'_>]) -> Option<u16> {
     commands.iter().find_map(|queued| match slots_of(queued.db, queued.command.spec, &queued.args, |_| {}) {
         Slots::One(slot) => Some(slot),
         _ => None,

@@ -5,7 +5,7 @@ use rondache_acl::{
     category, file,
     log::LogEntry,
     rules,
-    rules::Facts,
+    rules::SelectorFields,
     user::DEFAULT_USER,
     users::{UsersError, valid_name},
 };
@@ -17,7 +17,7 @@ use rondache_request::{
 
 use super::{
     ctx::{Ctx, HandlerList},
-    help, subcommand,
+    help, resolve_subcommand,
 };
 
 /// The handlers of this command family, by command name.
@@ -46,7 +46,7 @@ fn too_many_arguments(args: &Args<'_>) -> CommandError {
 
 /// `ACL subcommand …`
 fn acl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "cat" => cat(ctx, args),
         "deluser" => deluser(ctx, args),
         "dryrun" => dryrun(ctx, args),
@@ -71,7 +71,9 @@ fn setuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let rules: Vec<&[u8]> = args.from(3).collect();
     let name = args.get(2);
     ctx.node.refresh_catalog()?;
-    ctx.node.change_users(ctx.session, |users, settings| users.set(name, &rules, settings.new_users_get_channels))?;
+    ctx.node.change_users(ctx.session, |users, settings| {
+        users.apply_rules(name, &rules, settings.new_users_get_channels)
+    })?;
     ctx.reply.ok();
     Ok(())
 }
@@ -95,7 +97,7 @@ fn deluser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `ACL LOAD`
 fn load(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let settings = ctx.node.settings.load();
-    let path = path(&settings.acl_file)?;
+    let path = require_acl_file_path(&settings.acl_file)?;
     let loaded = file::load(path, settings.new_users_get_channels, &settings.users).map_err(CommandError::err)?;
     ctx.node.change_users(ctx.session, |users, _| {
         users.replace(loaded);
@@ -108,7 +110,7 @@ fn load(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 /// `ACL SAVE`
 fn save(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let settings = ctx.node.settings.load();
-    let path = path(&settings.acl_file)?;
+    let path = require_acl_file_path(&settings.acl_file)?;
     file::save(path, &settings.users).map_err(|error| {
         tracing::warn!(path, %error, "could not write the ACL file");
         CommandError::err(
@@ -119,7 +121,7 @@ fn save(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn path(path: &str) -> Result<&str, CommandError> {
+fn require_acl_file_path(path: &str) -> Result<&str, CommandError> {
     match path.is_empty() {
         false => Ok(path),
         true => Err(CommandError::err(
@@ -133,7 +135,7 @@ fn path(path: &str) -> Result<&str, CommandError> {
 /// The largest password that ACL GENPASS makes.
 const GENPASS_BITS_MAX: usize = 4096;
 /// The default size of a password from ACL GENPASS.
-const GENPASS_BITS: usize = 256;
+const GENPASS_BITS_DEFAULT: usize = 256;
 
 /// `ACL WHOAMI`
 fn whoami(ctx: &mut Ctx<'_, '_>) -> CommandResult {
@@ -167,10 +169,11 @@ fn getuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         reply.null();
         return Ok(());
     };
-    let (flags, hashes): (Vec<&str>, Vec<String>) = (rules::flags(user).collect(), rules::hashes(user).collect());
-    let facts: Vec<Facts> = Facts::of_user(user).collect();
+    let (flags, hashes): (Vec<&str>, Vec<String>) =
+        (rules::flags(user).collect(), rules::password_hashes(user).collect());
+    let facts: Vec<SelectorFields> = SelectorFields::of_user(user).collect();
     let Some((root, selectors)) = facts.split_first() else { return Ok(()) };
-    let write_facts = |ctx: &mut Ctx<'_, '_>, facts: &Facts| {
+    let write_facts = |ctx: &mut Ctx<'_, '_>, facts: &SelectorFields| {
         let fields = [
             ("commands", &facts.commands),
             ("keys", &facts.keys),
@@ -230,7 +233,7 @@ fn commands_of(category: AclCategories) -> Vec<String> {
 /// `ACL GENPASS [bits]`
 fn genpass(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let bits = match args.len() {
-        2 => Some(GENPASS_BITS),
+        2 => Some(GENPASS_BITS_DEFAULT),
         3 => usize::try_from(args.integer(2)?).ok(),
         _ => return Err(too_many_arguments(args)),
     };
@@ -254,33 +257,34 @@ fn dryrun(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let user = settings.users.get(&name).ok_or_else(|| CommandError::err(format_args!("User '{name}' not found")))?;
     let words = OwnedArgs::from_parts(args.from(3));
     let words = words.as_args();
-    let Some(command) = lookup(words.get(0)).filter(|index| names_subcommand(command::spec(*index), &words)) else {
+    let Some(command) = lookup(words.get(0)).filter(|index| has_no_unknown_subcommand(command::spec(*index), &words))
+    else {
         let name = String::from_utf8_lossy(words.get(0));
         return Err(CommandError::err(format_args!("Command '{name}' not found")));
     };
     let call = Call::new(command, &words, ctx.session.db);
-    if !call.spec().accepts(words.len()) {
+    if !call.spec().accepts_arg_count(words.len()) {
         return Err(CommandError::Arity(call.name()));
     }
     match user.check(&call) {
         Ok(()) => ctx.reply.ok(),
-        Err(denial) => ctx.reply.bulk(denial.details(user.name(), &call).as_bytes()),
+        Err(denial) => ctx.reply.bulk(denial.detailed_reason(user.name(), &call).as_bytes()),
     }
     Ok(())
 }
 
 /// Whether the first argument is a known subcommand. Also true if the command has no subcommands or no arguments.
-fn names_subcommand(spec: &CommandSpec, words: &Args<'_>) -> bool {
+fn has_no_unknown_subcommand(spec: &CommandSpec, words: &Args<'_>) -> bool {
     spec.subcommands.is_empty() || words.len() < 2 || spec.subcommand(words.get(1)).is_some()
 }
 
 /// The number of entries that `ACL LOG` returns by default.
-const COUNT_DEFAULT: usize = 10;
+const LOG_COUNT_DEFAULT: usize = 10;
 
 /// `ACL LOG [count | RESET]`
 fn log(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let count = match args.len() {
-        2 => COUNT_DEFAULT,
+        2 => LOG_COUNT_DEFAULT,
         3 if args.is(2, "reset") => {
             ctx.node.records.log.reset();
             ctx.reply.ok();
@@ -292,12 +296,12 @@ fn log(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let entries = ctx.node.records.log.newest(count);
     ctx.reply.array(entries.len());
     for entry in &entries {
-        write(ctx, entry);
+        write_log_entry(ctx, entry);
     }
     Ok(())
 }
 
-fn write(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
+fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
     let age_ms = ctx.now_ms().saturating_sub(entry.updated_ms);
     let reply = &mut ctx.reply;
     reply.map(10);

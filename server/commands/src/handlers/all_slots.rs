@@ -7,25 +7,26 @@
 //! | FLUSHDB, FLUSHALL | the mask as a string |
 //! | INVALIDATE | one string: the mask, and the number of deleted keys in eight bytes |
 
-use rondache_protocol::resp::value::split_value;
-use rondache_request::encode::header;
+use rondache_protocol::resp::value::split_first_reply;
+use rondache_request::encode::parse_reply_header;
 use rondache_store::slots::SlotMask;
 
 use super::ctx::Ctx;
 
 impl Ctx<'_, '_> {
     /// The slots that the entry node has named. `None`: the command concerns all slots of this node.
-    pub(crate) fn named_slots(&self) -> Option<SlotMask> {
+    pub(crate) fn slots_requested_by_entry_node(&self) -> Option<SlotMask> {
         SlotMask::from_bytes(&self.session.remote.preface.as_ref()?.slots)
     }
 
-    /// Runs a read with [`Ctx::named_slots`], and prepends the mask of the covered slots to its reply.
-    pub(crate) fn read_slots(&mut self, read: impl FnOnce(&mut Self, Option<&mut SlotMask>)) {
-        let Some(mut slots) = self.named_slots() else { return read(self, None) };
+    /// Runs a read with [`Ctx::slots_requested_by_entry_node`], and prepends the mask of the covered slots to its
+    /// reply.
+    pub(crate) fn read_and_report_covered_slots(&mut self, read: impl FnOnce(&mut Self, Option<&mut SlotMask>)) {
+        let Some(mut slots) = self.slots_requested_by_entry_node() else { return read(self, None) };
         self.reply.bulk(slots.as_bytes());
         let end = self.reply.len().saturating_sub("\r\n".len());
         read(self, Some(&mut slots));
-        if !self.reply.is_cut() {
+        if !self.reply.is_truncated() {
             self.reply.buf()[end - SlotMask::BYTES..end].copy_from_slice(slots.as_bytes());
         }
     }
@@ -33,9 +34,9 @@ impl Ctx<'_, '_> {
 
 /// Splits one node's reply into the slots that it covered and the rest: a read's ordinary reply, or the number of
 /// deleted keys. Returns `None` for an error, or for a read from a node of release 0.1.
-pub fn split_part(part: &[u8], is_flush: bool) -> Option<(SlotMask, &[u8])> {
-    let (string, reply) = part.starts_with(b"$").then(|| split_value(part))??;
-    let bytes = header(string)?.1.strip_suffix(b"\r\n")?;
+pub fn split_covered_slots_from_reply(part: &[u8], is_flush: bool) -> Option<(SlotMask, &[u8])> {
+    let (string, reply) = part.starts_with(b"$").then(|| split_first_reply(part))??;
+    let bytes = parse_reply_header(string)?.1.strip_suffix(b"\r\n")?;
     let slots = SlotMask::from_bytes(bytes).filter(|_| is_flush || !reply.is_empty())?;
     Some((slots, if is_flush { &bytes[SlotMask::BYTES..] } else { reply }))
 }

@@ -16,7 +16,7 @@ pub(crate) fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive
 /// Whether both indexes count from the end, and the first is nearer to it. GETRANGE and BITCOUNT return nothing then.
 /// Without this check a short string would give its first byte, because [`resolve`] clamps both indexes to it.
 #[must_use]
-pub(crate) const fn is_backwards(start: i64, end: i64) -> bool {
+pub(crate) const fn is_reversed_negative_range(start: i64, end: i64) -> bool {
     start < 0 && end < 0 && start > end
 }
 

@@ -4,7 +4,7 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     clients::client::Client,
-    memory::budget::SMALL_BYTES_MAX,
+    memory::budget::SMALL_BUFFER_BYTES_MAX,
     report::stats::WorkerStats,
     session::{Session, caller::Caller},
 };
@@ -19,10 +19,10 @@ use rondache_request::{
     table,
     timeout::TimeoutReply,
 };
-use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::Wait, string::StringRef};
+use rondache_store::{key::Key, keyspace::Keyspace, observer::EventClass, shield::tally::WaitGuard, string::StringRef};
 use tokio_util::sync::CancellationToken;
 
-use super::{long_replies::StringReplies, timing};
+use super::{long_replies::StringReplyWriter, timing};
 
 /// Everything that a handler needs: the keyspace, the client, the reply.
 pub struct Ctx<'c, 's> {
@@ -31,7 +31,7 @@ pub struct Ctx<'c, 's> {
     /// The reply. If the handler fails, what it has written is discarded, and the error becomes the reply.
     pub reply: ReplyWriter<'c>,
     /// Writes strings of the store into the reply.
-    pub strings: StringReplies<'c>,
+    pub strings: StringReplyWriter<'c>,
     /// The client's connection state.
     pub session: &'c mut Session,
     /// The node.
@@ -49,12 +49,12 @@ pub struct Ctx<'c, 's> {
     /// Set by [`Ctx::block`].
     pub(crate) blocked: Option<BlockSpec>,
     /// Whether the command may block, and whether it is a first or a repeated attempt.
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: BlockingContext,
 }
 
 /// The situation in which a blocking command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiting {
+pub enum BlockingContext {
     /// The first attempt: earlier waiting clients go first.
     Arriving,
     /// A repeated attempt: one of its keys has changed, and it is this client's turn.
@@ -65,9 +65,9 @@ pub enum Waiting {
     Scripted,
 }
 
-impl Waiting {
+impl BlockingContext {
     /// Whether the command runs inside a transaction or a script, where it must not block.
-    pub(crate) const fn is_atomic(self) -> bool {
+    pub(crate) const fn is_in_transaction_or_script(self) -> bool {
         matches!(self, Self::Never | Self::Scripted)
     }
 }
@@ -89,7 +89,7 @@ pub struct BlockSpec {
     pub(crate) resolved: Option<OwnedArgs>,
     /// Set if the command waits for a value that another client is loading. Anything that the client sends ends such a
     /// wait.
-    pub load: Option<Wait>,
+    pub load: Option<WaitGuard>,
     /// Cancelling this token ends the wait early, with the timeout's reply.
     pub until: Option<CancellationToken>,
 }
@@ -110,7 +110,7 @@ impl Ctx<'_, '_> {
     ///
     /// # Errors
     /// A key has another type.
-    pub(crate) fn strings_from(
+    pub(crate) fn read_strings_from_arg(
         &self,
         args: &Args<'_>,
         from: usize,
@@ -123,22 +123,29 @@ impl Ctx<'_, '_> {
     ///
     /// # Errors
     /// No eviction could make room. Replicated writes are never refused.
-    pub(crate) fn check_growth(&self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
+    pub(crate) fn check_memory_for_growth(&self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
         if self.session.caller == Caller::Replication {
             return Ok(());
         }
         let added = len.saturating_sub(old_len);
-        if added > SMALL_BYTES_MAX && self.settings.keep.has(self.session.db, key.bytes) {
+        if added > SMALL_BUFFER_BYTES_MAX && self.settings.keep.has(self.session.db, key.bytes) {
             self.node.memory.check_kept_growth(self.settings, added)?;
         }
-        self.node.memory.check_len(len, added)
+        self.node.memory.check_value_fits(len, added)
     }
 
-    /// Checks the move of a key, or of one `member` of it, to another name or database.
+    /// Checks that the memory for kept (never evicted) keys allows moving a key, or one `member` of it, to another name
+    /// or database.
     ///
     /// # Errors
     /// The destination is a kept key, and the memory for kept keys is used up.
-    pub(crate) fn check_move(&self, from: &Key<'_>, to_db: usize, to: &[u8], member: Option<&[u8]>) -> CommandResult {
+    pub(crate) fn check_kept_memory_for_move(
+        &self,
+        from: &Key<'_>,
+        to_db: usize,
+        to: &[u8],
+        member: Option<&[u8]>,
+    ) -> CommandResult {
         let keep = &self.settings.keep;
         if !keep.has(to_db, to) || keep.has(self.session.db, from.bytes) || self.session.caller == Caller::Replication {
             return Ok(());
@@ -150,9 +157,9 @@ impl Ctx<'_, '_> {
     /// Lengthens a string from `old_len` to `len` bytes, or creates it.
     ///
     /// # Errors
-    /// The key holds a collection, or see [`Ctx::check_growth`].
+    /// The key holds a collection, or see [`Ctx::check_memory_for_growth`].
     pub(crate) fn lengthen_string(&mut self, key: &Key<'_>, old_len: usize, len: usize) -> CommandResult {
-        self.check_growth(key, old_len, len)?;
+        self.check_memory_for_growth(key, old_len, len)?;
         Ok(self.ks.resize_string(key, len)?)
     }
 
@@ -169,17 +176,17 @@ impl Ctx<'_, '_> {
         self.ks.now_ms()
     }
 
-    /// Reports a change: see [`Keyspace::changed`].
+    /// Reports a change: see [`Keyspace::notify_change`].
     #[inline]
-    pub(crate) fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
-        self.ks.changed(key, class, event);
+    pub(crate) fn notify_changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+        self.ks.notify_change(key, class, event);
     }
 
     /// Blocks the client until one of `keys` changes, and then runs the command again from its start. Inside a
     /// transaction it writes the timeout's reply instead. The handler must return `Ok` right after, without its own
     /// reply.
     pub(crate) fn block(&mut self, keys: Vec<Box<[u8]>>, timeout_ms: Option<u64>, on_timeout: TimeoutReply) {
-        self.block_as(BlockSpec {
+        self.block_with_spec(BlockSpec {
             keys,
             timeout_ms,
             on_timeout,
@@ -191,8 +198,8 @@ impl Ctx<'_, '_> {
     }
 
     /// As [`Ctx::block`], with all details.
-    pub(crate) fn block_as(&mut self, spec: BlockSpec) {
-        if self.waiting.is_atomic() {
+    pub(crate) fn block_with_spec(&mut self, spec: BlockSpec) {
+        if self.waiting.is_in_transaction_or_script() {
             spec.on_timeout.write(&mut self.reply);
         } else {
             self.blocked = Some(spec);
@@ -214,8 +221,8 @@ impl Ctx<'_, '_> {
     /// This happens when another thread has changed the key, and has not served the waiting clients yet. Without this
     /// check a new client could overtake them.
     #[must_use]
-    pub(crate) fn must_queue_for(&mut self, key: &Key<'_>) -> bool {
-        self.waiting == Waiting::Arriving && self.ks.mark_ready_if_awaited(key)
+    pub(crate) fn must_yield_to_earlier_waiters(&mut self, key: &Key<'_>) -> bool {
+        self.waiting == BlockingContext::Arriving && self.ks.mark_ready_if_awaited(key)
     }
 }
 
@@ -237,32 +244,37 @@ pub struct Command {
 pub(crate) type HandlerList = &'static [(&'static str, Handler)];
 
 impl Ctx<'_, '_> {
-    /// Calls a handler, and does the steps after it: deletes keys that it has found expired, remembers the keys that a
-    /// tracking client has read, records the effects for the replicas, and informs the shield. `has_run` is called in
-    /// between.
+    /// Calls a handler and then `has_run`. After that it deletes the keys that the handler has found expired, remembers
+    /// the keys that a tracking client has read, records the effects for the replicas, and informs the shield.
     #[inline(always)]
-    pub(crate) fn run(&mut self, handler: Handler, args: &Args<'_>, has_run: impl FnOnce(&mut Self)) -> CommandResult {
+    pub(crate) fn run_handler(
+        &mut self,
+        handler: Handler,
+        args: &Args<'_>,
+        has_run: impl FnOnce(&mut Self),
+    ) -> CommandResult {
         if self.ks.is_shielding() && self.spec.flags & (Flags::WRITE | Flags::SHIELDED) == Flags::WRITE {
             self.expire_stale_keys(args);
         }
-        let (reply_from, changes_before) = (self.reply.len(), self.ks.changes());
+        let (reply_from, changes_before) = (self.reply.len(), self.ks.change_count());
         let result = handler(self, args);
         // Keys that a read has found expired do not count here. Their deletion is a separate effect.
-        let changed = self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.changes() != changes_before;
+        let changed =
+            self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.change_count() != changes_before;
         has_run(self);
-        if self.reply.is_cut() {
-            self.drop_reply(reply_from);
+        if self.reply.is_truncated() {
+            self.replace_oversized_reply(reply_from);
         }
         if self.ks.has_found_expired() {
-            expire_keys_of(self.ks, self.spec, args);
+            delete_expired_keys_of(self.ks, self.spec, args);
         }
         if !self.session.is_plain {
-            remember_keys(self.node, self.session, self.spec, args);
+            track_read_keys(self.node, self.session, self.spec, args);
         }
         if self.ks.records_effects() {
             #[cfg(feature = "testing")]
             if changed {
-                super::next_version::replace_effect(self, args);
+                super::next_version::record_next_version_effect(self, args);
             }
             let db = self.ks.database();
             let verbatim = || Some((first_slot_of(db, self.spec, args, &self.hashed)?, args.from(0)));
@@ -277,7 +289,7 @@ impl Ctx<'_, '_> {
 
     /// Replaces a reply that is too large with an error. The command's changes are not undone.
     #[cold]
-    fn drop_reply(&mut self, reply_from: usize) {
+    fn replace_oversized_reply(&mut self, reply_from: usize) {
         self.reply.buf().truncate(reply_from);
         self.strings.0.iter_mut().for_each(|long| long.truncate(reply_from));
         self.reply.error(CommandError::ReplyTooLarge.to_string());
@@ -287,7 +299,7 @@ impl Ctx<'_, '_> {
 /// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
 /// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
 #[cold]
-pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
+pub(crate) fn track_read_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
     let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
     if !reads
         || session.pushes.tracked_by.is_none()
@@ -299,13 +311,13 @@ pub(crate) fn remember_keys(node: &Node, session: &Session, spec: &'static Comma
     let keys = found.iter().map(|key| args.get(key.index));
     match session.pushes.tracked_by {
         Some(reader) => keys.for_each(|key| node.hub.tracking.report_read(reader, key)),
-        None => node.hub.tracking.remember(session.client.id, keys),
+        None => node.hub.tracking.record_reads(session.client.id, keys),
     }
 }
 
 impl Ctx<'_, '_> {
     /// Runs a command, and writes its reply. The shards of its keys must be locked. It never blocks.
-    pub(crate) fn run_nested(
+    pub(crate) fn run_from_script(
         &mut self,
         command: &Command,
         args: &Args<'_>,
@@ -313,13 +325,13 @@ impl Ctx<'_, '_> {
         reply: ReplyWriter<'_>,
     ) -> CommandResult {
         let (spec, reply_from) = (command.spec, reply.len());
-        self.ks.select(self.session.db);
+        self.ks.select_db(self.session.db);
         if self.node.hub.has_monitors() {
             self.node.monitor_script_command(self.session, spec, args);
         }
         let mut nested = Ctx {
             reply,
-            strings: StringReplies(None),
+            strings: StringReplyWriter(None),
             ks: self.ks,
             session: self.session,
             node: self.node,
@@ -329,19 +341,19 @@ impl Ctx<'_, '_> {
             spec,
             hashed,
             blocked: None,
-            waiting: Waiting::Scripted,
+            waiting: BlockingContext::Scripted,
         };
-        let counted_as = table::counter_of(command.index, spec, args);
-        let began = timing::is_timed(self.settings, spec).then(std::time::Instant::now);
-        let result = nested.run(command.handler, args, |ctx| {
+        let counted_as = table::counter_index_of(command.index, spec, args);
+        let began = timing::is_timed_individually(self.settings, spec).then(std::time::Instant::now);
+        let result = nested.run_handler(command.handler, args, |ctx| {
             if let Some(began) = began {
                 let ns = began.elapsed().as_nanos() as u64;
                 ctx.stats.add_time(counted_as, ns, 1, ctx.settings.latency_tracking);
-                timing::tell(ctx.node, ctx.settings, ctx.session, spec, args, ns);
+                timing::report_if_slow(ctx.node, ctx.settings, ctx.session, spec, args, ns);
             }
         });
         self.stats.count_call(counted_as);
-        Client::add(&nested.session.client.commands, 1);
+        Client::add_to_counter(&nested.session.client.commands, 1);
         if let Err(error) = &result {
             nested.reply.buf().truncate(reply_from);
             self.stats.count_failure(counted_as, error);
@@ -352,7 +364,7 @@ impl Ctx<'_, '_> {
 
 /// Deletes those of a command's keys that it found expired.
 #[cold]
-pub(crate) fn expire_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, args: &Args<'_>) {
+pub(crate) fn delete_expired_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, args: &Args<'_>) {
     let spec = named_subcommand(spec, args);
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();

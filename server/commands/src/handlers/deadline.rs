@@ -3,7 +3,7 @@
 use rondache_store::{entry::Marks, jitter::Jitter, key::Key, object::Kind, observer::EventClass};
 
 use super::{
-    ctx::{Ctx, Waiting},
+    ctx::{BlockingContext, Ctx},
     expire_args::Expiry,
 };
 
@@ -18,17 +18,19 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// The deadline for a SET without a condition. Short values get no jitter unless their key has a rule: they may be
-    /// markers, counters or locks, whose writer relies on the whole TTL.
+    /// The deadline for a SET without a condition. Short values get no jitter unless a shield rule covers their key:
+    /// they may be markers, counters or locks, whose writer relies on the whole TTL.
     #[inline]
     pub(super) fn deadline_of_set_ms(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> u64 {
-        let is_cached = value_len >= self.settings.ttl_jitter_min_bytes || self.settings.shield.of(key.bytes).is_some();
+        let is_cached =
+            value_len >= self.settings.ttl_jitter_min_bytes || self.settings.shield.matching_rule(key.bytes).is_some();
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
     }
 
-    /// The deadline for EXPIRE. Under a rule, the first TTL of a string or a hash gets jitter, unless the key is a lock.
+    /// The deadline for EXPIRE. If a shield rule covers the key, the first TTL of a string or a hash gets jitter,
+    /// unless the key is a lock.
     pub(super) fn deadline_of_expire_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
-        let is_cached = self.settings.shield.of(key.bytes).is_some()
+        let is_cached = self.settings.shield.matching_rule(key.bytes).is_some()
             && self.ks.peek(key).is_some_and(|entry| {
                 matches!(entry.value().kind(), Kind::String | Kind::Hash)
                     && entry.deadline_ms().is_none()
@@ -41,11 +43,11 @@ impl Ctx<'_, '_> {
     /// record the result as its effect, so that all replicas have the same deadline.
     pub(super) fn jittered_deadline_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
         let ttl_ms = match expiry {
-            Expiry::After(ttl_ms @ 1..) if self.waiting != Waiting::Scripted => ttl_ms.unsigned_abs(),
+            Expiry::After(ttl_ms @ 1..) if self.waiting != BlockingContext::Scripted => ttl_ms.unsigned_abs(),
             _ => return self.deadline_ms(expiry),
         };
         let settings = self.settings;
-        let percent = match settings.shield.of(key.bytes).map(|rule| rule.options.jitter_percent) {
+        let percent = match settings.shield.matching_rule(key.bytes).map(|rule| rule.options.jitter_percent) {
             // A refresh needs no jitter: the deadlines were spread when the keys were first stored, and shorter TTLs
             // would only cause more loads.
             Some(_) if self.ks.is_being_renewed(key) => 0,
@@ -54,7 +56,7 @@ impl Ctx<'_, '_> {
         let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };
         let left_ms = jitter.shorten(ttl_ms, self.rng.u64(..));
         if left_ms < ttl_ms {
-            self.ks.count_jittered();
+            self.ks.count_jittered_ttl();
         }
         self.now_ms().saturating_add(left_ms)
     }
@@ -67,12 +69,12 @@ impl Ctx<'_, '_> {
         }
         let deadline_ms = self.ks.allowed_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
         if self.ks.records_effects() && self.ks.deadline_ms(key).flatten().is_none_or(|old_ms| deadline_ms < old_ms) {
-            self.ks.note_shortened(key);
+            self.ks.record_shortened_ttl(key);
         }
         self.ks.set_deadline(key, Some(deadline_ms));
-        self.changed(key, EventClass::GENERIC, "expire");
+        self.notify_changed(key, EventClass::GENERIC, "expire");
         if self.ks.records_effects() {
-            self.ks.effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
+            self.ks.record_effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
         }
     }
 
@@ -82,8 +84,8 @@ impl Ctx<'_, '_> {
         let was_there = self.ks.remove(key);
         if was_there {
             self.ks.count_expired(1, 0);
-            self.changed(key, EventClass::EXPIRED, "expired");
-            self.ks.effect(key, &[b"DEL", key.bytes]);
+            self.notify_changed(key, EventClass::EXPIRED, "expired");
+            self.ks.record_effect(key, &[b"DEL", key.bytes]);
         }
         was_there
     }

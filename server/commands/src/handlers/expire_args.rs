@@ -19,7 +19,7 @@ pub(crate) enum ExpireForm {
 impl ExpireForm {
     /// The form that an option names, in any case.
     #[must_use]
-    pub(crate) fn of(option: &[u8]) -> Option<Self> {
+    pub(crate) fn from_option_name(option: &[u8]) -> Option<Self> {
         const OPTIONS: [(&[u8], ExpireForm); 4] = [
             (b"EX", ExpireForm::Seconds),
             (b"PX", ExpireForm::Milliseconds),
@@ -57,7 +57,8 @@ impl<'a> TtlChange<'a> {
                 at += 1;
                 continue;
             }
-            let form = ExpireForm::of(args.get(at)).filter(|_| at + 1 < end).ok_or(CommandError::Syntax)?;
+            let form =
+                ExpireForm::from_option_name(args.get(at)).filter(|_| at + 1 < end).ok_or(CommandError::Syntax)?;
             match change {
                 Self::Persist => return Err(CommandError::Syntax),
                 Self::Expire(other, _) if other != form => return Err(CommandError::Syntax),
@@ -92,7 +93,7 @@ impl Expiry {
         now_ms: u64,
     ) -> Result<Self, CommandError> {
         let value = number::parse_i64(value).ok_or(CommandError::NotInteger)?;
-        Self::checked(form, value, now_ms).ok_or(CommandError::InvalidExpire(command.into()))
+        Self::checked_new(form, value, now_ms).ok_or(CommandError::InvalidExpire(command.into()))
     }
 
     /// Parses a time that must be positive (SET, GETEX, SETEX …). `command` appears in the error.
@@ -112,7 +113,7 @@ impl Expiry {
     }
 
     /// `None` if the deadline overflows.
-    fn checked(form: ExpireForm, value: i64, now_ms: u64) -> Option<Self> {
+    fn checked_new(form: ExpireForm, value: i64, now_ms: u64) -> Option<Self> {
         let ms = if form.is_seconds() { value.checked_mul(1000)? } else { value };
         match form {
             ExpireForm::AtSecond | ExpireForm::AtMillisecond => Some(Self::At(ms)),
@@ -130,38 +131,38 @@ mod tests {
 
     const NOW_MS: u64 = 1_700_000_000_000;
 
-    fn positive(form: ExpireForm, value: &str) -> Result<Expiry, CommandError> {
+    fn parse_set_expiry(form: ExpireForm, value: &str) -> Result<Expiry, CommandError> {
         Expiry::parse_positive("set", form, value.as_bytes(), NOW_MS)
     }
 
     #[test]
     fn options_are_known_in_any_case() {
-        assert_eq!(ExpireForm::of(b"pXat"), Some(ExpireForm::AtMillisecond));
-        assert_eq!(ExpireForm::of(b"ex"), Some(ExpireForm::Seconds));
-        assert_eq!(ExpireForm::of(b"EXA"), None);
+        assert_eq!(ExpireForm::from_option_name(b"pXat"), Some(ExpireForm::AtMillisecond));
+        assert_eq!(ExpireForm::from_option_name(b"ex"), Some(ExpireForm::Seconds));
+        assert_eq!(ExpireForm::from_option_name(b"EXA"), None);
     }
 
     #[test]
     fn seconds_become_milliseconds() {
-        assert_eq!(positive(ExpireForm::Seconds, "5"), Ok(Expiry::After(5000)));
-        assert_eq!(positive(ExpireForm::AtSecond, "5"), Ok(Expiry::At(5000)));
-        assert_eq!(positive(ExpireForm::Milliseconds, "5"), Ok(Expiry::After(5)));
-        assert_eq!(positive(ExpireForm::AtMillisecond, "5"), Ok(Expiry::At(5)));
+        assert_eq!(parse_set_expiry(ExpireForm::Seconds, "5"), Ok(Expiry::After(5000)));
+        assert_eq!(parse_set_expiry(ExpireForm::AtSecond, "5"), Ok(Expiry::At(5000)));
+        assert_eq!(parse_set_expiry(ExpireForm::Milliseconds, "5"), Ok(Expiry::After(5)));
+        assert_eq!(parse_set_expiry(ExpireForm::AtMillisecond, "5"), Ok(Expiry::At(5)));
     }
 
     #[test]
     fn overflowing_deadline_is_an_invalid_expire_time() {
         let invalid = Err(CommandError::InvalidExpire("set".into()));
-        assert_eq!(positive(ExpireForm::Seconds, "9223372036854775"), invalid);
-        assert_eq!(positive(ExpireForm::Seconds, "9223372036854776"), invalid);
-        assert_eq!(positive(ExpireForm::Milliseconds, "9223372036854775807"), invalid);
-        assert_eq!(positive(ExpireForm::AtMillisecond, "9223372036854775807"), Ok(Expiry::At(i64::MAX)));
+        assert_eq!(parse_set_expiry(ExpireForm::Seconds, "9223372036854775"), invalid);
+        assert_eq!(parse_set_expiry(ExpireForm::Seconds, "9223372036854776"), invalid);
+        assert_eq!(parse_set_expiry(ExpireForm::Milliseconds, "9223372036854775807"), invalid);
+        assert_eq!(parse_set_expiry(ExpireForm::AtMillisecond, "9223372036854775807"), Ok(Expiry::At(i64::MAX)));
     }
 
     #[test]
     fn zero_and_below_are_refused_by_parse_positive() {
         for value in ["0", "-1"] {
-            assert_eq!(positive(ExpireForm::Seconds, value), Err(CommandError::InvalidExpire("set".into())));
+            assert_eq!(parse_set_expiry(ExpireForm::Seconds, value), Err(CommandError::InvalidExpire("set".into())));
         }
         assert_eq!(Expiry::parse("expire", ExpireForm::Seconds, b"-1", NOW_MS), Ok(Expiry::After(-1000)));
         let lowest = Expiry::parse("expire", ExpireForm::Seconds, b"-9223372036854775808", NOW_MS);
@@ -170,6 +171,6 @@ mod tests {
 
     #[test]
     fn texts_that_are_not_integers_have_their_own_error() {
-        assert_eq!(positive(ExpireForm::Seconds, "1.5"), Err(CommandError::NotInteger));
+        assert_eq!(parse_set_expiry(ExpireForm::Seconds, "1.5"), Err(CommandError::NotInteger));
     }
 }

@@ -45,20 +45,20 @@ fn pexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
-    let condition = Condition::parse(args, args.len())?;
+    let condition = ExpireCondition::parse(args, args.len())?;
     let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
     let key = ctx.key(args, 1);
-    let Some(entry) = ctx.ks.look(&key, true) else {
+    let Some(entry) = ctx.ks.lookup_uncounted(&key, true) else {
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
             ctx.delete_as_expired(&key);
-        } else if condition.admits(Some(u64::MAX), 0) {
+        } else if condition.allows_deadline(Some(u64::MAX), 0) {
             // On the other side of a partition the key may exist, and this command could have shortened its TTL.
-            ctx.ks.note_absent(&key);
+            ctx.ks.record_write_to_absent(&key);
         }
         ctx.reply.integer(0);
         return Ok(());
     };
-    if !condition.admits(entry.deadline_ms(), ctx.deadline_ms(expiry)) {
+    if !condition.allows_deadline(entry.deadline_ms(), ctx.deadline_ms(expiry)) {
         ctx.reply.integer(0);
         return Ok(());
     }
@@ -71,11 +71,11 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
 /// `PERSIST key`
 fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let has_deadline = ctx.ks.look(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
-    // A value that may be outdated keeps its short TTL, although the client is told otherwise.
+    let has_deadline = ctx.ks.lookup_uncounted(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
+    // A value that may be outdated keeps the short TTL that the shield gave it. The reply is still 1.
     if has_deadline && ctx.ks.allowed_deadline_ms(&key, None).is_none() {
         ctx.ks.set_deadline(&key, None);
-        ctx.changed(&key, EventClass::GENERIC, "persist");
+        ctx.notify_changed(&key, EventClass::GENERIC, "persist");
     }
     ctx.reply.integer(i64::from(has_deadline));
     Ok(())
@@ -83,7 +83,7 @@ fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// The condition for setting a new deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::handlers) struct Condition {
+pub(in crate::handlers) struct ExpireCondition {
     /// `NX`: the key has no deadline.
     absent: bool,
     /// `XX`: the key has a deadline.
@@ -94,8 +94,8 @@ pub(in crate::handlers) struct Condition {
     earlier: bool,
 }
 
-impl Condition {
-    /// Parses the arguments from the one after the time up to `end`.
+impl ExpireCondition {
+    /// Parses the options `NX`, `XX`, `GT` and `LT` in the arguments `3..end`.
     pub(in crate::handlers) fn parse(args: &Args<'_>, end: usize) -> Result<Self, CommandError> {
         let mut condition = Self::default();
         for (index, word) in (3..end).zip(args.from(3)) {
@@ -123,7 +123,7 @@ impl Condition {
 
     /// Whether the condition allows the new deadline. A key without a deadline counts as having the latest possible
     /// one.
-    pub(in crate::handlers) fn admits(self, old_ms: Option<u64>, new_ms: u64) -> bool {
+    pub(in crate::handlers) fn allows_deadline(self, old_ms: Option<u64>, new_ms: u64) -> bool {
         !(self.absent && old_ms.is_some()
             || self.present && old_ms.is_none()
             || self.later && old_ms.is_none_or(|old_ms| new_ms <= old_ms)
@@ -133,33 +133,32 @@ impl Condition {
 
 /// `TTL key`
 fn ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    answer(ctx, args, |deadline_ms, now_ms| to_seconds(deadline_ms.saturating_sub(now_ms)))
+    reply_with_deadline(ctx, args, |deadline_ms, now_ms| round_to_seconds(deadline_ms.saturating_sub(now_ms)))
 }
 
 /// `PTTL key`
 fn pttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     // Report at least 1 ms, even for a stale key. Tools pass the reply to RESTORE, for which 0 means no TTL.
-    answer(ctx, args, |deadline_ms, now_ms| deadline_ms.saturating_sub(now_ms).max(1))
+    reply_with_deadline(ctx, args, |deadline_ms, now_ms| deadline_ms.saturating_sub(now_ms).max(1))
 }
 
 /// `EXPIRETIME key`
 fn expiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    answer(ctx, args, |deadline_ms, _| to_seconds(deadline_ms))
+    reply_with_deadline(ctx, args, |deadline_ms, _| round_to_seconds(deadline_ms))
 }
 
 /// `PEXPIRETIME key`
 fn pexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    answer(ctx, args, |deadline_ms, _| deadline_ms)
+    reply_with_deadline(ctx, args, |deadline_ms, _| deadline_ms)
 }
 
-/// Rounds to whole seconds.
-fn to_seconds(ms: u64) -> u64 {
+fn round_to_seconds(ms: u64) -> u64 {
     ms.saturating_add(500) / 1000
 }
 
 /// Replies -2 if there is no such key, -1 if it has no deadline, and otherwise the result of `show` for the deadline
 /// and the present time.
-fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl FnOnce(u64, u64) -> u64) -> CommandResult {
+fn reply_with_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl FnOnce(u64, u64) -> u64) -> CommandResult {
     let key = ctx.key(args, 1);
     let shown = match ctx.ks.read_with(&key, false).map(|entry| entry.deadline_ms()) {
         None => -2,
@@ -180,29 +179,29 @@ mod tests {
     #[test]
     fn gt_never_makes_a_deadline_earlier_through_jitter() {
         let mut harness = Harness::new(Settings { ttl_jitter_percent: 100, ..Settings::default() });
-        harness.call("SET k v");
-        harness.call("PEXPIREAT k 1700000095000");
+        harness.run_flattened("SET k v");
+        harness.run_flattened("PEXPIREAT k 1700000095000");
         for _ in 0..50 {
-            harness.call("EXPIRE k 100 GT");
-            let deadline_ms: u64 = harness.call("PEXPIRETIME k").trim_start_matches(':').parse().unwrap();
+            harness.run_flattened("EXPIRE k 100 GT");
+            let deadline_ms: u64 = harness.run_flattened("PEXPIRETIME k").trim_start_matches(':').parse().unwrap();
             assert!((1_700_000_095_000..=1_700_000_100_000).contains(&deadline_ms), "{deadline_ms}");
         }
     }
 
     #[test]
     fn missing_deadline_counts_as_the_latest() {
-        let later = Condition { later: true, ..Condition::default() };
-        let earlier = Condition { earlier: true, ..Condition::default() };
-        assert!(!later.admits(None, 5) && earlier.admits(None, 5));
-        assert!(later.admits(Some(4), 5) && !later.admits(Some(5), 5));
-        assert!(earlier.admits(Some(6), 5) && !earlier.admits(Some(5), 5));
+        let later = ExpireCondition { later: true, ..ExpireCondition::default() };
+        let earlier = ExpireCondition { earlier: true, ..ExpireCondition::default() };
+        assert!(!later.allows_deadline(None, 5) && earlier.allows_deadline(None, 5));
+        assert!(later.allows_deadline(Some(4), 5) && !later.allows_deadline(Some(5), 5));
+        assert!(earlier.allows_deadline(Some(6), 5) && !earlier.allows_deadline(Some(5), 5));
     }
 
     #[test]
     fn nx_and_xx_check_the_present_deadline() {
-        let absent = Condition { absent: true, ..Condition::default() };
-        let present = Condition { present: true, ..Condition::default() };
-        assert!(absent.admits(None, 1) && !absent.admits(Some(9), 1));
-        assert!(!present.admits(None, 1) && present.admits(Some(9), 1));
+        let absent = ExpireCondition { absent: true, ..ExpireCondition::default() };
+        let present = ExpireCondition { present: true, ..ExpireCondition::default() };
+        assert!(absent.allows_deadline(None, 1) && !absent.allows_deadline(Some(9), 1));
+        assert!(!present.allows_deadline(None, 1) && present.allows_deadline(Some(9), 1));
     }
 }

@@ -35,20 +35,20 @@ fn pfadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     };
     let has_changed = match encoding {
         // The length of the dense encoding never changes, so no copy is needed.
-        Some(HllEncoding::Dense) => add_in_place(ctx, &key, elements)?,
+        Some(HllEncoding::Dense) => add_to_dense_in_place(ctx, &key, elements)?,
         Some(HllEncoding::Sparse) | None => {
             let hll = peek_string(ctx.ks, &key)?.map(|hll| hll.joined().into_owned());
-            add_copied(ctx, &key, hll, elements)?
+            add_to_copy_and_store(ctx, &key, hll, elements)?
         }
     };
     if has_changed {
-        ctx.changed(&key, EventClass::STRING, "pfadd");
+        ctx.notify_changed(&key, EventClass::STRING, "pfadd");
     }
     ctx.reply.integer(i64::from(has_changed));
     Ok(())
 }
 
-fn add_in_place<'a>(
+fn add_to_dense_in_place<'a>(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     elements: impl Iterator<Item = &'a [u8]>,
@@ -61,7 +61,7 @@ fn add_in_place<'a>(
     Ok(has_changed)
 }
 
-fn add_copied<'a>(
+fn add_to_copy_and_store<'a>(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     hll: Option<Vec<u8>>,
@@ -80,13 +80,17 @@ fn add_copied<'a>(
 
 /// `PFCOUNT key [key …]`
 fn pfcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let count = if args.len() == 2 { count_one(ctx, &ctx.key(args, 1))? } else { count_union(ctx, args)? };
+    let count = if args.len() == 2 {
+        estimate_cardinality(ctx, &ctx.key(args, 1))?
+    } else {
+        estimate_union_cardinality(ctx, args)?
+    };
     ctx.reply.integer(i64::try_from(count).unwrap_or(i64::MAX));
     Ok(())
 }
 
 /// The estimate for one HyperLogLog, which caches it until an element changes a register.
-fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> {
+fn estimate_cardinality(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> {
     match ctx.ks.read_bytes(key)? {
         None => return Ok(0),
         Some(hll) => {
@@ -94,7 +98,7 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
             if let Some(count) = hyperloglog::cached_count(&hll) {
                 return Ok(count);
             }
-            if ctx.ks.circumstances().role == ExpiryRole::Replica {
+            if ctx.ks.command_context().role == ExpiryRole::Replica {
                 return Ok(hyperloglog::count(&hll)?);
             }
         }
@@ -104,16 +108,17 @@ fn count_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> 
         None => (0, false),
     };
     if was_cached {
-        // The string's bytes have changed, but not its meaning. A replica must have the same bytes.
-        ctx.ks.touched(key);
-        let offset = hyperloglog::CARDINALITY_AT.to_string();
-        ctx.ks.effect(key, &[b"SETRANGE", key.bytes, offset.as_bytes(), &count.to_le_bytes()]);
+        // Caching the estimate has changed the string's bytes. Send the change to the replicas, which must have the
+        // same bytes.
+        ctx.ks.signal_modified(key);
+        let offset = hyperloglog::CACHED_CARDINALITY_OFFSET.to_string();
+        ctx.ks.record_effect(key, &[b"SETRANGE", key.bytes, offset.as_bytes(), &count.to_le_bytes()]);
     }
     Ok(count)
 }
 
-fn count_union(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<u64, CommandError> {
-    Ok(hyperloglog::count_many(ctx.strings_from(args, 1)?.into_iter().flatten().map(|hll| hll.joined()))?)
+fn estimate_union_cardinality(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<u64, CommandError> {
+    Ok(hyperloglog::count_many(ctx.read_strings_from_arg(args, 1)?.into_iter().flatten().map(|hll| hll.joined()))?)
 }
 
 /// `PFMERGE destination [source …]`
@@ -123,11 +128,11 @@ fn pfmerge(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Some(hll) => hll.into_owned(),
         None => hyperloglog::create(),
     };
-    let sources = ctx.strings_from(args, 2)?.into_iter().flatten().map(|hll| hll.joined());
+    let sources = ctx.read_strings_from_arg(args, 2)?.into_iter().flatten().map(|hll| hll.joined());
     hyperloglog::merge(&mut union, sources, ctx.settings.hll_sparse_bytes_max)?;
     ctx.ks.put_string(&destination, &union, Ttl::Keep);
-    // Redis reports a merge with the event of an addition.
-    ctx.changed(&destination, EventClass::STRING, "pfadd");
+    // As in Redis, the keyspace event of PFMERGE is `pfadd`.
+    ctx.notify_changed(&destination, EventClass::STRING, "pfadd");
     ctx.reply.ok();
     Ok(())
 }
@@ -152,7 +157,7 @@ fn pfdebug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             let mut dense = hll.into_owned();
             hyperloglog::to_dense(&mut dense)?;
             ctx.ks.put_string(&key, &dense, Ttl::Keep);
-            ctx.ks.touched(&key);
+            ctx.ks.signal_modified(&key);
         }
         ctx.reply.integer(i64::from(converts));
     } else {
@@ -172,9 +177,9 @@ fn pfselftest(ctx: &mut Ctx<'_, '_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Compares both encodings with each other, and with the exact number.
+/// Checks that the dense and sparse encodings give the same estimate, and that it is close to the true count.
 fn compare_encodings(seed: u64, sparse_bytes_max: usize) -> CommandResult {
-    const FAILED: CommandError = CommandError::coded("ERR TESTFAILED dense/sparse disagree");
+    const ENCODINGS_DISAGREE_ERROR: CommandError = CommandError::coded("ERR TESTFAILED dense/sparse disagree");
     let mut dense = hyperloglog::create();
     hyperloglog::to_dense(&mut dense)?;
     let mut other = hyperloglog::create();
@@ -189,12 +194,12 @@ fn compare_encodings(seed: u64, sparse_bytes_max: usize) -> CommandResult {
         checkpoint *= 10;
         let count = hyperloglog::count(&dense)?;
         if count != hyperloglog::count(&other)? {
-            return Err(FAILED);
+            return Err(ENCODINGS_DISAGREE_ERROR);
         }
         if number < sparse_bytes_max as u64 / 2 && hyperloglog::validate(&other)? != HllEncoding::Sparse {
             return Err(CommandError::coded("ERR TESTFAILED sparse encoding not used"));
         }
-        if count.abs_diff(number) > error_max(number) {
+        if count.abs_diff(number) > estimation_error_max(number) {
             return Err(CommandError::err(format_args!("TESTFAILED {number} elements were estimated as {count}")));
         }
     }
@@ -203,7 +208,7 @@ fn compare_encodings(seed: u64, sparse_bytes_max: usize) -> CommandResult {
 
 /// The largest accepted error: six standard errors, and at least one for a collision. Chance practically never exceeds
 /// it.
-fn error_max(count: u64) -> u64 {
+fn estimation_error_max(count: u64) -> u64 {
     let standard_error = 1.04 / (REGISTERS as f64).sqrt();
     (standard_error * 6.0 * count as f64).ceil().max(1.0) as u64
 }

@@ -3,9 +3,10 @@
 use rondache_protocol::resp::writer::{ReplyWriter, shared::CRLF};
 use rondache_store::string::{SharedString, StringRef};
 
-/// The long strings of a buffer of replies.
+/// References to the long strings that must be inserted into a reply buffer when it is sent.
 ///
-/// Bound: a batch ends when its replies, including these strings, exceed [`crate::executor::batch::REPLY_BYTES_MAX`].
+/// Bound: a batch ends when its replies, including these strings, exceed
+/// [`crate::executor::batch::REPLY_FLUSH_THRESHOLD_BYTES`].
 #[derive(Debug, Default)]
 pub struct LongReplies {
     /// Each string with its offset in the buffer.
@@ -22,7 +23,7 @@ impl LongReplies {
 
     /// The total length of the strings in bytes.
     #[inline]
-    pub fn bytes(&self) -> usize {
+    pub fn total_bytes(&self) -> usize {
         self.bytes
     }
 
@@ -31,7 +32,7 @@ impl LongReplies {
         self.bytes += string.len();
     }
 
-    /// Removes the strings from an offset of the buffer on.
+    /// Drops the strings whose offset in the reply buffer is `len` or more.
     pub fn truncate(&mut self, len: usize) {
         while let Some((_, string)) = self.strings.pop_if(|(at, _)| *at >= len) {
             self.bytes -= string.len();
@@ -60,9 +61,9 @@ impl LongReplies {
 }
 
 /// Writes strings of the store into a reply.
-pub struct StringReplies<'c>(pub(crate) Option<&'c mut LongReplies>);
+pub struct StringReplyWriter<'c>(pub(crate) Option<&'c mut LongReplies>);
 
-impl StringReplies<'_> {
+impl StringReplyWriter<'_> {
     /// Writes a string. A long one is written by reference, if the reply goes directly to the client.
     #[inline]
     pub(crate) fn bulk(&mut self, reply: &mut ReplyWriter<'_>, string: StringRef<'_>) {
@@ -73,7 +74,7 @@ impl StringReplies<'_> {
                 reply.bulk_header(begin.len() + rest.len());
                 [begin, rest, CRLF].into_iter().for_each(|piece| reply.raw(piece));
             }
-            StringRef::Long(string) => self.long(reply, string),
+            StringRef::Long(string) => self.write_long_string(reply, string),
             StringRef::Compressed(_) => {
                 reply.bulk_header(string.len());
                 reply.raw_with(|out| string.append_to(out));
@@ -83,7 +84,7 @@ impl StringReplies<'_> {
     }
 
     #[inline(never)]
-    fn long(&mut self, reply: &mut ReplyWriter<'_>, string: &SharedString) {
+    fn write_long_string(&mut self, reply: &mut ReplyWriter<'_>, string: &SharedString) {
         reply.bulk_header(string.len());
         match &mut self.0 {
             Some(replies) => replies.push(reply.len(), string),
@@ -104,8 +105,8 @@ mod tests {
 
     #[test]
     fn copied_replies_equal_those_by_reference() {
-        let long = Arc::new(LongString::copied(&[b'x'; 50_000]));
-        let write = |mut strings: StringReplies<'_>| {
+        let long = Arc::new(LongString::copy_from_slice(&[b'x'; 50_000]));
+        let write = |mut strings: StringReplyWriter<'_>| {
             let mut out = b"before".to_vec();
             let mut reply = ReplyWriter::new(&mut out, RespVersion::V2);
             strings.bulk(&mut reply, StringRef::Long(&long));
@@ -114,10 +115,10 @@ mod tests {
             out
         };
         let mut replies = LongReplies::default();
-        let mut referring = write(StringReplies(Some(&mut replies)));
-        assert_eq!((referring.len(), replies.bytes()), (6 + 2 * 10 + 11, 100_000));
+        let mut referring = write(StringReplyWriter(Some(&mut replies)));
+        assert_eq!((referring.len(), replies.total_bytes()), (6 + 2 * 10 + 11, 100_000));
         replies.copy_into(&mut referring);
-        assert_eq!(referring, write(StringReplies(None)));
-        assert!(replies.is_empty() && replies.bytes() == 0);
+        assert_eq!(referring, write(StringReplyWriter(None)));
+        assert!(replies.is_empty() && replies.total_bytes() == 0);
     }
 }

@@ -65,7 +65,7 @@ use rondache_request::{args, error::CommandError};
 
 /// The error for an unknown command. It contains the start of the request, as in Redis, and a similar name if there is
 /// one.
-pub(crate) fn unknown_command(args: &args::Args<'_>) -> CommandError {
+pub(crate) fn unknown_command_error(args: &args::Args<'_>) -> CommandError {
     const SHOWN_LEN_MAX: usize = 128;
     let cut = |arg: &[u8], len_max: usize| String::from_utf8_lossy(&arg[..arg.len().min(len_max)]).into_owned();
     let name = cut(args.get(0), SHOWN_LEN_MAX);
@@ -80,13 +80,13 @@ pub(crate) fn unknown_command(args: &args::Args<'_>) -> CommandError {
     let is_other = |known: &&str| !known.eq_ignore_ascii_case(&name);
     let hint = match name.to_ascii_lowercase().as_str() {
         "sync" | "psync" => "(no server can replicate this one; 'rondache export' copies its keys)".to_owned(),
-        _ => source::hint(&name, rondache_protocol::command::all().map(|spec| spec.name).filter(is_other)),
+        _ => source::did_you_mean_hint(&name, rondache_protocol::command::all().map(|spec| spec.name).filter(is_other)),
     };
     CommandError::err(format_args!("unknown command '{name}', with args beginning with: {shown}{}", hint.trim_start()))
 }
 
 /// The error for an unknown subcommand, or for one with too many arguments.
-pub(crate) fn unknown_subcommand(
+pub(crate) fn unknown_subcommand_error(
     spec: &'static rondache_protocol::command::CommandSpec,
     args: &args::Args<'_>,
 ) -> CommandError {
@@ -102,14 +102,14 @@ pub(crate) fn unknown_subcommand(
 ///
 /// # Errors
 /// Unknown subcommand, or wrong number of arguments.
-pub(crate) fn subcommand(
+pub(crate) fn resolve_subcommand(
     spec: &'static rondache_protocol::command::CommandSpec,
     args: &args::Args<'_>,
 ) -> Result<&'static rondache_protocol::command::CommandSpec, CommandError> {
     let Some((_, found)) = spec.subcommand(args.get(1)) else {
-        return Err(unknown_subcommand(spec, args));
+        return Err(unknown_subcommand_error(spec, args));
     };
-    if !found.accepts(args.len()) {
+    if !found.accepts_arg_count(args.len()) {
         return Err(CommandError::Arity(format!("{}|{}", spec.name, found.name).into()));
     }
     Ok(found)

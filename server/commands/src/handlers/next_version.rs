@@ -10,18 +10,18 @@ use rondache_request::args::Args;
 use super::ctx::Ctx;
 
 /// Records an increment under a name that the first release does not know.
-pub(super) fn replace_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
+pub(super) fn record_next_version_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     if ctx.settings.cluster.version > VERSIONS.1 && ["incr", "incrby"].contains(&ctx.spec.name) {
         let (name, key) = (format!("{}2", ctx.spec.name), ctx.key(args, 1));
-        ctx.ks.effect(&key, &Vec::from_iter([name.as_bytes()].into_iter().chain(args.from(1))));
+        ctx.ks.record_effect(&key, &Vec::from_iter([name.as_bytes()].into_iter().chain(args.from(1))));
     }
 }
 
 /// The index of the command that applies an effect of the simulated release. A replica may get one before it has learnt
 /// of the new version.
-pub fn command_of(name: &[u8], settings: &Settings) -> Option<u16> {
-    static ARRIVED: Once = Once::new();
+pub fn command_index_of_effect(name: &[u8], settings: &Settings) -> Option<u16> {
+    static FIRST_ARRIVAL_LOGGED: Once = Once::new();
     let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;
-    ARRIVED.call_once(|| tracing::info!("an effect of version 3 has arrived"));
+    FIRST_ARRIVAL_LOGGED.call_once(|| tracing::info!("an effect of version 3 has arrived"));
     command::lookup(name)
 }

@@ -1,7 +1,7 @@
 //! Publish and subscribe: <https://valkey.io/commands/?group=pubsub>.
 
 use rondache_node::{
-    clients::hub::channels::{Kind, Subscriptions},
+    clients::hub::channels::{SubscriptionKind, Subscriptions},
     session::ReplyMode,
 };
 use rondache_protocol::{bus::forward::ChannelKind, resp::writer::ReplyWriter};
@@ -9,7 +9,7 @@ use rondache_request::{args::Args, error::CommandResult};
 
 use super::{
     ctx::{Ctx, HandlerList},
-    help, subcommand,
+    help, resolve_subcommand,
 };
 
 /// The handlers of this command family, by command name.
@@ -27,80 +27,85 @@ pub(super) const HANDLERS: HandlerList = &[
 
 /// `SUBSCRIBE channel [channel …]`
 fn subscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    begin(ctx, args, Kind::Channel, "subscribe")
+    add_subscriptions(ctx, args, SubscriptionKind::Channel, "subscribe")
 }
 
 /// `PSUBSCRIBE pattern [pattern …]`
 fn psubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    begin(ctx, args, Kind::Pattern, "psubscribe")
+    add_subscriptions(ctx, args, SubscriptionKind::Pattern, "psubscribe")
 }
 
 /// `SSUBSCRIBE shardchannel [shardchannel …]`
 fn ssubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    begin(ctx, args, Kind::Shard, "ssubscribe")
+    add_subscriptions(ctx, args, SubscriptionKind::Shard, "ssubscribe")
 }
 
 /// `UNSUBSCRIBE [channel …]`
 fn unsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    end(ctx, args, Kind::Channel, "unsubscribe")
+    remove_subscriptions(ctx, args, SubscriptionKind::Channel, "unsubscribe")
 }
 
 /// `PUNSUBSCRIBE [pattern …]`
 fn punsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    end(ctx, args, Kind::Pattern, "punsubscribe")
+    remove_subscriptions(ctx, args, SubscriptionKind::Pattern, "punsubscribe")
 }
 
 /// `SUNSUBSCRIBE [shardchannel …]`
 fn sunsubscribe(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    end(ctx, args, Kind::Shard, "sunsubscribe")
+    remove_subscriptions(ctx, args, SubscriptionKind::Shard, "sunsubscribe")
 }
 
-fn begin(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
+fn add_subscriptions(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: SubscriptionKind, verb: &str) -> CommandResult {
     let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
     for name in args.from(1) {
         ctx.session.channels(&ctx.node.hub).subscribe(&ctx.session.client, &mut own, kind, name);
-        confirm(ctx, verb, Some(name), shown_count(&own, kind));
+        confirm_subscription_change(ctx, verb, Some(name), subscription_count(&own, kind));
     }
     ctx.session.pushes.subscriptions = Some(own);
-    ctx.session.note_subscriptions();
+    ctx.session.on_subscriptions_changed();
     Ok(())
 }
 
-fn end(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind, verb: &str) -> CommandResult {
+fn remove_subscriptions(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: SubscriptionKind, verb: &str) -> CommandResult {
     let mut own = ctx.session.pushes.subscriptions.take().unwrap_or_default();
-    let names: Vec<Box<[u8]>> =
-        if args.len() > 1 { args.from(1).map(Box::from).collect() } else { own.of(kind).iter().cloned().collect() };
+    let names: Vec<Box<[u8]>> = if args.len() > 1 {
+        args.from(1).map(Box::from).collect()
+    } else {
+        own.names_of(kind).iter().cloned().collect()
+    };
     if names.is_empty() {
-        confirm(ctx, verb, None, shown_count(&own, kind));
+        confirm_subscription_change(ctx, verb, None, subscription_count(&own, kind));
     }
     for name in names {
         ctx.session.channels(&ctx.node.hub).unsubscribe(ctx.session.client.id, &mut own, kind, &name);
         // No further messages of this channel will arrive. Those that are already there must precede the confirmation.
         // If replies are off, the confirmation goes through the mailbox as well, and so keeps its order.
-        let writes_here = !ctx.waiting.is_atomic() && ctx.session.modes.reply_mode == ReplyMode::On;
-        if writes_here && ctx.session.client.mailbox.is_filled() {
+        let writes_here = !ctx.waiting.is_in_transaction_or_script() && ctx.session.modes.reply_mode == ReplyMode::On;
+        if writes_here && ctx.session.client.mailbox.has_pending() {
             ctx.session.client.mailbox.take(ctx.reply.buf());
         }
-        confirm(ctx, verb, Some(&name), shown_count(&own, kind));
+        confirm_subscription_change(ctx, verb, Some(&name), subscription_count(&own, kind));
     }
     ctx.session.pushes.subscriptions = Some(own);
-    ctx.session.note_subscriptions();
+    ctx.session.on_subscriptions_changed();
     Ok(())
 }
 
 /// The subscription count that a confirmation reports. Shard channels are counted separately.
-fn shown_count(own: &Subscriptions, kind: Kind) -> usize {
+fn subscription_count(own: &Subscriptions, kind: SubscriptionKind) -> usize {
     match kind {
-        Kind::Shard => own.len_of(Kind::Shard),
-        Kind::Channel | Kind::Pattern => own.len_of(Kind::Channel) + own.len_of(Kind::Pattern),
+        SubscriptionKind::Shard => own.len_of(SubscriptionKind::Shard),
+        SubscriptionKind::Channel | SubscriptionKind::Pattern => {
+            own.len_of(SubscriptionKind::Channel) + own.len_of(SubscriptionKind::Pattern)
+        }
     }
 }
 
 /// Confirms the start or the end of a subscription. This is a message and not a reply, so CLIENT REPLY OFF does not
 /// suppress it.
-fn confirm(ctx: &mut Ctx<'_, '_>, verb: &str, name: Option<&[u8]>, count: usize) {
+fn confirm_subscription_change(ctx: &mut Ctx<'_, '_>, verb: &str, name: Option<&[u8]>, count: usize) {
     let write = |reply: &mut ReplyWriter<'_>| {
-        reply.push(3);
+        reply.push_message_header(3);
         reply.bulk(verb.as_bytes());
         reply.optional_bulk(name);
         reply.count(count);
@@ -139,13 +144,13 @@ const HELP: &[(&str, &str)] = &[
 
 /// `PUBSUB subcommand …`
 fn pubsub(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
-        "channels" => list(ctx, args, Kind::Channel),
-        "shardchannels" => list(ctx, args, Kind::Shard),
-        "numsub" => count(ctx, args, Kind::Channel),
-        "shardnumsub" => count(ctx, args, Kind::Shard),
+    match resolve_subcommand(ctx.spec, args)?.name {
+        "channels" => reply_channel_names(ctx, args, SubscriptionKind::Channel),
+        "shardchannels" => reply_channel_names(ctx, args, SubscriptionKind::Shard),
+        "numsub" => reply_subscriber_counts(ctx, args, SubscriptionKind::Channel),
+        "shardnumsub" => reply_subscriber_counts(ctx, args, SubscriptionKind::Shard),
         "numpat" => {
-            let patterns = ctx.node.hub.channels.len(Kind::Pattern);
+            let patterns = ctx.node.hub.channels.len(SubscriptionKind::Pattern);
             ctx.reply.count(patterns);
             Ok(())
         }
@@ -156,9 +161,9 @@ fn pubsub(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
 }
 
-fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind) -> CommandResult {
+fn reply_channel_names(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: SubscriptionKind) -> CommandResult {
     if args.len() > 3 {
-        return Err(super::unknown_subcommand(ctx.spec, args));
+        return Err(super::unknown_subcommand_error(ctx.spec, args));
     }
     let names = ctx.node.hub.channels.names(kind, (args.len() == 3).then(|| args.get(2)));
     ctx.reply.array(names.len());
@@ -166,11 +171,11 @@ fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind) -> CommandResult {
     Ok(())
 }
 
-fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Kind) -> CommandResult {
+fn reply_subscriber_counts(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: SubscriptionKind) -> CommandResult {
     ctx.reply.array(2 * (args.len() - 2));
     for name in args.from(2) {
         ctx.reply.bulk(name);
-        ctx.reply.count(ctx.node.hub.channels.listeners(kind, name));
+        ctx.reply.count(ctx.node.hub.channels.subscriber_count(kind, name));
     }
     Ok(())
 }

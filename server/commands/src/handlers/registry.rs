@@ -12,7 +12,7 @@ use super::{
 };
 
 static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
-    let handlers: Vec<_> = FAMILIES.iter().flat_map(|list| list.iter()).collect();
+    let handlers: Vec<_> = HANDLERS_BY_FAMILY.iter().flat_map(|list| list.iter()).collect();
     command::all()
         .zip(0..)
         .map(|(spec, index)| {
@@ -37,7 +37,7 @@ pub fn by_name(name: &[u8]) -> Option<(u16, &'static Command)> {
 }
 
 /// The handlers of every family.
-pub(crate) const FAMILIES: &[HandlerList] = &[
+pub(crate) const HANDLERS_BY_FAMILY: &[HandlerList] = &[
     acl::HANDLERS,
     bitmap::HANDLERS,
     topology::HANDLERS,
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn every_handler_has_a_table_entry() {
-        for (name, _) in FAMILIES.iter().flat_map(|list| list.iter()) {
+        for (name, _) in HANDLERS_BY_FAMILY.iter().flat_map(|list| list.iter()) {
             assert!(command::lookup(name.as_bytes()).is_some(), "{name} is not in the command table");
         }
     }

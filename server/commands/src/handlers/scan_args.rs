@@ -9,7 +9,7 @@ const COUNT_DEFAULT: usize = 10;
 
 /// The type of collection, which decides the valid options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scanned {
+pub(crate) enum ScannedType {
     /// `SSCAN`
     Set,
     /// `HSCAN`, which has `NOVALUES`.
@@ -34,7 +34,7 @@ impl<'a> ScanArgs<'a> {
     ///
     /// # Errors
     /// Unknown options, or a `COUNT` that is not a positive integer.
-    pub(crate) fn parse(args: &Args<'a>, from: usize, scanned: Scanned) -> Result<Self, CommandError> {
+    pub(crate) fn parse(args: &Args<'a>, from: usize, scanned: ScannedType) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: COUNT_DEFAULT, only_names: false };
         let mut at = from;
         while at < args.len() {
@@ -47,13 +47,13 @@ impl<'a> ScanArgs<'a> {
                 options.pattern = Some(args.get(at + 1)).filter(|&pattern| pattern != b"*");
                 at += 2;
             } else if args.is(at, "NOVALUES") {
-                if scanned != Scanned::Hash {
+                if scanned != ScannedType::Hash {
                     return Err(CommandError::coded("ERR NOVALUES option can only be used in HSCAN"));
                 }
                 options.only_names = true;
                 at += 1;
             } else if args.is(at, "NOSCORES") {
-                if scanned != Scanned::SortedSet {
+                if scanned != ScannedType::SortedSet {
                     return Err(CommandError::coded("ERR NOSCORES option can only be used in ZSCAN"));
                 }
                 options.only_names = true;
@@ -76,12 +76,12 @@ impl<'a> ScanArgs<'a> {
 ///
 /// # Errors
 /// The argument is not a valid cursor.
-pub(crate) fn cursor(args: &Args<'_>, index: usize) -> Result<u64, CommandError> {
+pub(crate) fn parse_cursor(args: &Args<'_>, index: usize) -> Result<u64, CommandError> {
     number::parse_u64(args.get(index)).ok_or(CommandError::coded("ERR invalid cursor"))
 }
 
 /// The reply for a missing key: the scan is complete.
-pub(crate) fn reply_nothing(reply: &mut ReplyWriter<'_>) {
+pub(crate) fn reply_empty_page(reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply.bulk(b"0");
     reply.array(0);
@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    fn parse(words: &[&str], scanned: Scanned) -> Result<(Option<Vec<u8>>, usize, bool), CommandError> {
+    fn parse(words: &[&str], scanned: ScannedType) -> Result<(Option<Vec<u8>>, usize, bool), CommandError> {
         let owned = OwnedArgs::from_parts(words);
         let options = ScanArgs::parse(&owned.as_args(), 0, scanned)?;
         Ok((options.pattern.map(<[u8]>::to_vec), options.count, options.only_names))
@@ -119,22 +119,22 @@ mod tests {
     #[test]
     fn options_are_read_in_any_order_and_case() {
         let expected = (Some(b"a*".to_vec()), 7, true);
-        assert_eq!(parse(&["novalues", "Count", "7", "MATCH", "a*"], Scanned::Hash), Ok(expected));
-        assert_eq!(parse(&[], Scanned::Set), Ok((None, COUNT_DEFAULT, false)));
+        assert_eq!(parse(&["novalues", "Count", "7", "MATCH", "a*"], ScannedType::Hash), Ok(expected));
+        assert_eq!(parse(&[], ScannedType::Set), Ok((None, COUNT_DEFAULT, false)));
     }
 
     #[test]
     fn a_count_below_one_is_refused() {
-        assert_eq!(parse(&["COUNT", "0"], Scanned::Set), Err(CommandError::Syntax));
-        assert_eq!(parse(&["COUNT", "x"], Scanned::Set), Err(CommandError::NotInteger));
-        assert_eq!(parse(&["COUNT"], Scanned::Set), Err(CommandError::Syntax));
+        assert_eq!(parse(&["COUNT", "0"], ScannedType::Set), Err(CommandError::Syntax));
+        assert_eq!(parse(&["COUNT", "x"], ScannedType::Set), Err(CommandError::NotInteger));
+        assert_eq!(parse(&["COUNT"], ScannedType::Set), Err(CommandError::Syntax));
     }
 
     #[test]
     fn options_of_other_collections_are_refused() {
-        assert!(parse(&["NOVALUES"], Scanned::Set).is_err());
-        assert!(parse(&["NOSCORES"], Scanned::Hash).is_err());
-        assert_eq!(parse(&["NOSCORES"], Scanned::SortedSet), Ok((None, COUNT_DEFAULT, true)));
+        assert!(parse(&["NOVALUES"], ScannedType::Set).is_err());
+        assert!(parse(&["NOSCORES"], ScannedType::Hash).is_err());
+        assert_eq!(parse(&["NOSCORES"], ScannedType::SortedSet), Ok((None, COUNT_DEFAULT, true)));
     }
 
     #[test]

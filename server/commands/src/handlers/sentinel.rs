@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use rondache_node::{
     Node,
-    peers::sentinel::{Server, servers},
+    peers::sentinel::{MemberWithAddr, usable_members_master_first},
     session::Session,
 };
 use rondache_protocol::resp::writer::ReplyWriter;
@@ -19,23 +19,23 @@ use rondache_request::{
 
 /// Whether the sentinel port runs this command with the main port's ordinary handler.
 #[cold]
-pub(crate) fn is_shared(args: &Args<'_>) -> bool {
+pub(crate) fn uses_main_port_handler(args: &Args<'_>) -> bool {
     let is_any = |at, names: &str| names.split(' ').any(|name| args.is(at, name));
     is_any(0, "auth hello ping quit reset subscribe psubscribe unsubscribe punsubscribe")
         || args.is(0, "client") && is_any(1, "id getname setname setinfo")
 }
 
-/// Runs a command for which `is_shared` is false.
+/// Runs a command that the sentinel port handles itself: SENTINEL, ROLE or INFO.
 #[cold]
 pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
     let settings = node.settings.load();
-    if !session.login.is_authenticated && !settings.users.default_user().is_open() {
+    if !session.login.is_authenticated && !settings.users.default_user().allows_login_without_password() {
         return Err(CommandError::NoAuth);
     }
     let status = node.cluster.status(&settings);
-    let (name, servers) = (settings.cluster.sentinel_name.as_str(), servers(&status, &settings));
+    let (name, servers) = (settings.cluster.sentinel_name.as_str(), usable_members_master_first(&status, &settings));
     let main_port = settings.main_addrs().first().map_or(0, SocketAddr::port);
-    let sentinel = Sentinel {
+    let sentinel = EmulatedSentinel {
         name,
         servers: &servers,
         id: status.me().map_or("", |me| &me.id),
@@ -44,7 +44,7 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
         down_after_ms: settings.cluster.suspicion_ms,
     };
     if args.is(0, "sentinel") {
-        return sentinel.run(args, reply);
+        return sentinel.run_subcommand(args, reply);
     } else if args.is(0, "role") {
         reply.array(2);
         reply.bulk(b"sentinel");
@@ -53,13 +53,16 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
     } else if args.is(0, "info") {
         reply.verbatim(*b"txt", sentinel.info().as_bytes());
     } else {
-        return Err(CommandError::err(format_args!("unknown command '{}' at the sentinel port", word(args, 0))));
+        return Err(CommandError::err(format_args!(
+            "unknown command '{}' at the sentinel port",
+            lowercase_arg(args, 0)
+        )));
     }
     Ok(())
 }
 
-/// The beginning of an argument, in lower case.
-fn word(args: &Args<'_>, at: usize) -> String {
+/// The first 128 bytes of an argument, in lower case.
+fn lowercase_arg(args: &Args<'_>, at: usize) -> String {
     String::from_utf8_lossy(&args.get(at)[..args.get(at).len().min(128)]).to_ascii_lowercase()
 }
 
@@ -73,9 +76,9 @@ const HELP: [&str; 7] = [
     "MYID: the id of this node.",
 ];
 
-struct Sentinel<'a> {
+struct EmulatedSentinel<'a> {
     name: &'a str,
-    servers: &'a [Server<'a>],
+    servers: &'a [MemberWithAddr<'a>],
     id: &'a str,
     /// The sentinel port minus the main port. Members do not gossip their sentinel ports, so all are assumed to use
     /// this offset.
@@ -84,9 +87,9 @@ struct Sentinel<'a> {
     down_after_ms: u64,
 }
 
-impl Sentinel<'_> {
-    fn run(&self, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
-        let word = word(args, 1);
+impl EmulatedSentinel<'_> {
+    fn run_subcommand(&self, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
+        let word = lowercase_arg(args, 1);
         let named = self.servers.split_first().filter(|_| args.get(2) == self.name.as_bytes());
         let named = named.ok_or(CommandError::coded("ERR No such master with that name"));
         match (word.as_str(), args.len()) {
@@ -99,16 +102,16 @@ impl Sentinel<'_> {
                 Err(_) => reply.null_array(),
             },
             ("masters" | "primaries", 2) => {
-                self.describe_all(self.servers.get(..1).unwrap_or_default(), "master", reply)
+                self.describe_servers(self.servers.get(..1).unwrap_or_default(), "master", reply)
             }
-            ("master" | "primary", 3) => self.describe(named?.0, "master", reply),
-            ("replicas" | "slaves", 3) => self.describe_all(named?.1, "slave", reply),
+            ("master" | "primary", 3) => self.describe_server(named?.0, "master", reply),
+            ("replicas" | "slaves", 3) => self.describe_servers(named?.1, "slave", reply),
             ("sentinels", 3) => {
                 let others = named.map(|_| self.servers.iter().filter(|(member, _)| member.id != self.id))?;
                 let others = others.map(|&(member, addr)| {
                     (member, SocketAddr::new(addr.ip(), member.addrs.client.port().wrapping_add(self.port_offset)))
                 });
-                self.describe_all(&Vec::from_iter(others), "sentinel", reply);
+                self.describe_servers(&Vec::from_iter(others), "sentinel", reply);
             }
             ("ckquorum", 3) => reply.simple(&format!("OK {} usable Sentinels", named?.1.len() + 1)),
             ("myid", 2) => reply.bulk(self.id.as_bytes()),
@@ -125,14 +128,14 @@ impl Sentinel<'_> {
         Ok(())
     }
 
-    fn describe_all(&self, servers: &[Server<'_>], role: &str, reply: &mut ReplyWriter<'_>) {
+    fn describe_servers(&self, servers: &[MemberWithAddr<'_>], role: &str, reply: &mut ReplyWriter<'_>) {
         reply.array(servers.len());
-        servers.iter().for_each(|server| self.describe(server, role, reply));
+        servers.iter().for_each(|server| self.describe_server(server, role, reply));
     }
 
     /// Writes the description of one server. Client libraries parse every field, so timers without a meaning here are
     /// included.
-    fn describe(&self, (member, addr): &Server<'_>, role: &str, reply: &mut ReplyWriter<'_>) {
+    fn describe_server(&self, (member, addr): &MemberWithAddr<'_>, role: &str, reply: &mut ReplyWriter<'_>) {
         let (Self { name, epoch, down_after_ms, .. }, id) = (self, &member.id);
         let (others, master) = (self.servers.len() - 1, self.servers[0].1);
         let reported = format!("info-refresh 0 role-reported {role} role-reported-time 0");
@@ -167,7 +170,7 @@ impl Sentinel<'_> {
 
     fn info(&self) -> String {
         let (Self { name, id, .. }, len) = (self, self.servers.len());
-        let line = |(_, addr): &Server<'_>| {
+        let line = |(_, addr): &MemberWithAddr<'_>| {
             format!("master0:name={name},status=ok,address={addr},slaves={},sentinels={len}\r\n", len - 1)
         };
         format!(

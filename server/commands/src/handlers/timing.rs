@@ -11,31 +11,31 @@ use rondache_request::args::Args;
 use rondache_system::clock;
 
 /// If the slow log's threshold is below this (in µs), every command is measured individually.
-const PRECISE_BELOW_US: i64 = 1000;
+const PRECISE_TIMING_THRESHOLD_US: i64 = 1000;
 
 /// The FAST commands of a batch, run-length encoded as (counter index, number of consecutive commands).
-pub(crate) type SharedRuns = Vec<(u16, u32)>;
+pub(crate) type FastCommandRuns = Vec<(u16, u32)>;
 
 /// Measures one batch.
 pub(crate) struct BatchTimer<'w> {
     started_ns: u64,
-    /// The part of the time since then that `lap_ms` has already returned.
+    /// The sum of the times that `lap_ms` has returned so far.
     reported_ms: u64,
     is_precise: bool,
     is_tracking: bool,
     /// The time of individually measured commands in ns.
     single_ns: u64,
     /// The commands that share the rest of the batch's time. The worker reuses this buffer.
-    shared: &'w mut SharedRuns,
+    shared: &'w mut FastCommandRuns,
 }
 
 impl<'w> BatchTimer<'w> {
-    pub(crate) fn start(settings: &Settings, shared: &'w mut SharedRuns) -> Self {
+    pub(crate) fn start(settings: &Settings, shared: &'w mut FastCommandRuns) -> Self {
         shared.clear();
         Self {
             started_ns: clock::monotonic_ns(),
             reported_ms: 0,
-            is_precise: is_precise(settings),
+            is_precise: times_every_command(settings),
             is_tracking: settings.latency_tracking,
             single_ns: 0,
             shared,
@@ -50,13 +50,13 @@ impl<'w> BatchTimer<'w> {
 
     /// Called before a command. Returns the present time in ns if the command is measured individually.
     #[inline]
-    pub(crate) fn begin(&self, spec: &CommandSpec) -> Option<u64> {
-        (self.is_precise || !is_quick(spec)).then(clock::monotonic_ns)
+    pub(crate) fn begin_command(&self, spec: &CommandSpec) -> Option<u64> {
+        (self.is_precise || !is_too_fast_to_time(spec)).then(clock::monotonic_ns)
     }
 
     /// Called after a command that is not measured individually.
     #[inline]
-    pub(crate) fn share(&mut self, slot: u16) {
+    pub(crate) fn count_untimed_command(&mut self, slot: u16) {
         match self.shared.last_mut() {
             Some((last, count)) if *last == slot => *count += 1,
             _ => self.shared.push((slot, 1)),
@@ -64,7 +64,7 @@ impl<'w> BatchTimer<'w> {
     }
 
     /// Called after a command that is measured individually. Returns its duration in ns.
-    pub(crate) fn end(&mut self, stats: &WorkerStats, slot: u16, began_ns: u64) -> u64 {
+    pub(crate) fn end_timed_command(&mut self, stats: &WorkerStats, slot: u16, began_ns: u64) -> u64 {
         let ns = clock::monotonic_ns() - began_ns;
         self.single_ns += ns;
         stats.add_time(slot, ns, 1, self.is_tracking);
@@ -87,7 +87,7 @@ impl<'w> BatchTimer<'w> {
 
 /// Reports an individually measured command to the slow log and the latency monitor.
 #[inline]
-pub(crate) fn tell(
+pub(crate) fn report_if_slow(
     node: &Node,
     settings: &Settings,
     session: &Session,
@@ -96,7 +96,7 @@ pub(crate) fn tell(
     ns: u64,
 ) {
     let us = ns / 1000;
-    let is_slow = us >= settings.slow_log.amount_min();
+    let is_slow = us >= settings.slow_log.effective_threshold();
     let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
     // An administrative command may just have changed the thresholds, so check it against the new ones.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
@@ -108,7 +108,7 @@ pub(crate) fn tell(
 fn report_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
     let settings = node.settings.load();
     let time_s = clock::unix_ms() / 1000;
-    node.command_logs.slow.offer(spec, args, || session.client_addr_and_name(), us, settings.slow_log);
+    node.command_logs.slow.add_if_over_threshold(spec, args, || session.client_addr_and_name(), us, settings.slow_log);
     if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
         let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         node.latency.add(kind, time_s, us / 1000);
@@ -117,18 +117,18 @@ fn report_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args:
 
 /// Whether a command is measured individually. Only then can it enter the slow log.
 #[inline]
-pub fn is_timed(settings: &Settings, spec: &CommandSpec) -> bool {
-    is_precise(settings) || !is_quick(spec)
+pub fn is_timed_individually(settings: &Settings, spec: &CommandSpec) -> bool {
+    times_every_command(settings) || !is_too_fast_to_time(spec)
 }
 
 /// Whether every command is measured individually.
 #[inline]
-fn is_precise(settings: &Settings) -> bool {
-    (0..PRECISE_BELOW_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0
+fn times_every_command(settings: &Settings) -> bool {
+    (0..PRECISE_TIMING_THRESHOLD_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0
 }
 
 /// Whether a command costs less than reading the clock twice.
 #[inline]
-fn is_quick(spec: &CommandSpec) -> bool {
+fn is_too_fast_to_time(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::FAST) || spec.single_key && spec.group == Group::String
 }

@@ -8,7 +8,7 @@ use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
-use rondache_store::waiters::KeyOf;
+use rondache_store::waiters::DbKeyRef;
 
 use super::ctx::{Ctx, HandlerList};
 
@@ -43,7 +43,7 @@ fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let db = ctx.session.db;
     let watch = ctx.session.watch.get_or_insert_with(Watch::default);
     for bytes in args.from(1) {
-        if watch.keys.contains_key(&KeyOf(db, bytes)) {
+        if watch.keys.contains_key(&DbKeyRef(db, bytes)) {
             continue;
         }
         let key = ctx.ks.key(bytes);

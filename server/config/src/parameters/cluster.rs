@@ -1,6 +1,6 @@
 //! Parameters of the cluster: joining, weight, and what all nodes must agree on.
 
-use super::{Form, Parameter, cluster_texts as texts};
+use super::{Parameter, ValueFormat, cluster_texts as texts};
 use crate::{
     cluster::{ClusterSettings, PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
     secret_file::SecretFile,
@@ -10,8 +10,8 @@ use crate::{
 const REPLICAS_MAX: i64 = 16;
 
 impl ClusterSettings {
-    /// Takes both secrets from the lines of a file.
-    pub fn take_secrets(&mut self, file: SecretFile) -> Result<(), String> {
+    /// Sets `cluster-secret` from the file's first line, and `cluster-second-secret` from its optional second line.
+    pub fn set_secrets_from_file(&mut self, file: SecretFile) -> Result<(), String> {
         let mut lines = file.secret().lines().filter(|line| !line.is_empty());
         self.secret = texts::read_secret(lines.next().unwrap_or_default())?;
         self.second_secret = texts::read_secret(lines.next().unwrap_or_default())?;
@@ -26,37 +26,37 @@ impl ClusterSettings {
 pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "join",
-        Form::Text(
+        ValueFormat::Text(
             "HOST or HOST:PORT of nodes' main ports, several separated by commas. HOST:PORT@BUSPORT if the bus port is \
                     not 10000 above the main port. dnssrv+NAME for SRV records of main ports",
         ),
         |s| s.cluster.join.join(","),
-        |s, text| texts::read_join(text).map(|join| s.cluster.join = join),
+        |s, text| texts::read_seeds(text).map(|join| s.cluster.join = join),
         "Nodes of the cluster to join. One that can be reached is enough. A name may have several addresses, and is \
          resolved again and again. Empty: the node starts a cluster, which others can join.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "expect-nodes",
-        Form::Integer { min: 1, max: 1000 },
+        ValueFormat::Integer { min: 1, max: 1000 },
         |s| s.cluster.nodes_expected as i64,
         |s, count| s.cluster.nodes_expected = count as usize,
         "A new cluster starts only when so many nodes have found each other by `join`. So a slow DNS or network cannot \
          make several clusters. It has no effect on a node that finds a cluster, or was in one before.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "new-cluster",
-        Form::Switch,
+        ValueFormat::Switch,
         |s| i64::from(s.cluster.is_new),
         |s, on| s.cluster.is_new = on != 0,
         "Forgets the cluster that this node was in, which is saved in a file in `dir`. Without this option the node \
          returns to that cluster, and starts it again if no other member can be reached. Use it for one start only.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "whole-databases",
-        Form::Text("numbers or ranges from 0 to 15, separated by commas, or none"),
+        ValueFormat::Text("numbers or ranges from 0 to 15, separated by commas, or none"),
         |s| texts::show_databases(s.cluster.whole_databases),
         |s, text| texts::read_databases(text).map(|whole| s.cluster.whole_databases = whole),
         "The databases that each live whole on one owner, with replicas. There every command, script and transaction \
@@ -64,19 +64,19 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          cluster decides this for all members. A node that has had no other members takes a new value at its next start, \
          and keeps its keys. Otherwise only `new-cluster` changes it.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "sentinel-port",
-        Form::Integer { min: 0, max: 65_535 },
+        ValueFormat::Integer { min: 0, max: 65_535 },
         |s| s.cluster.sentinel_port.into(),
         |s, port| s.cluster.sentinel_port = port as u16,
         "The port at which the node answers as a Sentinel, usually 26379. 0: none. It has the logins of the main port, \
          and uses TLS if the node has a `tls-port`. Give it the same distance from the main port on all nodes.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "sentinel-name",
-        Form::Text("a name without blanks"),
+        ValueFormat::Text("a name without blanks"),
         |s| s.cluster.sentinel_name.clone(),
         |s, name| {
             let is_valid = !name.is_empty() && !name.contains(char::is_whitespace);
@@ -84,86 +84,86 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         },
         "The name of the master that clients ask for at the `sentinel-port`.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "redirect-listen",
-        Form::Text("ADDRESS:PORT, several separated by commas"),
+        ValueFormat::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.redirect_listen),
         |s, text| texts::read_listen(text).map(|listen| s.cluster.redirect_listen = listen),
         "The addresses for cluster clients, which get the owner of a key by MOVED. By default the addresses of \
          `listen` with port + 1000.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "replica-listen",
-        Form::Text("ADDRESS:PORT, several separated by commas"),
+        ValueFormat::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.replica_listen),
         |s, text| texts::read_listen(text).map(|listen| s.cluster.replica_listen = listen),
         "The addresses for cluster clients that read from replicas. `CLUSTER SLOTS` lists them for the slots that the \
          node replicates. By default the addresses of `listen` with port + 3000.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "bus-listen",
-        Form::Text("ADDRESS:PORT, several separated by commas"),
+        ValueFormat::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.bus_listen),
         |s, text| texts::read_listen(text).map(|listen| s.cluster.bus_listen = listen),
         "The addresses for other nodes (TCP, and UDP on the same port). By default the addresses of `listen` with \
          port + 10000.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "admin-listen",
-        Form::Text("ADDRESS:PORT, several separated by commas"),
+        ValueFormat::Text("ADDRESS:PORT, several separated by commas"),
         |s| super::texts::show_listen(&s.cluster.admin_listen),
         |s, text| texts::read_listen(text).map(|listen| s.cluster.admin_listen = listen),
         "The addresses for HTTP: the console, `/metrics`, `/livez`, `/readyz`, `/healthz` and `/cluster`. By default the addresses of `listen` \
          with port + 2000.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "advertise",
-        Form::Text("HOST, HOST:PORT or HOST:PORT@BUSPORT"),
+        ValueFormat::Text("HOST, HOST:PORT or HOST:PORT@BUSPORT"),
         |s| texts::show_advertise(&s.cluster),
         |s, text| texts::read_advertise(&mut s.cluster, text),
         "The host name or address by which other nodes and clients reach this node. A name is resolved at the start. \
          By default the first address of `listen`; if that stands for all addresses, the one that is used to reach a \
          seed. PORT is the main port as others see it, as with Docker's `-p`. The other ports keep their distances from it.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "node-name",
-        Form::Text("a name for people"),
+        ValueFormat::Text("a name for people"),
         |s| s.cluster.node_name.clone(),
         |s, text| texts::read_name(text).map(|name| s.cluster.node_name = name),
         "The node's name in reports. By default the host's name and the main port.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "cluster-name",
-        Form::Text("a name"),
+        ValueFormat::Text("a name"),
         |s| s.cluster.name.clone(),
         |s, text| texts::read_cluster_name(text).map(|name| s.cluster.name = name),
         "Nodes with different cluster names never join each other.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "cluster-secret-file",
-        Form::Text("a path"),
+        ValueFormat::Text("a path"),
         |s| s.cluster.secret_file.path().to_owned(),
         |s, path| {
             if path != s.cluster.secret_file.path() {
-                s.cluster.take_secrets(SecretFile::read(path)?)?;
+                s.cluster.set_secrets_from_file(SecretFile::read(path)?)?;
             }
             Ok(())
         },
         "A file that contains `cluster-secret`, and perhaps `cluster-second-secret` in a second line. The node \
          notices within a second if it changes. At the start those two settings outrank it.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "cluster-secret",
-        Form::Text("a text of 22 characters or more that only the nodes know"),
+        ValueFormat::Text("a text of 22 characters or more that only the nodes know"),
         |s| s.cluster.secret.clone(),
         |s, text| texts::read_secret(text).map(|secret| s.cluster.secret = secret),
         "The secret that all nodes of the cluster need. It also encrypts everything that they send each other. \
@@ -173,7 +173,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .hidden(),
     Parameter::text(
         "cluster-second-secret",
-        Form::Text("a text of 22 characters or more that only the nodes know"),
+        ValueFormat::Text("a text of 22 characters or more that only the nodes know"),
         |s| s.cluster.second_secret.clone(),
         |s, text| {
             if s.cluster.secret.is_empty() && !text.is_empty() {
@@ -187,7 +187,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .hidden(),
     Parameter::text(
         "weight",
-        Form::Text("auto, or a decimal number from 0 to 100"),
+        ValueFormat::Text("auto, or a decimal number from 0 to 100"),
         |s| s.cluster.weight.map_or_else(|| "auto".to_owned(), texts::show_weight),
         |s, text| {
             s.cluster.weight = (!text.eq_ignore_ascii_case("auto")).then(|| texts::read_weight(text)).transpose()?;
@@ -198,7 +198,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "zone",
-        Form::Text("a name"),
+        ValueFormat::Text("a name"),
         |s| s.cluster.zone.clone(),
         |s, text| texts::read_name(text).map(|zone| s.cluster.zone = zone),
         "The node's rack or data centre. Replicas are placed in other zones if possible.",
@@ -206,25 +206,25 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .alias("availability-zone"),
     Parameter::number(
         "replicas",
-        Form::Integer { min: 0, max: REPLICAS_MAX },
+        ValueFormat::Integer { min: 0, max: REPLICAS_MAX },
         |s| s.cluster.replicas as i64,
         |s, count| s.cluster.replicas = count as usize,
         "The number of replicas of every key, besides the owner. If this many nodes die at the same time, replicated \
          keys are not lost.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "write-acks",
-        Form::Integer { min: 0, max: REPLICAS_MAX },
+        ValueFormat::Integer { min: 0, max: REPLICAS_MAX },
         |s| s.cluster.write_acks as i64,
         |s, count| s.cluster.write_acks = count as usize,
         "The number of replicas that must have a write before the client gets its reply. 0: writes are replicated in \
          the background.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "partition-policy",
-        Form::Choice(&["available", "majority"]),
+        ValueFormat::Choice(&["available", "majority"]),
         |s| i64::from(s.cluster.partition_policy == PartitionPolicy::Majority),
         |s, index| {
             s.cluster.partition_policy =
@@ -234,10 +234,10 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          requests, and yields to the majority when the network is back. `majority`: it rejects writes, and all \
          requests for slots of dead nodes.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "read-from",
-        Form::Choice(&["owner", "replica", "nearest"]),
+        ValueFormat::Choice(&["owner", "replica", "nearest"]),
         |s| s.cluster.read_from as i64,
         |s, index| {
             s.cluster.read_from = match index {
@@ -251,56 +251,56 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          otherwise the owner. A replica may be behind by the replication lag. Clients that track or watch keys always \
          read from owners.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "rebalance-bandwidth",
-        Form::size(),
+        ValueFormat::size(),
         |s| s.cluster.rebalance_bytes_per_s as i64,
         |s, bytes| s.cluster.rebalance_bytes_per_s = bytes as u64,
         "How many bytes per second a node may send to copy slots to other nodes. 0: no limit.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "request-deadline",
-        Form::Duration { max_ms: REQUEST_DEADLINE_MAX_MS as i64 },
+        ValueFormat::Duration { max_ms: REQUEST_DEADLINE_MAX_MS as i64 },
         |s| s.cluster.request_deadline_ms as i64,
         |s, ms| s.cluster.request_deadline_ms = ms as u64,
         "How long a request may wait for the owner of its keys, including retries, before it fails.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "probe-interval",
-        Form::duration(),
+        ValueFormat::duration(),
         |s| s.cluster.probe_interval_ms as i64,
         |s, ms| s.cluster.probe_interval_ms = (ms as u64).max(texts::PROBE_INTERVAL_MIN_MS),
         "The time between two probes of other members.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "suspicion-timeout",
-        Form::duration(),
+        ValueFormat::duration(),
         |s| s.cluster.suspicion_ms as i64,
         |s, ms| s.cluster.suspicion_ms = (ms as u64).max(texts::PROBE_INTERVAL_MIN_MS),
         "How long a member that missed a probe has to reply before it counts as dead. Longer in large clusters.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "forget-after",
-        Form::duration(),
+        ValueFormat::duration(),
         |s| s.cluster.forget_after_ms as i64,
         |s, ms| s.cluster.forget_after_ms = ms as u64,
         "After this time nodes that have a quorum stop counting a dead member. 0: it counts until a node is started at its \
          address.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     Parameter::number(
         "upgrade-delay",
-        Form::DurationOrNever,
+        ValueFormat::DurationOrNever,
         |s| s.cluster.upgrade_delay_ms.map_or(-1, |ms| ms as i64),
         |s, ms| s.cluster.upgrade_delay_ms = u64::try_from(ms).ok(),
         "The cluster version rises when all members have run a newer release for this long. Until then any of them can go back.",
     )
-    .of_cluster(),
+    .cluster_wide(),
     #[cfg(feature = "next-version")]
-    Parameter::number("next-setting", Form::from(0), |_| 0, |_, _| {}, "Only version 3 has this.").of_cluster().since(3),
+    Parameter::number("next-setting", ValueFormat::integer_at_least(0), |_| 0, |_, _| {}, "Only version 3 has this.").cluster_wide().since_cluster_version(3),
 ];

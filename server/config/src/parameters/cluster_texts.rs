@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The largest number of seeds. They are asked one after the other.
-const JOIN_MAX: usize = 256;
+const SEEDS_MAX: usize = 256;
 /// The longest name of a node, a zone or a cluster, in bytes. Every gossip datagram contains them.
 const NAME_LEN_MAX: usize = 64;
 /// The shortest `probe-interval`.
@@ -24,13 +24,13 @@ pub(super) fn read_listen(text: &str) -> Result<Vec<SocketAddr>, String> {
     if text.trim().is_empty() { Ok(Vec::new()) } else { texts::read_listen(text) }
 }
 
-pub(super) fn read_join(text: &str) -> Result<Vec<String>, String> {
+pub(super) fn read_seeds(text: &str) -> Result<Vec<String>, String> {
     let seeds: Vec<_> = text.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned).collect();
     if let Some(bad) = seeds.iter().find(|seed| seed.parse::<Endpoint>().is_err()) {
         return Err(format!("'{bad}' must be HOST or HOST:PORT, such as 'cache-1.example:6379' or '10.0.0.1:6379'"));
     }
-    if seeds.len() > JOIN_MAX {
-        return Err(format!("there may be {JOIN_MAX} nodes at most"));
+    if seeds.len() > SEEDS_MAX {
+        return Err(format!("there may be {SEEDS_MAX} nodes at most"));
     }
     Ok(seeds)
 }
@@ -152,10 +152,10 @@ mod tests {
 
     #[test]
     fn seeds_are_hosts_with_ports() {
-        assert_eq!(read_join("a:1@9, 10.0.0.1:2,[::1]:3").unwrap(), ["a:1@9", "10.0.0.1:2", "[::1]:3"]);
-        assert_eq!(read_join("").unwrap(), Vec::<String>::new());
+        assert_eq!(read_seeds("a:1@9, 10.0.0.1:2,[::1]:3").unwrap(), ["a:1@9", "10.0.0.1:2", "[::1]:3"]);
+        assert_eq!(read_seeds("").unwrap(), Vec::<String>::new());
         for bad in ["a:", ":1", "a:0", "a:70000", "a:b:3", "a:b", "a:1@", "a:1@0", "a:1@b"] {
-            assert!(read_join(bad).is_err(), "{bad}");
+            assert!(read_seeds(bad).is_err(), "{bad}");
         }
     }
 

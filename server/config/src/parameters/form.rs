@@ -2,9 +2,9 @@
 
 use crate::sizes;
 
-/// The form of a parameter's values.
+/// The type and the valid range of a parameter's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum ValueFormat {
     /// `yes` or `no`.
     Switch,
     /// A whole number within bounds.
@@ -46,14 +46,14 @@ pub(crate) enum Value<'a> {
     Text(&'a str),
 }
 
-impl Form {
+impl ValueFormat {
     /// Any number from `min` on.
-    pub(super) const fn from(min: i64) -> Self {
+    pub(super) const fn integer_at_least(min: i64) -> Self {
         Self::Integer { min, max: i64::MAX }
     }
 
     /// Any number from `min` to `i32::MAX`, as for many parameters of Redis.
-    pub(super) const fn from_i32(min: i64) -> Self {
+    pub(super) const fn i32_at_least(min: i64) -> Self {
         Self::Integer { min, max: i32::MAX as i64 }
     }
 
@@ -80,11 +80,11 @@ impl Form {
             Self::Switch => read_switch(text)?,
             Self::Integer { min, max } => {
                 let number = text.parse().map_err(|_| "argument couldn't be parsed into an integer".to_owned())?;
-                within(number, *min, *max)?
+                check_range(number, *min, *max)?
             }
             Self::Size { min } => {
                 let bytes = sizes::parse_size(text).ok_or("argument must be a memory value")?;
-                within(i64::try_from(bytes).unwrap_or(i64::MAX), *min, i64::MAX)?
+                check_range(i64::try_from(bytes).unwrap_or(i64::MAX), *min, i64::MAX)?
             }
             Self::SizeOrPercent => read_size_or_percent(text)?,
             Self::Duration { max_ms } => read_duration(text, *max_ms)?,
@@ -133,7 +133,7 @@ impl Form {
     }
 }
 
-fn within(number: i64, min: i64, max: i64) -> Result<i64, String> {
+fn check_range(number: i64, min: i64, max: i64) -> Result<i64, String> {
     if (min..=max).contains(&number) {
         return Ok(number);
     }
@@ -142,7 +142,7 @@ fn within(number: i64, min: i64, max: i64) -> Result<i64, String> {
 
 fn read_duration(text: &str, max_ms: i64) -> Result<i64, String> {
     let ms = sizes::parse_duration_ms(text).ok_or("argument must be a whole number with a unit: ms, s, m, h or d")?;
-    within(i64::try_from(ms).unwrap_or(i64::MAX), 0, max_ms)
+    check_range(i64::try_from(ms).unwrap_or(i64::MAX), 0, max_ms)
         .map_err(|_| format!("argument must be {} at most", sizes::show_duration(max_ms.unsigned_abs())))
 }
 
@@ -184,14 +184,14 @@ mod tests {
     #[test]
     fn error_names_the_expected_form() {
         let cases = [
-            (Form::Switch, "maybe", "argument must be 'yes' or 'no'"),
-            (Form::Integer { min: 0, max: 9 }, "10", "argument must be between 0 and 9 inclusive"),
-            (Form::Integer { min: 0, max: 9 }, "1.5", "argument couldn't be parsed into an integer"),
-            (Form::Duration { max_ms: 60_000 }, "61s", "argument must be 1m at most"),
-            (Form::size(), "1x", "argument must be a memory value"),
-            (Form::SizeOrPercent, "200%", "percentage argument must be less or equal to 100"),
-            (Form::SizeOrPercent, "-1%", "argument must be a memory or percent value"),
-            (Form::Choice(&["a", "b"]), "c", "argument(s) must be one of the following: a, b"),
+            (ValueFormat::Switch, "maybe", "argument must be 'yes' or 'no'"),
+            (ValueFormat::Integer { min: 0, max: 9 }, "10", "argument must be between 0 and 9 inclusive"),
+            (ValueFormat::Integer { min: 0, max: 9 }, "1.5", "argument couldn't be parsed into an integer"),
+            (ValueFormat::Duration { max_ms: 60_000 }, "61s", "argument must be 1m at most"),
+            (ValueFormat::size(), "1x", "argument must be a memory value"),
+            (ValueFormat::SizeOrPercent, "200%", "percentage argument must be less or equal to 100"),
+            (ValueFormat::SizeOrPercent, "-1%", "argument must be a memory or percent value"),
+            (ValueFormat::Choice(&["a", "b"]), "c", "argument(s) must be one of the following: a, b"),
         ];
         for (form, text, refusal) in cases {
             assert_eq!(form.read(text), Err(refusal.to_owned()), "{text}");
@@ -201,14 +201,14 @@ mod tests {
     #[test]
     fn printed_value_parses_to_itself() {
         let cases = [
-            (Form::Switch, "YES", "yes"),
-            (Form::size(), "1kb", "1024"),
-            (Form::SizeOrPercent, "5%", "5%"),
-            (Form::duration(), "3600s", "1h"),
-            (Form::duration(), "1200ms", "1200ms"),
-            (Form::duration(), "0s", "0"),
-            (Form::DurationOrNever, "NEVER", "never"),
-            (Form::Choice(&["a", "b"]), "B", "b"),
+            (ValueFormat::Switch, "YES", "yes"),
+            (ValueFormat::size(), "1kb", "1024"),
+            (ValueFormat::SizeOrPercent, "5%", "5%"),
+            (ValueFormat::duration(), "3600s", "1h"),
+            (ValueFormat::duration(), "1200ms", "1200ms"),
+            (ValueFormat::duration(), "0s", "0"),
+            (ValueFormat::DurationOrNever, "NEVER", "never"),
+            (ValueFormat::Choice(&["a", "b"]), "B", "b"),
         ];
         for (form, text, shown) in cases {
             let Ok(Value::Number(number)) = form.read(text) else { panic!("{text} is a number") };

@@ -14,7 +14,7 @@ mod texts;
 mod tls;
 mod users;
 
-pub(crate) use form::{Form, Value};
+pub(crate) use form::{Value, ValueFormat};
 pub(crate) use texts::read_bind;
 
 pub use self::cluster_texts::show_databases;
@@ -28,7 +28,7 @@ pub struct Parameter {
     /// An older name of the same parameter.
     pub(crate) alias: Option<&'static str>,
     /// The form of the parameter's values.
-    pub(crate) form: Form,
+    pub(crate) form: ValueFormat,
     /// Whether the parameter cannot change while the node runs.
     pub is_fixed: bool,
     /// Whether all nodes of a cluster share the parameter's value: see `peers::catalog`.
@@ -41,12 +41,12 @@ pub struct Parameter {
     pub is_hidden: bool,
     /// The parameter's effect, for the documentation and `--help`.
     pub doc: &'static str,
-    access: Access,
+    access: Accessors,
 }
 
 /// How a value is read and written.
 #[derive(Debug)]
-enum Access {
+enum Accessors {
     Number {
         get: fn(&Settings) -> i64,
         set: fn(&mut Settings, i64),
@@ -62,7 +62,7 @@ enum Access {
 }
 
 impl Parameter {
-    const fn new(name: &'static str, form: Form, doc: &'static str, access: Access) -> Self {
+    const fn new(name: &'static str, form: ValueFormat, doc: &'static str, access: Accessors) -> Self {
         Self {
             name,
             alias: None,
@@ -79,28 +79,28 @@ impl Parameter {
 
     const fn number(
         name: &'static str,
-        form: Form,
+        form: ValueFormat,
         get: fn(&Settings) -> i64,
         set: fn(&mut Settings, i64),
         doc: &'static str,
     ) -> Self {
-        let access = Access::Number { get, set };
+        let access = Accessors::Number { get, set };
         Self::new(name, form, doc, access)
     }
 
     const fn text(
         name: &'static str,
-        form: Form,
+        form: ValueFormat,
         get: fn(&Settings) -> String,
         set: fn(&mut Settings, &str) -> Result<(), String>,
         doc: &'static str,
     ) -> Self {
-        let access = Access::Text { get, set };
+        let access = Accessors::Text { get, set };
         Self::new(name, form, doc, access)
     }
 
-    const fn accepted(name: &'static str, form: Form, default: &'static str) -> Self {
-        let access = Access::Accepted { default };
+    const fn without_effect(name: &'static str, form: ValueFormat, default: &'static str) -> Self {
+        let access = Accessors::Accepted { default };
         Self::new(name, form, "", access)
     }
 
@@ -109,17 +109,17 @@ impl Parameter {
         self
     }
 
-    const fn fixed(mut self) -> Self {
+    const fn startup_only(mut self) -> Self {
         self.is_fixed = true;
         self
     }
 
-    const fn of_cluster(mut self) -> Self {
+    const fn cluster_wide(mut self) -> Self {
         self.is_cluster_wide = true;
         self
     }
 
-    const fn since(mut self, version: u16) -> Self {
+    const fn since_cluster_version(mut self, version: u16) -> Self {
         self.since = version;
         self
     }
@@ -143,15 +143,15 @@ impl Parameter {
 
     /// Whether the parameter has no effect, and is accepted only because clients set it.
     #[must_use]
-    pub(crate) fn is_accepted_only(&self) -> bool {
-        matches!(self.access, Access::Accepted { .. })
+    pub(crate) fn has_no_effect(&self) -> bool {
+        matches!(self.access, Accessors::Accepted { .. })
     }
 
     /// Whether the user has chosen a value for a parameter without effect, and may rely on it.
     #[must_use]
     pub fn is_set_without_effect(&self, settings: &Settings) -> bool {
         match self.access {
-            Access::Accepted { default } => settings.accepted.get(self.name).is_some_and(|value| value != default),
+            Accessors::Accepted { default } => settings.accepted.get(self.name).is_some_and(|value| value != default),
             _ => false,
         }
     }
@@ -160,9 +160,9 @@ impl Parameter {
     #[must_use]
     pub fn get(&self, settings: &Settings) -> String {
         match &self.access {
-            Access::Number { get, .. } => self.form.show(get(settings)),
-            Access::Text { get, .. } => get(settings),
-            Access::Accepted { default } => {
+            Accessors::Number { get, .. } => self.form.show(get(settings)),
+            Accessors::Text { get, .. } => get(settings),
+            Accessors::Accepted { default } => {
                 settings.accepted.get(self.name).cloned().unwrap_or_else(|| (*default).to_owned())
             }
         }
@@ -176,9 +176,10 @@ impl Parameter {
         sizes::parse_duration_ms(&shown).filter(|_| self.form.is_duration()).map_or(shown, |ms| ms.to_string())
     }
 
-    /// Adds the unit to a duration that is a number of ms. `None`: the value lacks no unit.
+    /// Reads a bare number as ms, and returns it with a unit: `5000` becomes `5s`. `None` if the parameter is not a
+    /// duration, or the value is 0 or not a bare number.
     #[must_use]
-    pub fn with_unit(&self, value: &str) -> Option<String> {
+    pub fn add_missing_duration_unit(&self, value: &str) -> Option<String> {
         value.parse().ok().filter(|_| self.form.is_duration() && value != "0").map(sizes::show_duration)
     }
 
@@ -189,18 +190,18 @@ impl Parameter {
     pub fn set(&self, settings: &mut Settings, text: &str) -> Result<(), String> {
         let value = self.form.read(text)?;
         match (&self.access, value) {
-            (Access::Number { set, .. }, Value::Number(number)) => set(settings, number),
-            (Access::Text { set, .. }, Value::Text(text)) => set(settings, text)?,
-            (Access::Accepted { .. }, value) => {
+            (Accessors::Number { set, .. }, Value::Number(number)) => set(settings, number),
+            (Accessors::Text { set, .. }, Value::Text(text)) => set(settings, text)?,
+            (Accessors::Accepted { .. }, value) => {
                 let shown = match value {
                     Value::Number(number) => self.form.show(number),
                     Value::Text(text) => text.to_owned(),
                 };
                 settings.accepted.insert(self.name, shown);
             }
-            // Not reachable: the tables below use numbers with forms of numbers only. A test sets every parameter to
-            // its default.
-            (Access::Number { .. } | Access::Text { .. }, _) => return Err("unreadable".to_owned()),
+            // Unreachable: every parameter's accessors match its value format. A test checks that by setting every
+            // parameter to its default.
+            (Accessors::Number { .. } | Accessors::Text { .. }, _) => return Err("unreadable".to_owned()),
         }
         Ok(())
     }
@@ -264,7 +265,7 @@ mod tests {
 
     #[test]
     fn parameters_with_an_effect_are_documented() {
-        for parameter in all().filter(|parameter| !parameter.is_accepted_only()) {
+        for parameter in all().filter(|parameter| !parameter.has_no_effect()) {
             assert!(parameter.doc.ends_with('.'), "{}", parameter.name);
         }
     }

@@ -1,14 +1,14 @@
 //! Parameters of snapshots.
 
-use super::{Form, Parameter};
+use super::{Parameter, ValueFormat};
 
 /// The save point (seconds, changes) that replaces an append-only file.
-const FREQUENT: (u64, u64) = (10, 1);
+const APPENDONLY_SAVE_POINT: (u64, u64) = (10, 1);
 
 pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "save",
-        Form::Text("pairs of seconds and changes, such as `3600 1 60 10000`"),
+        ValueFormat::Text("pairs of seconds and changes, such as `3600 1 60 10000`"),
         |s| {
             Vec::from_iter(s.snapshots.points.iter().map(|(seconds, changes)| format!("{seconds} {changes}"))).join(" ")
         },
@@ -25,12 +25,12 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "appendonly",
-        Form::Text("yes or no"),
+        ValueFormat::Text("yes or no"),
         |_| "no".to_owned(),
         |s, text| {
-            s.snapshots.is_append_only = Form::Switch.read(text)? == super::Value::Number(1);
-            if s.snapshots.is_append_only && !s.snapshots.points.contains(&FREQUENT) {
-                s.snapshots.points.push(FREQUENT);
+            s.snapshots.is_append_only = ValueFormat::Switch.read(text)? == super::Value::Number(1);
+            if s.snapshots.is_append_only && !s.snapshots.points.contains(&APPENDONLY_SAVE_POINT) {
+                s.snapshots.points.push(APPENDONLY_SAVE_POINT);
             }
             Ok(())
         },
@@ -39,7 +39,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "dbfilename",
-        Form::Text("a file name"),
+        ValueFormat::Text("a file name"),
         |s| s.snapshots.file_name.clone(),
         |s, name| {
             if name.is_empty() || name.contains('/') {
@@ -50,10 +50,10 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         },
         "The file in `dir` that SAVE, BGSAVE and `save` write, and that a node loads if it is alone.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "restore-wait",
-        Form::duration(),
+        ValueFormat::duration(),
         |s| s.snapshots.restore_wait_ms as i64,
         |s, ms| s.snapshots.restore_wait_ms = ms as u64,
         "How long requests wait for members that may have snapshots, when a whole cluster starts again. The time begins anew \
@@ -61,7 +61,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::number(
         "restore-max-age",
-        Form::duration(),
+        ValueFormat::duration(),
         |s| s.snapshots.restore_age_ms_max as i64,
         |s, ms| s.snapshots.restore_age_ms_max = ms as u64,
         "The snapshot of a planned stop is not loaded if it is older. Applications cannot delete values while the cache is \
@@ -69,7 +69,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "restore-prefixes",
-        Form::Text("prefixes of keys, separated by blanks"),
+        ValueFormat::Text("prefixes of keys, separated by blanks"),
         |s| s.snapshots.restore_prefixes.join(" "),
         |s, text| {
             s.snapshots.restore_prefixes = text.split_ascii_whitespace().map(str::to_owned).collect();
@@ -80,7 +80,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "replicaof",
-        Form::Text("nothing, or `no one`"),
+        ValueFormat::Text("nothing, or `no one`"),
         |_| String::new(),
         |_, text| match text.is_empty() || text.eq_ignore_ascii_case("no one") {
             true => Ok(()),
@@ -93,5 +93,5 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "Refused: see [From Redis](from-redis.md).",
     )
     .alias("slaveof")
-    .fixed(),
+    .startup_only(),
 ];

@@ -143,12 +143,12 @@ pub(super) fn show_bind(listen: &[SocketAddr]) -> String {
 }
 
 /// Parses the mode of a file, such as 770.
-pub(super) fn read_mode(text: &str) -> Result<u32, String> {
+pub(super) fn read_octal_file_mode(text: &str) -> Result<u32, String> {
     let mode = u32::from_str_radix(text, 8).map_err(|_| "argument couldn't be parsed as an octal number".to_owned())?;
     if mode <= 0o777 { Ok(mode) } else { Err("argument must be between 0 and 777 inclusive".to_owned()) }
 }
 
-pub(super) fn read_dir(text: &str) -> Result<String, String> {
+pub(super) fn validate_directory(text: &str) -> Result<String, String> {
     match std::fs::metadata(text) {
         Ok(metadata) if metadata.is_dir() => Ok(text.to_owned()),
         Ok(_) => Err("Not a directory".to_owned()),
@@ -182,8 +182,15 @@ mod tests {
 
     #[test]
     fn mode_is_octal() {
-        assert_eq!((read_mode("700"), read_mode("0770"), read_mode("0")), (Ok(0o700), Ok(0o770), Ok(0)));
-        assert!(read_mode("800").is_err() && read_mode("1777").is_err() && read_mode("").is_err());
+        assert_eq!(
+            (read_octal_file_mode("700"), read_octal_file_mode("0770"), read_octal_file_mode("0")),
+            (Ok(0o700), Ok(0o770), Ok(0))
+        );
+        assert!(
+            read_octal_file_mode("800").is_err()
+                && read_octal_file_mode("1777").is_err()
+                && read_octal_file_mode("").is_err()
+        );
     }
 
     #[test]

@@ -1,24 +1,24 @@
 //! Parameters of TLS, under the names that Redis has for them.
 
-use super::{Form, Parameter, cluster_texts::read_listen, texts::show_listen};
-use crate::tls::{ClientCertificates, TlsVersions, UserField};
+use super::{Parameter, ValueFormat, cluster_texts::read_listen, texts::show_listen};
+use crate::tls::{CertUserField, ClientCertPolicy, TlsVersions};
 
-const PATH: Form = Form::Text("a path");
-const CIPHERS: Form = Form::Text("a list in OpenSSL's notation");
-const ADDRESSES: Form = Form::Text("ADDRESS:PORT, several separated by commas");
+const PATH_FORMAT: ValueFormat = ValueFormat::Text("a path");
+const CIPHER_LIST_FORMAT: ValueFormat = ValueFormat::Text("a list in OpenSSL's notation");
+const ADDRESS_LIST_FORMAT: ValueFormat = ValueFormat::Text("ADDRESS:PORT, several separated by commas");
 
 pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "tls-listen",
-        ADDRESSES,
+        ADDRESS_LIST_FORMAT,
         |s| show_listen(&s.tls.listen),
         |s, text| read_listen(text).map(|listen| s.tls.listen = listen),
         "The addresses for clients with TLS. By default those of `bind` with `tls-port`.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "tls-port",
-        Form::Integer { min: 0, max: 65_535 },
+        ValueFormat::Integer { min: 0, max: 65_535 },
         |s| s.tls_ports().main.first().map_or(0, |addr| i64::from(addr.port())),
         |s, port| {
             s.tls.port = port as u16;
@@ -30,34 +30,34 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "The port for clients with TLS. 0: none. It needs `tls-cert-file` and `tls-key-file`. `port 0` closes the ports \
          without TLS.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "tls-redirect-listen",
-        ADDRESSES,
+        ADDRESS_LIST_FORMAT,
         |s| show_listen(&s.tls.redirect_listen),
         |s, text| read_listen(text).map(|listen| s.tls.redirect_listen = listen),
         "The addresses for cluster clients with TLS. By default the main port for TLS + 1000.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "tls-replica-listen",
-        ADDRESSES,
+        ADDRESS_LIST_FORMAT,
         |s| show_listen(&s.tls.replica_listen),
         |s, text| read_listen(text).map(|listen| s.tls.replica_listen = listen),
         "The addresses for cluster clients with TLS that read from replicas. By default the main port for TLS + 3000.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "tls-admin",
-        Form::Switch,
+        ValueFormat::Switch,
         |s| i64::from(s.tls.is_for_admin),
         |s, on| s.tls.is_for_admin = on != 0,
         "Whether the admin port accepts only HTTPS. Its clients need a certificate if `tls-auth-clients` says so.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "tls-cert-file",
-        PATH,
+        PATH_FORMAT,
         |s| s.tls.cert_file.clone(),
         |s, path| {
             s.tls.cert_file = path.to_owned();
@@ -68,7 +68,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "tls-key-file",
-        PATH,
+        PATH_FORMAT,
         |s| s.tls.key_file.clone(),
         |s, path| {
             s.tls.key_file = path.to_owned();
@@ -78,7 +78,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "tls-key-file-pass",
-        Form::Text("a password"),
+        ValueFormat::Text("a password"),
         |s| s.tls.key_password.0.clone(),
         |s, text| {
             s.tls.key_password.0 = text.to_owned();
@@ -89,7 +89,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .hidden(),
     Parameter::text(
         "tls-ca-cert-file",
-        PATH,
+        PATH_FORMAT,
         |s| s.tls.ca_cert_file.clone(),
         |s, path| {
             s.tls.ca_cert_file = path.to_owned();
@@ -99,7 +99,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "tls-ca-cert-dir",
-        PATH,
+        PATH_FORMAT,
         |s| s.tls.ca_cert_dir.clone(),
         |s, path| {
             s.tls.ca_cert_dir = path.to_owned();
@@ -109,26 +109,26 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::number(
         "tls-auth-clients",
-        Form::Choice(&["no", "yes", "optional"]),
+        ValueFormat::Choice(&["no", "yes", "optional"]),
         |s| s.tls.client_certificates as i64,
         |s, index| {
             s.tls.client_certificates = match index {
-                0 => ClientCertificates::Ignored,
-                2 => ClientCertificates::Optional,
-                _ => ClientCertificates::Required,
+                0 => ClientCertPolicy::Ignored,
+                2 => ClientCertPolicy::Optional,
+                _ => ClientCertPolicy::Required,
             };
         },
         "Whether clients need a certificate that one of the authorities has signed. `optional`: they may have one.",
     ),
     Parameter::number(
         "tls-auth-clients-user",
-        Form::Choice(&["off", "CN", "URI"]),
+        ValueFormat::Choice(&["off", "CN", "URI"]),
         |s| s.tls.user_field as i64,
         |s, index| {
             s.tls.user_field = match index {
-                1 => UserField::CommonName,
-                2 => UserField::Uri,
-                _ => UserField::Off,
+                1 => CertUserField::CommonName,
+                2 => CertUserField::Uri,
+                _ => CertUserField::Off,
             };
         },
         "The field of a client's certificate that names its user. If that user exists and is on, the client is logged \
@@ -136,14 +136,14 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "tls-protocols",
-        Form::Text("TLSv1.2, TLSv1.3 or both, separated by blanks"),
+        ValueFormat::Text("TLSv1.2, TLSv1.3 or both, separated by blanks"),
         |s| show_versions(s.tls.versions),
         |s, text| read_versions(text).map(|versions| s.tls.versions = versions),
         "The versions of TLS that clients may use. Older ones are not secure, and not supported.",
     ),
     Parameter::text(
         "tls-ciphers",
-        CIPHERS,
+        CIPHER_LIST_FORMAT,
         |s| s.tls.ciphers_1_2.clone(),
         |s, text| {
             s.tls.ciphers_1_2 = text.to_owned();
@@ -153,7 +153,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text(
         "tls-ciphersuites",
-        CIPHERS,
+        CIPHER_LIST_FORMAT,
         |s| s.tls.ciphers_1_3.clone(),
         |s, text| {
             s.tls.ciphers_1_3 = text.to_owned();
@@ -163,21 +163,21 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::number(
         "tls-prefer-server-ciphers",
-        Form::Switch,
+        ValueFormat::Switch,
         |s| i64::from(s.tls.prefers_own_ciphers),
         |s, on| s.tls.prefers_own_ciphers = on != 0,
         "Whether the node's order of cipher suites decides, and not the client's.",
     ),
     Parameter::number(
         "tls-session-caching",
-        Form::Switch,
+        ValueFormat::Switch,
         |s| i64::from(s.tls.resumes_sessions),
         |s, on| s.tls.resumes_sessions = on != 0,
         "Whether clients get tickets, by which their next handshake needs no certificates.",
     ),
     Parameter::number(
         "tls-session-cache-timeout",
-        Form::from_i32(0),
+        ValueFormat::i32_at_least(0),
         |s| i64::from(s.tls.session_timeout_s),
         |s, seconds| s.tls.session_timeout_s = seconds as u32,
         "A ticket is valid for this many seconds at most.",

@@ -2,32 +2,32 @@
 
 use std::sync::Arc;
 
-use super::{Form, Parameter};
+use super::{Parameter, ValueFormat};
 
 pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::number(
         "acl-pubsub-default",
-        Form::Choice(&["resetchannels", "allchannels"]),
+        ValueFormat::Choice(&["resetchannels", "allchannels"]),
         |s| i64::from(s.new_users_get_channels),
         |s, index| s.new_users_get_channels = index == 1,
         "Whether new users may use no channels or all.",
     ),
     Parameter::text(
         "user",
-        Form::Lines("a name and rules, such as `app on >secret ~cache:* +@read`"),
-        |s| if s.acl_file.is_empty() { s.users.lines() } else { String::new() },
+        ValueFormat::Lines("a name and rules, such as `app on >secret ~cache:* +@read`"),
+        |s| if s.acl_file.is_empty() { s.users.to_config_lines() } else { String::new() },
         |s, lines| {
             let all_channels = s.new_users_get_channels;
-            Arc::make_mut(&mut s.users).set_lines(lines, all_channels).map_err(|error| error.to_string())
+            Arc::make_mut(&mut s.users).replace_from_config_lines(lines, all_channels).map_err(|error| error.to_string())
         },
         "Users and what they may do. The rules are those of [Valkey](https://valkey.io/topics/acl/). A node that joins \
          takes the users of the cluster instead. ACL SETUSER changes them while the node runs.",
     )
     .hidden()
-    .fixed(),
+    .startup_only(),
     Parameter::text(
         "aclfile",
-        Form::Text("a path"),
+        ValueFormat::Text("a path"),
         |s| s.acl_file.clone(),
         |s, path| {
             s.acl_file = path.to_owned();
@@ -36,17 +36,17 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "A file with all users, one a line, as ACL LIST shows them. It replaces `user`. ACL LOAD reads it again, and ACL \
          SAVE writes it.",
     )
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "acllog-max-len",
-        Form::from(0),
+        ValueFormat::integer_at_least(0),
         |s| s.acl_log_len_max as i64,
         |s, len| s.acl_log_len_max = len as usize,
         "The number of entries in ACL LOG. The oldest are removed first.",
     ),
     Parameter::text(
         "audit-log",
-        Form::Text("a path, or stdout"),
+        ValueFormat::Text("a path, or stdout"),
         |s| s.audit_log.clone(),
         |s, path| {
             s.audit_log = path.to_owned();
@@ -57,10 +57,10 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     )
     // Not changeable at run time. Otherwise a client could hide what it does, or append text of its choice to any file
     // of the node's user.
-    .fixed(),
+    .startup_only(),
     Parameter::number(
         "audit-log-keys",
-        Form::Switch,
+        ValueFormat::Switch,
         |s| i64::from(s.audits_keys),
         |s, on| s.audits_keys = on != 0,
         "Whether the audit log names the keys and channels that were denied.",

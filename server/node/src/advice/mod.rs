@@ -12,19 +12,19 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use rondache_store::sample::{self, SIZES, Simulated};
+use rondache_store::sample::{self, SIMULATED_SIZES, SimulatedMisses};
 use serde::{Deserialize, Serialize};
 
-pub use self::sentences::{count, percent, size};
-use crate::memory::SHRINKABLE_BYTES_MIN;
+pub use self::sentences::{format_bytes, format_count, format_percent};
+use crate::memory::SHRINK_SIMULATION_BYTES_MIN;
 
 /// The minimum number of reads for a prediction.
-const READS_MIN: u64 = 10_000;
+const PREDICTION_READS_MIN: u64 = 10_000;
 /// The minimum number of sampled keys for a prediction, once the cache evicts.
 const SAMPLED_KEYS_MIN: u64 = 24;
 /// The cap on the calibration factor, which is the ratio of real to sampled misses. A higher ratio comes from a hot key
 /// that always misses, at any cache size.
-const CALIBRATION_MAX: f64 = 1.33;
+const CALIBRATION_FACTOR_MAX: f64 = 1.33;
 /// No prediction is made if the simulated misses exceed the real ones by more than `reads / MODEL_ERROR_DIVISOR`. The
 /// simulation is then a poor model of the cache, as for Redis's sampled LRU when keys are read in a loop.
 const MODEL_ERROR_DIVISOR: u64 = 5;
@@ -34,7 +34,7 @@ const FAMILIES_MAX: usize = 100;
 /// A hypothetical size of the cluster. Each size is simulated by one miniature cache, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Size {
+pub enum ScenarioSize {
     /// A quarter of the memory.
     Quarter,
     /// Half of the memory.
@@ -53,9 +53,9 @@ pub enum Size {
     Unlimited,
 }
 
-impl Size {
+impl ScenarioSize {
     /// All sizes, in the order of the miniature caches.
-    pub const ALL: [Self; SIZES] = [
+    pub const ALL: [Self; SIMULATED_SIZES] = [
         Self::Quarter,
         Self::Half,
         Self::OneFewer,
@@ -72,7 +72,7 @@ impl Size {
     }
 
     /// The factor for each node's `maxmemory`.
-    pub const fn memory(self) -> f64 {
+    pub const fn memory_factor(self) -> f64 {
         match self {
             Self::Quarter => 0.25,
             Self::Half => 0.5,
@@ -83,7 +83,7 @@ impl Size {
     }
 }
 
-const _: () = assert!(Size::Unlimited as usize == sample::UNLIMITED);
+const _: () = assert!(ScenarioSize::Unlimited as usize == sample::UNLIMITED_SIZE_INDEX);
 
 /// The number of nodes that hold keys, and `replicas`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,20 +93,20 @@ pub struct ClusterShape {
 }
 
 impl ClusterShape {
-    const fn nodes_at(self, size: Size) -> usize {
+    const fn node_count_at(self, size: ScenarioSize) -> usize {
         match size {
-            Size::OneFewer => self.nodes.saturating_sub(1),
-            Size::OneMore => self.nodes + 1,
-            Size::TwoMore => self.nodes + 2,
+            ScenarioSize::OneFewer => self.nodes.saturating_sub(1),
+            ScenarioSize::OneMore => self.nodes + 1,
+            ScenarioSize::TwoMore => self.nodes + 2,
             _ => self.nodes,
         }
     }
 
     /// The cluster's capacity for keys with the node count of `size`, relative to its current capacity. Up to
     /// `replicas + 1` nodes, another node adds only replicas and no capacity.
-    pub fn relative_capacity(self, size: Size) -> f64 {
+    pub fn relative_capacity(self, size: ScenarioSize) -> f64 {
         let room = |nodes: usize| (nodes as f64 / (self.replicas + 1) as f64).max(1.0);
-        room(self.nodes_at(size)) / room(self.nodes)
+        room(self.node_count_at(size)) / room(self.nodes)
     }
 }
 
@@ -117,7 +117,7 @@ pub struct NodeObservation {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
     pub(crate) evicted: u64,
-    pub(crate) simulated: Simulated,
+    pub(crate) simulated: SimulatedMisses,
     /// The node's memory in use, including buffers.
     pub(crate) used_bytes: u64,
     /// `maxmemory`. 0: no limit.
@@ -132,7 +132,7 @@ pub struct NodeObservation {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
     /// The size.
-    pub name: Size,
+    pub name: ScenarioSize,
     /// The size in words.
     pub label: String,
     /// The memory for keys at this size, relative to the current size. `None`: no limit.
@@ -156,7 +156,7 @@ pub struct MissCauses {
 
 impl MissCauses {
     /// Attributes each family's misses to causes, in the proportions measured for its sampled keys.
-    fn of<'a>(families: impl Iterator<Item = &'a sample::Family>) -> Self {
+    fn from_families<'a>(families: impl Iterator<Item = &'a sample::Family>) -> Self {
         let mut sums = [0.0; 5];
         for family in families {
             match family.causes.iter().sum::<u64>() {
@@ -170,7 +170,7 @@ impl MissCauses {
     }
 
     /// The shares with their names.
-    pub const fn named(self) -> [(&'static str, f64); 5] {
+    pub const fn labeled_shares(self) -> [(&'static str, f64); 5] {
         let Self { evicted, expired, deleted, never_stored, unknown } = self;
         [
             ("evicted", evicted),
@@ -184,7 +184,7 @@ impl MissCauses {
 
 /// Estimates for the keys with one prefix, in the whole cluster. See [`sample::Family`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Family {
+pub struct KeyFamilyStats {
     /// The prefix followed by `*`.
     pub name: String,
     /// The stored keys, estimated from the sample.
@@ -208,7 +208,7 @@ pub struct Family {
 /// How urgent a piece of advice is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum Severity {
     /// Nothing needs to be done.
     Ok,
     /// An operator should look at it.
@@ -219,8 +219,8 @@ pub enum Level {
 
 /// One piece of advice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sentence {
-    pub(crate) level: Level,
+pub struct Recommendation {
+    pub(crate) level: Severity,
     /// One or more whole sentences.
     pub text: String,
     /// The command that carries out the advice.
@@ -256,11 +256,11 @@ pub struct Advice {
     /// Why keys were missing.
     pub causes: MissCauses,
     /// The families of keys that the user may see.
-    pub families: Vec<Family>,
+    pub families: Vec<KeyFamilyStats>,
     /// The number of key families that the user may not see.
     pub hidden_families: usize,
     /// The conclusions, in words.
-    pub advice: Vec<Sentence>,
+    pub advice: Vec<Recommendation>,
     /// The names of the members whose samples are missing.
     pub silent_members: Vec<String>,
 }
@@ -276,8 +276,8 @@ pub(crate) struct ReportContext<'a> {
 }
 
 impl Advice {
-    /// Predicts the hit ratio at each size, or sets `lacking` to the reason why it cannot. `explain` adds the key
-    /// families and the advice texts.
+    /// Predicts the hit ratio at each size, or sets `lacking` to the reason why it cannot. The key families and the
+    /// advice texts stay empty.
     pub fn predict(shape: ClusterShape, members: &[NodeObservation]) -> Self {
         let sum = |of: fn(&NodeObservation) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
         let (hits, reads) = (sum(|it| it.hits), sum(|it| it.hits.saturating_add(it.misses)));
@@ -296,47 +296,48 @@ impl Advice {
             loads_per_s: members.iter().map(|it| it.misses as f64 * 1000.0 / it.window_ms.max(1000) as f64).sum(),
             ..Self::default()
         };
-        if reads < READS_MIN {
-            let (seen, wanted) = (count(reads), count(READS_MIN));
+        if reads < PREDICTION_READS_MIN {
+            let (seen, wanted) = (format_count(reads), format_count(PREDICTION_READS_MIN));
             advice.lacking =
                 Some(format!("Not enough data yet: {seen} of {wanted} reads since the size last changed."));
         } else if advice.evicted_keys > 0 && sum(|it| it.simulated.keys) < SAMPLED_KEYS_MIN {
             advice.lacking = Some("Not enough data yet: the cache holds too few keys for a sample.".to_owned());
-        } else if sum(|it| it.simulated.misses[Size::Now as usize]).saturating_sub(reads - hits)
+        } else if sum(|it| it.simulated.misses[ScenarioSize::Now as usize]).saturating_sub(reads - hits)
             > reads / MODEL_ERROR_DIVISOR
         {
             advice.lacking = Some("No prediction: the sample misses far more often than the real cache.".to_owned());
         } else {
-            advice.scenarios = advice.scenarios_of(shape, members);
+            advice.scenarios = advice.predict_scenarios(shape, members);
         }
         advice
     }
 
-    fn scenarios_of(&self, shape: ClusterShape, members: &[NodeObservation]) -> Vec<Scenario> {
+    fn predict_scenarios(&self, shape: ClusterShape, members: &[NodeObservation]) -> Vec<Scenario> {
         let sum = |of: &dyn Fn(&NodeObservation) -> u64| members.iter().map(|member| of(member) as f64).sum::<f64>();
-        let simulated = |size: Size| sum(&|member| member.simulated.misses[size as usize]);
-        let (reads, misses, now) = (self.reads as f64, sum(&|member| member.misses), simulated(Size::Now));
-        let calibration = ((misses + 1.0) / (now + 1.0)).clamp(1.0 / CALIBRATION_MAX, CALIBRATION_MAX);
+        let simulated = |size: ScenarioSize| sum(&|member| member.simulated.misses[size as usize]);
+        let (reads, misses, now) = (self.reads as f64, sum(&|member| member.misses), simulated(ScenarioSize::Now));
+        let calibration = ((misses + 1.0) / (now + 1.0)).clamp(1.0 / CALIBRATION_FACTOR_MAX, CALIBRATION_FACTOR_MAX);
         let reads_per_s: f64 =
             members.iter().map(|it| (it.hits as f64 + it.misses as f64) * 1000.0 / it.window_ms.max(1000) as f64).sum();
-        let capacity = |size: Size| size.memory() * shape.relative_capacity(size);
-        let exists = |size: &Size| match size {
-            Size::Now => true,
+        let capacity = |size: ScenarioSize| size.memory_factor() * shape.relative_capacity(size);
+        let exists = |size: &ScenarioSize| match size {
+            ScenarioSize::Now => true,
             // A full node that cannot evict refuses writes, and the simulation does not model that.
             _ if !members.iter().all(|member| member.evicts) => false,
-            Size::Quarter | Size::Half => {
-                members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= SHRINKABLE_BYTES_MIN)
+            ScenarioSize::Quarter | ScenarioSize::Half => {
+                members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= SHRINK_SIMULATION_BYTES_MIN)
             }
-            _ => self.is_limited && shape.nodes_at(*size) > 0,
+            _ => self.is_limited && shape.node_count_at(*size) > 0,
         };
-        let sizes = Size::ALL.into_iter().filter(exists);
+        let sizes = ScenarioSize::ALL.into_iter().filter(exists);
         // When a failover adds many keys at once, the miniature caches lag behind and evict keys that the real cache
         // keeps.
         let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
-        let change = |size: Size| calibration * (simulated(size) - now);
-        let scenario = |size: Size| {
+        let change = |size: ScenarioSize| calibration * (simulated(size) - now);
+        let scenario = |size: ScenarioSize| {
             // Noise must not make a larger cache look worse than a smaller one.
-            let is_between = |other: &Size| (capacity(*other) - 1.0) * (capacity(size) - capacity(*other)) > 0.0;
+            let is_between =
+                |other: &ScenarioSize| (capacity(*other) - 1.0) * (capacity(size) - capacity(*other)) > 0.0;
             let nearer = sizes.clone().filter(is_between).chain([size]).map(change);
             let change = match capacity(size).total_cmp(&1.0) {
                 std::cmp::Ordering::Less => nearer.fold(0.0, f64::max),
@@ -346,7 +347,7 @@ impl Advice {
             let miss_ratio = ((misses + change) / reads).clamp(0.0, 1.0);
             Scenario {
                 name: size,
-                label: sentences::label(size, shape.nodes_at(size)),
+                label: sentences::scenario_label(size, shape.node_count_at(size)),
                 capacity: Some(capacity(size)).filter(|capacity| capacity.is_finite()),
                 hit_ratio: 1.0 - miss_ratio,
                 loads_per_s: miss_ratio * reads_per_s,
@@ -358,20 +359,20 @@ impl Advice {
     }
 
     /// Merges the key families of all members into the report, and writes the advice texts.
-    pub(crate) fn explain<'a>(
+    pub(crate) fn add_families_and_advice<'a>(
         &mut self,
         families: impl Iterator<Item = &'a sample::Family>,
         reader: &ReportContext<'_>,
     ) {
         let mut merged = BTreeMap::<&str, sample::Family>::new();
         families.for_each(|family| merged.entry(&family.prefix).or_default().add(family));
-        self.causes = MissCauses::of(merged.values());
+        self.causes = MissCauses::from_families(merged.values());
         // Scale the sampled hits and misses up to the real totals.
         let hits = self.hit_ratio.unwrap_or(0.0) * self.reads as f64;
         let scale =
             |real: f64, of: fn(&sample::Family) -> u64| real / merged.values().map(of).sum::<u64>().max(1) as f64;
         let (per_hit, per_miss) = (scale(hits, |it| it.hits), scale(self.reads as f64 - hits, |it| it.misses));
-        let family = |(prefix, family): (&&str, &sample::Family)| Family {
+        let family = |(prefix, family): (&&str, &sample::Family)| KeyFamilyStats {
             name: format!("{prefix}*"),
             keys: family.keys,
             bytes: family.bytes,
@@ -380,18 +381,18 @@ impl Advice {
             keys_without_ttl: family.keys_without_ttl,
             keys_never_read: family.keys_never_read,
             stampedes: family.stampedes,
-            causes: MissCauses::of([family].into_iter()),
+            causes: MissCauses::from_families([family].into_iter()),
             is_shielded: (reader.is_shielded)(prefix),
         };
         self.families = merged.iter().map(family).filter(|it| it.name == "*" || (reader.may_see)(&it.name)).collect();
         self.hidden_families = merged.len() - self.families.len();
         self.families.sort_by_key(|family| std::cmp::Reverse((family.bytes, family.hits + family.misses)));
         let bytes = merged.values().map(|family| family.bytes).sum();
-        self.advice = sentences::all(self, bytes, &reader.seed);
+        self.advice = sentences::all_recommendations(self, bytes, &reader.seed);
         self.families.truncate(FAMILIES_MAX);
     }
 
-    fn at(&self, size: Size) -> Option<&Scenario> {
+    fn scenario_for(&self, size: ScenarioSize) -> Option<&Scenario> {
         self.scenarios.iter().find(|scenario| scenario.name == size)
     }
 }

@@ -1,12 +1,12 @@
 //! Turns a prediction into sentences of advice for operators.
 
-use super::{Advice, Family, Level, Scenario, Sentence, Size};
+use super::{Advice, KeyFamilyStats, Recommendation, Scenario, ScenarioSize, Severity};
 
 /// A change is worth its cost if it raises the hit ratio by at least this much.
-const GAIN_MIN: f64 = 0.01;
-/// This smaller gain is enough if the change also cuts the origin's load by the fraction `LOAD_CUT_MIN`.
-const SMALL_GAIN_MIN: f64 = 0.002;
-const LOAD_CUT_MIN: f64 = 0.2;
+const HIT_RATIO_GAIN_MIN: f64 = 0.01;
+/// This smaller gain is enough if the change also cuts the origin's load by the fraction `ORIGIN_LOAD_CUT_MIN`.
+const SMALL_HIT_RATIO_GAIN_MIN: f64 = 0.002;
+const ORIGIN_LOAD_CUT_MIN: f64 = 0.2;
 /// The observation time after which a cache counts as warm. Until then it may still be filling, so no advice suggests a
 /// smaller cache or reports unread keys.
 const WARM_UP_S: u64 = 15 * 60;
@@ -14,122 +14,145 @@ const WARM_UP_S: u64 = 15 * 60;
 /// stored.
 const FIRST_READS_SHARE_MIN: f64 = 0.3;
 /// From this many stampedes on, the advice is a warning. Fewer are only mentioned.
-const STAMPEDES_MIN: u64 = 3;
+const STAMPEDE_WARNING_THRESHOLD: u64 = 3;
 /// The advice mentions a key family if it accounts for this fraction of the misses or of the memory.
-const SHARE_MIN: f64 = 0.15;
+const NOTABLE_FAMILY_SHARE_MIN: f64 = 0.15;
 /// The largest number of families whose stampedes are named.
-const STAMPEDES_NAMED_MAX: usize = 3;
+const STAMPEDE_ADVICE_COUNT_MAX: usize = 3;
 
 /// Formats a number with thousands separators, such as `12,345`.
-pub fn count(number: u64) -> String {
+pub fn format_count(number: u64) -> String {
     match number / 1000 {
         0 => number.to_string(),
-        thousands => format!("{},{:03}", count(thousands), number % 1000),
+        thousands => format!("{},{:03}", format_count(thousands), number % 1000),
     }
 }
 
 /// Formats a fraction from 0 to 1 as a percentage, such as `91.4 %`.
-pub fn percent(share: f64) -> String {
+pub fn format_percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
 
 /// Formats a number of bytes, such as `1.5 GiB`.
-pub fn size(bytes: u64) -> String {
+pub fn format_bytes(bytes: u64) -> String {
     let unit = (bytes.max(1).ilog2() as usize / 10).min(4);
     let number = bytes as f64 / 1024_f64.powi(unit as i32);
     format!("{number:.*} {}", usize::from(unit > 0 && number < 10.0), ["B", "KiB", "MiB", "GiB", "TiB"][unit])
 }
 
-pub(super) fn label(size: Size, nodes: usize) -> String {
+pub(super) fn scenario_label(size: ScenarioSize, nodes: usize) -> String {
     match size {
-        Size::Quarter => "a quarter of the memory".to_owned(),
-        Size::Half => "half the memory".to_owned(),
-        Size::Now => "now".to_owned(),
-        Size::Double => "twice the memory".to_owned(),
-        Size::Unlimited => "without a limit".to_owned(),
+        ScenarioSize::Quarter => "a quarter of the memory".to_owned(),
+        ScenarioSize::Half => "half the memory".to_owned(),
+        ScenarioSize::Now => "now".to_owned(),
+        ScenarioSize::Double => "twice the memory".to_owned(),
+        ScenarioSize::Unlimited => "without a limit".to_owned(),
         _ if nodes == 1 => "1 node".to_owned(),
-        Size::OneFewer | Size::OneMore | Size::TwoMore => format!("{nodes} nodes"),
+        ScenarioSize::OneFewer | ScenarioSize::OneMore | ScenarioSize::TwoMore => format!("{nodes} nodes"),
     }
 }
 
-fn sentence(level: Level, text: String, command: Option<String>) -> Sentence {
-    Sentence { level, text, command }
+fn recommendation(level: Severity, text: String, command: Option<String>) -> Recommendation {
+    Recommendation { level, text, command }
 }
 
 /// Returns all advice, starting with the advice on the cluster's size. `bytes` is the total of all key families.
-pub(super) fn all(advice: &Advice, bytes: u64, seed: &str) -> Vec<Sentence> {
-    let mut all = advice.at(Size::Now).map_or_else(Vec::new, |now| on_size(advice, now, seed));
-    let mut stampeded: Vec<&Family> = advice.families.iter().filter(|it| it.stampedes > 0 && !it.is_shielded).collect();
+pub(super) fn all_recommendations(advice: &Advice, bytes: u64, seed: &str) -> Vec<Recommendation> {
+    let mut all =
+        advice.scenario_for(ScenarioSize::Now).map_or_else(Vec::new, |now| cluster_size_advice(advice, now, seed));
+    let mut stampeded: Vec<&KeyFamilyStats> =
+        advice.families.iter().filter(|it| it.stampedes > 0 && !it.is_shielded).collect();
     stampeded.sort_by_key(|family| std::cmp::Reverse(family.stampedes));
-    all.extend(stampeded.into_iter().filter_map(on_stampedes).take(STAMPEDES_NAMED_MAX));
+    all.extend(stampeded.into_iter().filter_map(stampede_advice).take(STAMPEDE_ADVICE_COUNT_MAX));
     if advice.lacking.is_none() {
-        let large = advice.families.iter().filter(|family| family.bytes as f64 > SHARE_MIN * bytes as f64);
-        all.extend(large.filter_map(|family| on_waste(advice, family)));
+        let large =
+            advice.families.iter().filter(|family| family.bytes as f64 > NOTABLE_FAMILY_SHARE_MIN * bytes as f64);
+        all.extend(large.filter_map(|family| wasted_memory_advice(advice, family)));
     }
     all
 }
 
-fn is_gain(from: &Scenario, to: &Scenario) -> bool {
+fn is_worthwhile_gain(from: &Scenario, to: &Scenario) -> bool {
     let gain = to.hit_ratio - from.hit_ratio;
-    gain >= GAIN_MIN || gain >= SMALL_GAIN_MIN && gain >= LOAD_CUT_MIN * (1.0 - from.hit_ratio)
+    gain >= HIT_RATIO_GAIN_MIN
+        || gain >= SMALL_HIT_RATIO_GAIN_MIN && gain >= ORIGIN_LOAD_CUT_MIN * (1.0 - from.hit_ratio)
 }
 
-fn on_size(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Sentence> {
-    let gaining = |size| advice.at(size).filter(|other| is_gain(now, other));
+fn cluster_size_advice(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Recommendation> {
+    let gaining = |size| advice.scenario_for(size).filter(|other| is_worthwhile_gain(now, other));
     let effect = |other: &Scenario| {
-        let (hits, loads) =
-            ([now, other].map(|it| percent(it.hit_ratio)), [now, other].map(|it| count(it.loads_per_s.round() as u64)));
+        let (hits, loads) = (
+            [now, other].map(|it| format_percent(it.hit_ratio)),
+            [now, other].map(|it| format_count(it.loads_per_s.round() as u64)),
+        );
         format!(
             "would raise hits from {} to {}, and lower the origin's loads from {} to {} a second",
             hits[0], hits[1], loads[0], loads[1]
         )
     };
-    let limit = |size: Size| {
-        let mebibytes = advice.memory_bytes as f64 * size.memory() / advice.nodes.max(1) as f64 / f64::from(1 << 20);
+    let limit = |size: ScenarioSize| {
+        let mebibytes =
+            advice.memory_bytes as f64 * size.memory_factor() / advice.nodes.max(1) as f64 / f64::from(1 << 20);
         Some(format!("CONFIG SET maxmemory {}mb", mebibytes.ceil()))
     };
     let (mut all, join) = (Vec::new(), Some(format!("rondache --join {seed}")));
-    if let Some(other) = gaining(Size::OneMore) {
-        all.push(sentence(Level::Warn, format!("{} node {}.", nth(advice.nodes + 1), effect(other)), join));
-    } else if let Some(other) = gaining(Size::TwoMore) {
+    if let Some(other) = gaining(ScenarioSize::OneMore) {
+        all.push(recommendation(
+            Severity::Warn,
+            format!("{} node {}.", ordinal_phrase(advice.nodes + 1), effect(other)),
+            join,
+        ));
+    } else if let Some(other) = gaining(ScenarioSize::TwoMore) {
         let why = if advice.nodes <= advice.replicas { " The first of them would only hold replicas." } else { "" };
-        all.push(sentence(Level::Warn, format!("Two more nodes {}.{why}", effect(other)), join));
+        all.push(recommendation(Severity::Warn, format!("Two more nodes {}.{why}", effect(other)), join));
     }
-    if let Some(other) = gaining(Size::Double) {
+    if let Some(other) = gaining(ScenarioSize::Double) {
         let place = if advice.nodes > 1 { " on each node" } else { "" };
-        all.push(sentence(Level::Warn, format!("Twice the memory{place} {}.", effect(other)), limit(Size::Double)));
-    } else if let Some(other) = gaining(Size::Unlimited).filter(|_| all.is_empty()) {
+        all.push(recommendation(
+            Severity::Warn,
+            format!("Twice the memory{place} {}.", effect(other)),
+            limit(ScenarioSize::Double),
+        ));
+    } else if let Some(other) = gaining(ScenarioSize::Unlimited).filter(|_| all.is_empty()) {
         let text = format!("Twice the memory would hardly help. Only a much larger cache {}.", effect(other));
-        all.push(sentence(Level::Ok, text, None));
+        all.push(recommendation(Severity::Ok, text, None));
     } else if all.is_empty() {
-        all.push(sentence(Level::Ok, why_not_more(advice, now), None));
+        all.push(recommendation(Severity::Ok, why_more_memory_will_not_help(advice, now), None));
     }
     if advice.window_s < WARM_UP_S && advice.causes.never_stored > FIRST_READS_SHARE_MIN {
         let share = advice.causes.never_stored * 100.0;
         let text = format!(
             "{share:.0} % of the misses were first reads. If the cache is still warming up, all these hit ratios will rise."
         );
-        all.push(sentence(Level::Ok, text, None));
+        all.push(recommendation(Severity::Ok, text, None));
     }
     // The sample may miss a few large keys that fill the cache. So advise shrinking only if all data would still fit,
     // or if the cache already evicts among all keys.
     let is_safe = advice.used_bytes < advice.memory_bytes / 5 * 2 || advice.evicts_all && advice.evicted_keys > 0;
-    let harmless =
-        |size| advice.at(size).filter(|other| is_safe && advice.window_s >= WARM_UP_S && !is_gain(other, now));
-    if let Some(other) = harmless(Size::Half).filter(|_| advice.is_limited) {
-        let text =
-            format!("Half the memory would still give {} hits, if all keys may be evicted.", percent(other.hit_ratio));
-        all.push(sentence(Level::Ok, text, limit(Size::Half)));
-    } else if let Some(other) = harmless(Size::OneFewer).filter(|_| advice.nodes > (advice.replicas + 1).max(3)) {
-        let text =
-            format!("One node fewer would still give {} hits, if all keys may be evicted.", percent(other.hit_ratio));
-        all.push(sentence(Level::Ok, text, Some(format!("rondache leave --node {seed}"))));
+    let harmless = |size| {
+        advice
+            .scenario_for(size)
+            .filter(|other| is_safe && advice.window_s >= WARM_UP_S && !is_worthwhile_gain(other, now))
+    };
+    if let Some(other) = harmless(ScenarioSize::Half).filter(|_| advice.is_limited) {
+        let text = format!(
+            "Half the memory would still give {} hits, if all keys may be evicted.",
+            format_percent(other.hit_ratio)
+        );
+        all.push(recommendation(Severity::Ok, text, limit(ScenarioSize::Half)));
+    } else if let Some(other) = harmless(ScenarioSize::OneFewer).filter(|_| advice.nodes > (advice.replicas + 1).max(3))
+    {
+        let text = format!(
+            "One node fewer would still give {} hits, if all keys may be evicted.",
+            format_percent(other.hit_ratio)
+        );
+        all.push(recommendation(Severity::Ok, text, Some(format!("rondache leave --node {seed}"))));
     }
     all
 }
 
-fn why_not_more(advice: &Advice, now: &Scenario) -> String {
-    let start = match advice.at(Size::Half) {
+fn why_more_memory_will_not_help(advice: &Advice, now: &Scenario) -> String {
+    let start = match advice.scenario_for(ScenarioSize::Half) {
         _ if !advice.is_limited => "The memory has no limit, so no miss is due to its size",
         None => "Other sizes are not predicted, because maxmemory-policy evicts nothing",
         _ if advice.evicted_keys == 0 => "More memory will not help so far, because no key was evicted",
@@ -145,9 +168,9 @@ fn why_not_more(advice: &Advice, now: &Scenario) -> String {
         ]
         .map(|(cause, share)| (share * family.misses as f64 / misses.max(1.0), cause, family))
     });
-    match reasons.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|(share, ..)| *share >= SHARE_MIN) {
+    match reasons.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|(share, ..)| *share >= NOTABLE_FAMILY_SHARE_MIN) {
         Some((share, cause, family)) => {
-            format!("{start}: {:.0} % of the misses are {cause} {}.", share * 100.0, named(family))
+            format!("{start}: {:.0} % of the misses are {cause} {}.", share * 100.0, family_display_name(family))
         }
         None => format!("{start}."),
     }
@@ -155,32 +178,32 @@ fn why_not_more(advice: &Advice, now: &Scenario) -> String {
 
 /// Suggests a shield rule for a key family with stampedes. Skips names that suggest sessions, locks or queues, because
 /// a rule harms keys that are not cached values.
-fn on_stampedes(family: &Family) -> Option<Sentence> {
-    const NO_CACHE: [&str; 7] = ["sess", "lock", "mutex", "limit", "throttl", "token", "queue"];
+fn stampede_advice(family: &KeyFamilyStats) -> Option<Recommendation> {
+    const NON_CACHE_KEYWORDS: [&str; 7] = ["sess", "lock", "mutex", "limit", "throttl", "token", "queue"];
     let (prefix, name) = (family.name.strip_suffix('*')?, family.name.to_lowercase());
-    if !name.contains(char::is_alphabetic) || NO_CACHE.iter().any(|word| name.contains(word)) {
+    if !name.contains(char::is_alphabetic) || NON_CACHE_KEYWORDS.iter().any(|word| name.contains(word)) {
         return None;
     }
-    let (count, plural) = (count(family.stampedes), if family.stampedes == 1 { "" } else { "s" });
+    let (count, plural) = (format_count(family.stampedes), if family.stampedes == 1 { "" } else { "s" });
     let text = format!(
         "{} had {count} stampede{plural}: one key was loaded several times at once. A rule lets one client load it. Use it \
          only if these keys are cached values, and none is a session, a lock or a counter.",
-        named(family)
+        family_display_name(family)
     );
-    let level = if family.stampedes < STAMPEDES_MIN { Level::Ok } else { Level::Warn };
-    Some(sentence(level, text, Some(format!("SHIELD SET {}", quoted(prefix)))))
+    let level = if family.stampedes < STAMPEDE_WARNING_THRESHOLD { Severity::Ok } else { Severity::Warn };
+    Some(recommendation(level, text, Some(format!("SHIELD SET {}", quote_for_redis_cli(prefix)))))
 }
 
-fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {
+fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Recommendation> {
     let share = |keys: u64| keys as f64 / family.keys.max(1) as f64;
-    let start = format!("{} takes {}", named(family), size(family.bytes));
+    let start = format!("{} takes {}", family_display_name(family), format_bytes(family.bytes));
     let (unread, lasting) = (share(family.keys_never_read), share(family.keys_without_ttl));
     if advice.window_s >= WARM_UP_S && unread > 0.8 && family.hits < family.keys {
         let text = format!(
             "{start}, and {:.0} % of these keys were never read. A short TTL would free memory.",
             unread * 100.0
         );
-        return Some(sentence(Level::Ok, text, None));
+        return Some(recommendation(Severity::Ok, text, None));
     }
     (!advice.is_limited && lasting > 0.5).then(|| {
         let text = format!(
@@ -188,21 +211,21 @@ fn on_waste(advice: &Advice, family: &Family) -> Option<Sentence> {
             lasting * 100.0
         );
         let mebibytes = (2 * advice.used_bytes / advice.nodes.max(1) as u64).div_ceil(1 << 20).next_power_of_two();
-        sentence(Level::Warn, text, Some(format!("CONFIG SET maxmemory {}mb", mebibytes.max(256))))
+        recommendation(Severity::Warn, text, Some(format!("CONFIG SET maxmemory {}mb", mebibytes.max(256))))
     })
 }
 
-fn named(family: &Family) -> String {
+fn family_display_name(family: &KeyFamilyStats) -> String {
     if family.name == "*" { "`*` (keys without a family)".to_owned() } else { format!("`{}`", family.name) }
 }
 
-fn nth(number: usize) -> String {
-    const WORDS: [&str; 9] = ["second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth"];
-    number.checked_sub(2).and_then(|at| WORDS.get(at)).map_or("One more".to_owned(), |word| format!("A {word}"))
+fn ordinal_phrase(number: usize) -> String {
+    const ORDINALS: [&str; 9] = ["second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth"];
+    number.checked_sub(2).and_then(|at| ORDINALS.get(at)).map_or("One more".to_owned(), |word| format!("A {word}"))
 }
 
 /// Quotes an argument for redis-cli. Key names are untrusted, so every character that is special to a shell is escaped.
-fn quoted(text: &str) -> String {
+fn quote_for_redis_cli(text: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b":_-./=@".contains(byte);
     if text.as_bytes().iter().all(is_plain) {
         return text.to_owned();

@@ -1,15 +1,15 @@
 use super::*;
 
-const THREE: ClusterShape = ClusterShape { nodes: 3, replicas: 1 };
+const THREE_NODES: ClusterShape = ClusterShape { nodes: 3, replicas: 1 };
 
 /// A full node with 100,000 reads in 100 s.
-fn observed(misses: u64, simulated: [u64; SIZES]) -> NodeObservation {
+fn full_node_observation(misses: u64, simulated: [u64; SIMULATED_SIZES]) -> NodeObservation {
     NodeObservation {
         window_ms: 100_000,
         hits: 100_000 - misses,
         misses,
         evicted: 1,
-        simulated: Simulated { misses: simulated, keys: 500, weight: 8 },
+        simulated: SimulatedMisses { misses: simulated, keys: 500, weight: 8 },
         used_bytes: 100 << 20,
         limit_bytes: 100 << 20,
         evicts: true,
@@ -17,27 +17,27 @@ fn observed(misses: u64, simulated: [u64; SIZES]) -> NodeObservation {
     }
 }
 
-fn explained(shape: ClusterShape, member: NodeObservation, families: &[sample::Family]) -> Advice {
+fn advice_for(shape: ClusterShape, member: NodeObservation, families: &[sample::Family]) -> Advice {
     let mut advice = Advice::predict(shape, &vec![member; shape.nodes]);
     let reader = ReportContext {
         may_see: &|name| name != "secret:*",
         is_shielded: &|prefix| prefix == "safe:",
         seed: "a:1".into(),
     };
-    advice.explain(families.iter(), &reader);
+    advice.add_families_and_advice(families.iter(), &reader);
     advice
 }
 
-fn lines(advice: &Advice) -> Vec<String> {
+fn advice_lines(advice: &Advice) -> Vec<String> {
     advice.advice.iter().map(|it| format!("{} [{}]", it.text, it.command.as_deref().unwrap_or_default())).collect()
 }
 
-const FALLING: [u64; SIZES] = [30_000, 20_000, 15_000, 10_000, 6000, 5000, 4000, 2000];
+const MISSES_FALLING_WITH_SIZE: [u64; SIMULATED_SIZES] = [30_000, 20_000, 15_000, 10_000, 6000, 5000, 4000, 2000];
 
 #[test]
 fn change_of_the_sample_is_applied_to_the_real_misses() {
     assert_eq!(
-        lines(&explained(THREE, observed(9000, FALLING), &[])),
+        advice_lines(&advice_for(THREE_NODES, full_node_observation(9000, MISSES_FALLING_WITH_SIZE), &[])),
         [
             "A fourth node would raise hits from 91.0 % to 94.6 %, and lower the origin's loads from 270 to 162 a second. \
              [rondache --join a:1]",
@@ -49,26 +49,43 @@ fn change_of_the_sample_is_applied_to_the_real_misses() {
 
 #[test]
 fn second_node_adds_only_replicas() {
-    let advice = explained(ClusterShape { nodes: 1, replicas: 1 }, observed(9000, FALLING), &[]);
-    assert_eq!(advice.at(Size::OneMore).map(|it| (it.capacity, it.hit_ratio)), Some((Some(1.0), 0.91)));
-    assert!(advice.at(Size::OneFewer).is_none() && lines(&advice)[0].starts_with("Two more nodes would"));
+    let advice =
+        advice_for(ClusterShape { nodes: 1, replicas: 1 }, full_node_observation(9000, MISSES_FALLING_WITH_SIZE), &[]);
+    assert_eq!(
+        advice.scenario_for(ScenarioSize::OneMore).map(|it| (it.capacity, it.hit_ratio)),
+        Some((Some(1.0), 0.91))
+    );
+    assert!(
+        advice.scenario_for(ScenarioSize::OneFewer).is_none()
+            && advice_lines(&advice)[0].starts_with("Two more nodes would")
+    );
 }
 
 #[test]
 fn hot_key_that_is_always_missing_promises_no_gain() {
-    let advice = explained(THREE, observed(60_000, FALLING), &[]);
-    assert!(advice.at(Size::Unlimited).is_some_and(|it| it.hit_ratio < 0.51), "{advice:?}");
+    let advice = advice_for(THREE_NODES, full_node_observation(60_000, MISSES_FALLING_WITH_SIZE), &[]);
+    assert!(advice.scenario_for(ScenarioSize::Unlimited).is_some_and(|it| it.hit_ratio < 0.51), "{advice:?}");
 }
 
 #[test]
 fn larger_cache_never_looks_worse() {
-    let advice = explained(THREE, observed(10_000, [9000, 12_000, 9900, 10_000, 9000, 9500, 10_100, 8000]), &[]);
-    assert!(advice.scenarios.is_sorted_by(|a, b| a.hit_ratio <= b.hit_ratio) && advice.scenarios.len() == SIZES);
+    let advice = advice_for(
+        THREE_NODES,
+        full_node_observation(10_000, [9000, 12_000, 9900, 10_000, 9000, 9500, 10_100, 8000]),
+        &[],
+    );
+    assert!(
+        advice.scenarios.is_sorted_by(|a, b| a.hit_ratio <= b.hit_ratio) && advice.scenarios.len() == SIMULATED_SIZES
+    );
 }
 
 #[test]
 fn few_reads_give_no_prediction() {
-    let advice = explained(THREE, NodeObservation { hits: 1000, ..observed(0, FALLING) }, &[]);
+    let advice = advice_for(
+        THREE_NODES,
+        NodeObservation { hits: 1000, ..full_node_observation(0, MISSES_FALLING_WITH_SIZE) },
+        &[],
+    );
     assert_eq!(
         advice.lacking.as_deref(),
         Some("Not enough data yet: 3,000 of 10,000 reads since the size last changed.")
@@ -92,8 +109,8 @@ fn families_are_named_only_to_those_who_may_see_them() {
         family("safe:", 0, 9),
         family("$(x):", 0, 1),
     ];
-    let advice = explained(THREE, observed(9000, [9000; SIZES]), &families);
-    let lines = lines(&advice);
+    let advice = advice_for(THREE_NODES, full_node_observation(9000, [9000; SIMULATED_SIZES]), &families);
+    let lines = advice_lines(&advice);
     assert_eq!(lines[0], "More memory will not help: 80 % of the misses are expiries of `page:*`. []");
     assert!(lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[SHIELD SET user:]"), "{lines:?}");
     assert!(lines[2].ends_with(r#"[SHIELD SET "\x24\x28x\x29:"]"#) && lines.len() == 3, "{lines:?}");
@@ -102,15 +119,16 @@ fn families_are_named_only_to_those_who_may_see_them() {
 
 #[test]
 fn sample_that_does_not_behave_as_the_cache_gives_no_prediction() {
-    let advice = explained(THREE, observed(60_000, [100_000; SIZES]), &[]);
+    let advice = advice_for(THREE_NODES, full_node_observation(60_000, [100_000; SIMULATED_SIZES]), &[]);
     assert!(advice.lacking.is_some() && advice.advice.is_empty(), "{advice:?}");
 }
 
 #[test]
 fn smaller_cache_is_advised_only_if_it_can_evict_what_does_not_fit() {
-    let settled = NodeObservation { window_ms: 1_000_000, ..observed(9000, [9000; SIZES]) };
-    let advises_half =
-        |member| lines(&explained(THREE, member, &[])).iter().any(|line| line.starts_with("Half the memory"));
+    let settled = NodeObservation { window_ms: 1_000_000, ..full_node_observation(9000, [9000; SIMULATED_SIZES]) };
+    let advises_half = |member| {
+        advice_lines(&advice_for(THREE_NODES, member, &[])).iter().any(|line| line.starts_with("Half the memory"))
+    };
     assert!(advises_half(settled) && !advises_half(NodeObservation { evicts_all: false, ..settled }));
     assert!(!advises_half(NodeObservation { evicted: 0, used_bytes: 70 << 20, ..settled }));
 }
@@ -119,6 +137,11 @@ fn smaller_cache_is_advised_only_if_it_can_evict_what_does_not_fit() {
 fn shield_is_not_advised_for_sessions_locks_or_a_whole_cache() {
     for prefix in ["PHPREDIS_SESSION:", "lock:", "ratelimit:", ":1:", ""] {
         let family = sample::Family { prefix: prefix.to_owned(), stampedes: 9, ..sample::Family::default() };
-        assert!(!lines(&explained(THREE, observed(9000, FALLING), &[family])).concat().contains("SHIELD"), "{prefix}");
+        assert!(
+            !advice_lines(&advice_for(THREE_NODES, full_node_observation(9000, MISSES_FALLING_WITH_SIZE), &[family]))
+                .concat()
+                .contains("SHIELD"),
+            "{prefix}"
+        );
     }
 }

@@ -138,7 +138,7 @@ pub struct ClientFacts {
     pub capabilities: &'static str,
     /// The selected database.
     pub db: usize,
-    /// 2 or 3.
+    /// The client's RESP version: 2 or 3.
     pub resp: u8,
     /// Channels subscribed to.
     pub channels: usize,
@@ -181,7 +181,7 @@ pub struct Clients {
 
 impl Clients {
     /// Registers a new connection.
-    pub fn admit(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now_ms: u64) -> Arc<Client> {
+    pub fn register(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now_ms: u64) -> Arc<Client> {
         let client = self.create(addr, local_addr, fd, now_ms);
         self.by_id.insert(client.id, client.clone());
         client
@@ -298,14 +298,14 @@ impl Client {
         let (waiting, wanted) = (RemoteWait::Waiting as u8, wanted as u8);
         let is_told = self.remote_wait.compare_exchange(waiting, wanted, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if is_told {
-            self.mailbox.nudge();
+            self.mailbox.wake_without_message();
         }
         is_told
     }
 
     /// Takes a pending CLIENT UNBLOCK for a command that is blocked at another node. `Some(true)`: unblock with an
     /// error. `Some(false)`: unblock as if by timeout. `None`: nothing is pending.
-    pub fn take_unblock(&self) -> Option<bool> {
+    pub fn take_unblock_request(&self) -> Option<bool> {
         let found = self.remote_wait.load(Ordering::Acquire);
         if found <= RemoteWait::Ending as u8 {
             return None;
@@ -314,7 +314,8 @@ impl Client {
         Some(found == RemoteWait::EndAsError as u8)
     }
 
-    /// Whether the connection is in the plain state, has no partly received request, and waits for nothing.
+    /// Whether the client is logged in, gets all replies, and has no subscriptions, tracking, or unfinished requests or
+    /// replies.
     pub fn is_idle(&self) -> bool {
         self.is_plain.load(Ordering::Relaxed)
             && !self.awaits_replies.load(Ordering::Relaxed)
@@ -325,7 +326,7 @@ impl Client {
 
     /// The client's address and the node's, as users see them. For the Unix socket both are its path, as in Redis.
     #[must_use]
-    pub fn shown_addrs(&self) -> (String, String) {
+    pub fn display_addrs(&self) -> (String, String) {
         match &self.facts.lock().unix_socket {
             Some(path) => (format!("{path}:0"), format!("{path}:0")),
             None => (self.addr.to_string(), self.local_addr.to_string()),
@@ -378,21 +379,21 @@ impl Client {
     /// Records the last command, and adds `count` to the number of executed commands. Only the connection's own task
     /// may call it.
     pub fn note_commands(&self, count: u64, last: LastCommand) {
-        Self::add(&self.commands, count);
+        Self::add_to_counter(&self.commands, count);
         self.last_command.store(last.pack(), Ordering::Relaxed);
     }
 
     /// Increments a counter that only the connection's own task writes.
     #[inline]
-    pub fn add(counter: &AtomicU64, by: u64) {
+    pub fn add_to_counter(counter: &AtomicU64, by: u64) {
         counter.store(counter.load(Ordering::Relaxed) + by, Ordering::Relaxed);
     }
 }
 
 /// Appends the CLIENT LIST line for `client` to `out`, without a line end. `running` is the current command, if
 /// `client` is the calling client.
-pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
-    let (addr, local_addr) = client.shown_addrs();
+pub fn write_client_list_line(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
+    let (addr, local_addr) = client.display_addrs();
     let facts = client.facts.lock().clone();
     let queued_bytes = facts.queued_bytes;
     let (query_bytes, query_capacity) = (client.query.0.load(Relaxed), client.query.1.load(Relaxed));
@@ -416,7 +417,7 @@ pub fn describe(out: &mut String, client: &Client, now_ms: u64, running: Option<
         client.id,
         client.fd,
         facts.name,
-        flags(client, &facts),
+        client_list_flags(client, &facts),
         facts.capabilities,
         facts.db,
         facts.channels,
@@ -445,7 +446,7 @@ pub fn memory_usage(client: &Client, facts: &ClientFacts) -> usize {
 }
 
 /// The `flags` field of CLIENT LIST: one letter per flag, or `N` if none is set.
-pub fn flags(client: &Client, facts: &ClientFacts) -> String {
+pub fn client_list_flags(client: &Client, facts: &ClientFacts) -> String {
     let flags: String = [
         ('O', facts.is_monitor),
         ('P', client.is_subscribed()),

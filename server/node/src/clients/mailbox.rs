@@ -17,7 +17,7 @@ use rondache_config::settings::OutputLimit;
 pub(crate) const TAKE_BYTES_MAX: usize = 256 * 1024;
 
 /// A queue that was longer than this is freed when it is empty.
-const QUEUE_KEPT_MAX: usize = 64;
+const RETAINED_CAPACITY_MAX: usize = 64;
 
 /// The messages for one connection.
 ///
@@ -73,7 +73,7 @@ impl Mailbox {
         self.queued_bytes.fetch_add(message.len(), Ordering::Relaxed);
         inner.messages.push_back(message);
         inner.received += 1;
-        if self.is_over(&mut inner, limit) {
+        if self.exceeds_limit(&mut inner, limit) {
             self.close_with(inner, CloseReason::OutputLimit);
         } else if !self.filled.load(Ordering::Relaxed) {
             self.wake(inner);
@@ -81,16 +81,16 @@ impl Mailbox {
     }
 
     /// Orders the connection to close if its waiting bytes exceed `limit`. Returns whether this call gave that order.
-    pub fn enforce(&self, limit: &OutputLimit) -> bool {
+    pub fn close_if_over_limit(&self, limit: &OutputLimit) -> bool {
         let mut inner = self.inner.lock();
-        let is_over = inner.close.is_none() && !inner.is_shut && self.is_over(&mut inner, limit);
+        let is_over = inner.close.is_none() && !inner.is_shut && self.exceeds_limit(&mut inner, limit);
         if is_over {
             self.close_with(inner, CloseReason::OutputLimit);
         }
         is_over
     }
 
-    fn is_over(&self, inner: &mut Inner, limit: &OutputLimit) -> bool {
+    fn exceeds_limit(&self, inner: &mut Inner, limit: &OutputLimit) -> bool {
         let waiting_bytes = self.waiting_bytes() as u64;
         if limit.hard_bytes > 0 && waiting_bytes > limit.hard_bytes {
             return true;
@@ -118,7 +118,7 @@ impl Mailbox {
     }
 
     /// Called when the connection has ended. Discards all messages, present and future.
-    pub fn shut(&self) {
+    pub fn mark_disconnected(&self) {
         let mut inner = self.inner.lock();
         *inner = Inner { close: inner.close, is_shut: true, ..Inner::default() };
         self.queued_bytes.store(0, Ordering::Relaxed);
@@ -127,12 +127,12 @@ impl Mailbox {
 
     /// Whether the connection has ended.
     #[must_use]
-    pub(crate) fn is_shut(&self) -> bool {
+    pub(crate) fn is_disconnected(&self) -> bool {
         self.inner.lock().is_shut
     }
 
     /// Wakes the connection without a message, because it has something else to check.
-    pub(crate) fn nudge(&self) {
+    pub(crate) fn wake_without_message(&self) {
         let mut inner = self.inner.lock();
         self.armed.store(false, Ordering::Relaxed);
         let waker = inner.waker.take();
@@ -181,31 +181,31 @@ impl Mailbox {
     /// Whether a message or an order to close is waiting.
     #[inline]
     #[must_use]
-    pub fn is_filled(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         self.filled.load(Ordering::Acquire)
     }
 
     /// Whether the connection must close.
     #[must_use]
     pub fn is_closing(&self) -> bool {
-        self.is_filled() && self.inner.lock().close.is_some()
+        self.has_pending() && self.inner.lock().close.is_some()
     }
 
     /// Whether the connection must close because it was killed.
     #[must_use]
     pub fn is_killed(&self) -> bool {
-        self.is_filled() && self.inner.lock().close == Some(CloseReason::Killed)
+        self.has_pending() && self.inner.lock().close == Some(CloseReason::Killed)
     }
 
     /// Whether the connection will be woken: it has registered, and nothing has arrived since.
     #[inline]
     #[must_use]
-    pub fn is_armed(&self) -> bool {
+    pub fn has_waker(&self) -> bool {
         self.armed.load(Ordering::Relaxed)
     }
 
     /// Registers to be woken at the next message or order to close. Returns `true` if there is already one.
-    pub fn register(&self, waker: &Waker) -> bool {
+    pub fn register_waker(&self, waker: &Waker) -> bool {
         let mut inner = self.inner.lock();
         match &mut inner.waker {
             Some(current) => current.clone_from(waker),
@@ -223,11 +223,11 @@ impl Mailbox {
 
     /// The number of messages since the connection began.
     #[must_use]
-    pub fn received(&self) -> u64 {
+    pub fn received_count(&self) -> u64 {
         self.inner.lock().received
     }
 
-    /// Moves the messages to `out` that had arrived when [`Mailbox::received`] returned this number.
+    /// Moves to `out` the messages that are still queued among the connection's first `received` messages.
     pub fn take_up_to(&self, received: u64, out: &mut Vec<u8>) {
         self.take_while(out, |inner, _| inner.received - (inner.messages.len() as u64) < received);
     }
@@ -235,7 +235,7 @@ impl Mailbox {
     /// Moves messages to `out` while `goes_on` returns true. Its second argument is the number of bytes moved so far.
     /// Returns the reason if the connection must close.
     fn take_while(&self, out: &mut Vec<u8>, goes_on: impl Fn(&Inner, usize) -> bool) -> Option<CloseReason> {
-        if !self.is_filled() {
+        if !self.has_pending() {
             return None;
         }
         let mut inner = self.inner.lock();
@@ -246,7 +246,7 @@ impl Mailbox {
             taken += message.len();
             out.extend_from_slice(&message);
         }
-        if inner.messages.is_empty() && inner.messages.capacity() > QUEUE_KEPT_MAX {
+        if inner.messages.is_empty() && inner.messages.capacity() > RETAINED_CAPACITY_MAX {
             inner.messages = VecDeque::new();
         }
         self.queued_bytes.fetch_sub(taken, Ordering::Relaxed);
@@ -278,7 +278,7 @@ mod tests {
     fn unsent_bytes_count_against_the_limit() {
         let mailbox = Mailbox::default();
         mailbox.set_unsent(11);
-        assert!(mailbox.enforce(&OutputLimit { hard_bytes: 10, ..NO_LIMIT }));
+        assert!(mailbox.close_if_over_limit(&OutputLimit { hard_bytes: 10, ..NO_LIMIT }));
         assert!(mailbox.is_closing());
     }
 
@@ -287,10 +287,10 @@ mod tests {
         let mailbox = Mailbox::default();
         let patient = OutputLimit { soft_bytes: 4, soft_s: 3600, ..NO_LIMIT };
         mailbox.push(Bytes::from_static(b"12345"), &patient);
-        assert!(!mailbox.enforce(&patient));
+        assert!(!mailbox.close_if_over_limit(&patient));
         assert!(mailbox.inner.lock().over_since.is_some());
         assert_eq!(mailbox.take(&mut Vec::new()), None);
-        assert!(!mailbox.enforce(&patient));
+        assert!(!mailbox.close_if_over_limit(&patient));
         assert!(mailbox.inner.lock().over_since.is_none());
     }
 
@@ -303,16 +303,16 @@ mod tests {
         let mut out = Vec::new();
         assert_eq!(mailbox.take(&mut out), None);
         assert_eq!(out.len(), TAKE_BYTES_MAX);
-        assert!(mailbox.is_filled());
+        assert!(mailbox.has_pending());
         mailbox.take(&mut out);
         assert_eq!(out.len(), 2 * TAKE_BYTES_MAX);
-        assert!(!mailbox.is_filled());
+        assert!(!mailbox.has_pending());
     }
 
     #[test]
     fn messages_are_refused_after_the_connection_has_ended() {
         let mailbox = Mailbox::default();
-        mailbox.shut();
+        mailbox.mark_disconnected();
         mailbox.push(Bytes::from_static(b"late"), &NO_LIMIT);
         assert_eq!(mailbox.waiting_bytes(), 0);
     }

@@ -44,7 +44,7 @@ impl Pause {
     /// Whether there is a pause, or one whose end was not noticed yet.
     #[inline]
     #[must_use]
-    pub fn is_set(&self) -> bool {
+    pub fn may_be_active(&self) -> bool {
         self.until_ms.load(Ordering::Relaxed) != 0
     }
 
@@ -64,15 +64,17 @@ impl Pause {
 
     /// Whether the pause delays a command. `writes`: the command may write.
     #[must_use]
-    pub fn holds(&self, writes: bool, now_ms: u64) -> bool {
-        self.is_set() && self.remaining_ms(now_ms).is_some() && (writes || self.delays_all.load(Ordering::Relaxed))
+    pub fn delays_command(&self, writes: bool, now_ms: u64) -> bool {
+        self.may_be_active()
+            && self.remaining_ms(now_ms).is_some()
+            && (writes || self.delays_all.load(Ordering::Relaxed))
     }
 
     /// Whether no key may change at present, not even by expiry or eviction.
     #[inline]
     #[must_use]
     pub fn delays_writes(&self, now_ms: u64) -> bool {
-        self.is_set() && self.remaining_ms(now_ms).is_some()
+        self.may_be_active() && self.remaining_ms(now_ms).is_some()
     }
 
     /// Resolves when delayed commands may try again.
@@ -90,14 +92,14 @@ impl Pause {
     }
 
     /// Counts a connection with a delayed command, as long as the returned value exists.
-    pub fn enter(&self) -> PausedClientGuard<'_> {
+    pub fn register_paused_client(&self) -> PausedClientGuard<'_> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         PausedClientGuard(&self.waiting)
     }
 
     /// The number of connections with a delayed command.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub fn paused_client_count(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 }
@@ -120,10 +122,10 @@ mod tests {
     fn a_pause_of_writes_lets_reads_pass_and_ends_by_itself() {
         let pause = Pause::default();
         pause.begin(100, false, 0);
-        assert!(pause.holds(true, 99));
-        assert!(!pause.holds(false, 99));
-        assert!(!pause.holds(true, 100));
-        assert!(!pause.is_set());
+        assert!(pause.delays_command(true, 99));
+        assert!(!pause.delays_command(false, 99));
+        assert!(!pause.delays_command(true, 100));
+        assert!(!pause.may_be_active());
     }
 
     #[test]
@@ -131,10 +133,10 @@ mod tests {
         let pause = Pause::default();
         pause.begin(200, true, 0);
         pause.begin(20, false, 10);
-        assert!(pause.holds(false, 150));
+        assert!(pause.delays_command(false, 150));
         pause.end();
         pause.begin(300, false, 160);
-        assert!(!pause.holds(false, 200));
-        assert!(pause.holds(true, 200));
+        assert!(!pause.delays_command(false, 200));
+        assert!(pause.delays_command(true, 200));
     }
 }

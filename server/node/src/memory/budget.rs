@@ -28,47 +28,47 @@ use rondache_system::os;
 use super::Memory;
 
 /// A request or reply of up to this many bytes needs no admission.
-pub const SMALL_BYTES_MAX: usize = 512 * 1024;
+pub const SMALL_BUFFER_BYTES_MAX: usize = 512 * 1024;
 
 /// A request of up to this many bytes is never refused for `maxmemory`, and never waits for a longer one.
-pub const MEDIUM_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub const MEDIUM_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The budget is `maxmemory` divided by this.
-const BUDGET_DIVISOR: u64 = 8;
+const MAXMEMORY_TO_BUDGET_RATIO: u64 = 8;
 /// The minimum budget. Writes that wait for replicas may use all of it.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
 /// all entry nodes can arrive at one owner together.
-const CONTAINER_DIVISOR: u64 = 64;
+const CONTAINER_TO_BUDGET_RATIO: u64 = 64;
 /// A single request may always be as long as the container's limit divided by this.
-const REQUEST_DIVISOR: u64 = 32;
+const CONTAINER_TO_REQUEST_RATIO: u64 = 32;
 
 /// The memory that a process needs beside its keys and its budget.
-pub const PROCESS_BYTES: u64 = 16 * 1024 * 1024;
+pub const PROCESS_OVERHEAD_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How many copies of a large value can be in a single node's buffers at once. `COPIES_OF_MEMBER` is higher, because a
-/// member is an entry node, an owner and a replica at the same time.
-const COPIES_ALONE: u64 = 3;
-const COPIES_OF_MEMBER: u64 = 10;
+/// How many copies of a large value can be in a standalone node's buffers at once. A cluster member has more, because
+/// it is an entry node, an owner and a replica at the same time.
+const BUFFER_COPIES_STANDALONE: u64 = 3;
+const BUFFER_COPIES_CLUSTERED: u64 = 10;
 
 /// A reply may exceed the size of the node's data by this many bytes.
 pub(super) const REPLY_SURPLUS_BYTES: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Budget {
+pub(super) struct InFlightBudget {
     /// The size of the budget. 0: no limit.
     bytes: AtomicU64,
-    /// One overdraft for requests of up to [`MEDIUM_BYTES_MAX`], and one for longer requests.
+    /// One overdraft for requests of up to [`MEDIUM_REQUEST_BYTES_MAX`], and one for longer requests.
     overdrafts: [Arc<tokio::sync::Mutex<()>>; 2],
 }
 
 /// The right to read one request beyond the budget.
-pub struct Overdraft(tokio::sync::OwnedMutexGuard<()>);
+pub struct OverdraftPermit(tokio::sync::OwnedMutexGuard<()>);
 
-impl Overdraft {
+impl OverdraftPermit {
     /// Whether another connection waits for the overdraft.
     #[must_use]
-    pub fn is_wanted(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         // The budget and this guard hold one reference each. Any further reference belongs to a waiter.
         Arc::strong_count(tokio::sync::OwnedMutexGuard::mutex(&self.0)) > 2
     }
@@ -76,12 +76,12 @@ impl Overdraft {
 
 /// Counts a buffer as memory in flight. It must be lowered or dropped only after the buffer was freed.
 #[derive(Debug)]
-pub struct Charge {
+pub struct InFlightCharge {
     memory: Arc<Memory>,
     bytes: usize,
 }
 
-impl Charge {
+impl InFlightCharge {
     /// Sets the buffer's size.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
@@ -91,11 +91,11 @@ impl Charge {
         }
     }
 
-    /// Sets the buffer's size, but counts 0 up to `SMALL_BYTES_MAX`. This spares the shared counter for a buffer whose
-    /// size changes with every request.
+    /// Sets the buffer's size, but counts 0 up to `SMALL_BUFFER_BYTES_MAX`. So a small buffer that is resized for every
+    /// request does not touch the shared counter.
     #[inline]
     pub fn set_if_large(&mut self, bytes: usize) {
-        self.set(if bytes > SMALL_BYTES_MAX { bytes } else { 0 });
+        self.set(if bytes > SMALL_BUFFER_BYTES_MAX { bytes } else { 0 });
     }
 
     /// The counted bytes.
@@ -105,7 +105,7 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for InFlightCharge {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -115,40 +115,43 @@ impl Memory {
     pub(super) fn set_budget(&self, settings: &Settings) {
         let bytes = match settings.maxmemory_bytes {
             0 => 0,
-            bytes => (bytes / BUDGET_DIVISOR).max(BUDGET_BYTES_MIN),
+            bytes => (bytes / MAXMEMORY_TO_BUDGET_RATIO).max(BUDGET_BYTES_MIN),
         };
         self.backlog().set_limit(bytes as usize);
         // Stay below `maxmemory-clients`, so that clients are made to wait before that limit closes them.
-        let lower = [settings.client_bytes_max() / 2, os::container_bytes().unwrap_or(0) / CONTAINER_DIVISOR];
+        let lower = [
+            settings.client_buffers_bytes_max() / 2,
+            os::container_memory_limit_bytes().unwrap_or(0) / CONTAINER_TO_BUDGET_RATIO,
+        ];
         self.budget.bytes.store(lower.into_iter().filter(|bytes| *bytes > 0).fold(bytes, u64::min), Relaxed);
     }
 
     /// Counts `bytes` as in-flight memory until the returned value is dropped.
-    pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        let mut charge = Charge { memory: self.clone(), bytes: 0 };
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> InFlightCharge {
+        let mut charge = InFlightCharge { memory: self.clone(), bytes: 0 };
         charge.set(bytes);
         charge
     }
 
     /// All memory that is in flight, in bytes.
     pub fn in_flight_bytes(&self) -> u64 {
-        let held = self.held();
+        let held = self.current_usage();
         held.clients + held.queued
     }
 
     /// Whether the budget has room for `bytes` more.
-    pub fn admits(&self, bytes: usize) -> bool {
+    pub fn fits_in_flight_budget(&self, bytes: usize) -> bool {
         !(1..self.in_flight_bytes() + bytes as u64).contains(&self.budget.bytes.load(Relaxed))
     }
 
     /// Whether earlier requests, which are on their way to other nodes or into the store, use up the budget.
     pub fn is_congested(&self) -> bool {
-        (1..self.held().queued).contains(&self.budget.bytes.load(Relaxed))
+        (1..self.current_usage().queued).contains(&self.budget.bytes.load(Relaxed))
     }
 
     /// Waits for the overdraft for a request of this length. Connections get it in the order of their calls.
-    pub async fn overdraft(&self, len: usize) -> Overdraft {
-        Overdraft(self.budget.overdrafts[usize::from(len > MEDIUM_BYTES_MAX)].clone().lock_owned().await)
+    pub async fn acquire_overdraft(&self, len: usize) -> OverdraftPermit {
+        OverdraftPermit(self.budget.overdrafts[usize::from(len > MEDIUM_REQUEST_BYTES_MAX)].clone().lock_owned().await)
     }
 
     /// The length of the longest request that this node can take now.
@@ -160,9 +163,9 @@ impl Memory {
     ///
     /// # Errors
     /// No eviction could make room for the value, or the container has no room for the new bytes.
-    pub fn check_len(&self, len: usize, added: usize) -> CommandResult {
+    pub fn check_value_fits(&self, len: usize, added: usize) -> CommandResult {
         let check = |len, len_max| if len > len_max { Err(CommandError::NoRoom(len_max)) } else { Ok(()) };
-        if len <= SMALL_BYTES_MAX {
+        if len <= SMALL_BUFFER_BYTES_MAX {
             Ok(())
         } else {
             check(len, self.value_len_max()).and(check(added, self.buffer_len_max()))
@@ -171,7 +174,7 @@ impl Memory {
 
     /// Whether the running batch has allocated more than `buffer_len_max`.
     pub fn is_batch_too_large(&self) -> bool {
-        self.meters.unpublished() as usize > self.buffer_len_max()
+        self.meters.unpublished_growth_bytes() as usize > self.buffer_len_max()
     }
 
     /// The length of the longest value for which eviction can make room. Tables and buffers need the last eighth.
@@ -179,24 +182,28 @@ impl Memory {
         let Some(bytes) = self.limit.lock().bytes_for_keys() else { return usize::MAX };
         // A node cannot evict the keys that it holds as a replica, so count on only half of its memory.
         let share = if self.pressure.has_incoming_streams() { 2 } else { 1 };
-        (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(MEDIUM_BYTES_MAX)
+        (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(MEDIUM_REQUEST_BYTES_MAX)
     }
 
     /// The length of the longest buffer whose copies fit into the container beside the keys.
     pub fn buffer_len_max(&self) -> usize {
-        self.len_with_copies(COPIES_ALONE)
+        self.buffer_len_max_for_copies(BUFFER_COPIES_STANDALONE)
     }
 
     /// The length of the longest forwarded buffer whose copies fit into the container. A node that holds replicas
     /// allows for more copies than `buffer_len_max` does.
     pub fn forwarded_len_max(&self) -> usize {
-        self.len_with_copies(if self.pressure.has_incoming_streams() { COPIES_OF_MEMBER } else { COPIES_ALONE })
+        self.buffer_len_max_for_copies(if self.pressure.has_incoming_streams() {
+            BUFFER_COPIES_CLUSTERED
+        } else {
+            BUFFER_COPIES_STANDALONE
+        })
     }
 
-    fn len_with_copies(&self, copies: u64) -> usize {
+    fn buffer_len_max_for_copies(&self, copies: u64) -> usize {
         let Some(container) = self.ceiling.container_bytes().filter(|_| self.is_limited()) else { return usize::MAX };
-        let room = container.saturating_sub(PROCESS_BYTES + self.meters.sum().by_keys());
-        (room / copies).max(container / REQUEST_DIVISOR) as usize
+        let room = container.saturating_sub(PROCESS_OVERHEAD_BYTES + self.meters.sum().dataset_bytes());
+        (room / copies).max(container / CONTAINER_TO_REQUEST_RATIO) as usize
     }
 }
 
@@ -206,7 +213,7 @@ impl Memory {
 impl ReplyLimit for Memory {
     fn len_max(&self) -> usize {
         // This thread's allocations since its batch began are not published yet, so the reply itself does not count.
-        let data_bytes = self.meters.sum().by_keys();
+        let data_bytes = self.meters.sum().dataset_bytes();
         let bytes = match self.client_bytes_max.load(Relaxed) {
             0 => data_bytes,
             client_bytes_max => data_bytes.min(client_bytes_max),

@@ -22,64 +22,64 @@ use std::{
 use rondache_config::settings::Settings;
 use rondache_store::{
     SHARDS,
-    compact::{Pages, STRIPES, Strings, Task, UnknownPages, Work},
+    compact::{ADDRESS_STRIPES, CompactionTask, CompressionScope, DefragHints, NoDefragHints, StepStats},
 };
 use rondache_system::os;
 
 use super::Memory;
 
-const REPLICAS_FROM_PERCENT: u64 = 70;
-const ALL_FROM_PERCENT: u64 = 80;
+const COMPRESS_REPLICAS_FROM_PERCENT: u64 = 70;
+const COMPRESS_ALL_FROM_PERCENT: u64 = 80;
 /// From this percentage of the memory limit on, slot transfers to this node pause so that compression can catch up.
-const BEHIND_FROM_PERCENT: u64 = 85;
+const PAUSE_TRANSFERS_FROM_PERCENT: u64 = 85;
 /// The longest pause of slot transfers. If the node is still full afterwards, client writes are the cause, and eviction
 /// is unavoidable.
-const BEHIND_MS_MAX: u64 = 3_000;
+const TRANSFER_PAUSE_MS_MAX: u64 = 3_000;
 
 /// Defragmentation runs only while resident memory exceeds this percentage of `maxmemory`.
 const DEFRAGMENT_FROM_PERCENT: u64 = 102;
 /// Defragmentation runs only if the free space inside used pages exceeds 1 % of `maxmemory` plus this many bytes. Some
 /// is unavoidable: each size class has a few partly filled pages.
-const GAP_BYTES_MIN: u64 = 2 * 1024 * 1024;
+const FRAGMENTED_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Clients that send much data are throttled while resident memory exceeds this percentage of `maxmemory`.
-const SLOW_FROM_PERCENT: u64 = 105;
+const THROTTLE_FROM_PERCENT: u64 = 105;
 /// A connection that receives fewer bytes in one turn is never throttled.
-pub const SLOWED_BYTES_MIN: u64 = 4096;
+pub const THROTTLED_READ_BYTES_MIN: u64 = 4096;
 /// The longest pause of a throttled connection.
-const SLOWED_MS_MAX: usize = 20;
+const THROTTLE_MS_MAX: usize = 20;
 /// The process may grow by this many bytes between two measurements of fragmentation.
-const SLACK_BYTES: u64 = 1024 * 1024;
+const RSS_GROWTH_SLACK_BYTES: u64 = 1024 * 1024;
 /// Huge pages are turned off if resident memory exceeds allocations plus fragmentation by this much plus 1/32 of
 /// `maxmemory`.
-const UNEXPLAINED_BYTES_MAX: u64 = 12 * 1024 * 1024;
+const UNEXPLAINED_RSS_BYTES_MAX: u64 = 12 * 1024 * 1024;
 /// Each moved byte earns credit to scan this many more bytes, because moving one small block can free many pages.
-const MOVE_CREDIT_FACTOR: u64 = 1000;
+const SCAN_CREDIT_PER_MOVED_BYTE: u64 = 1000;
 /// The cap on the scan credit of defragmentation. When the credit runs out, the remaining fragmentation is tolerated
-/// for `TOLERATED_MS`.
-const MOVE_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
-const MOVE_STEP_BYTES_MAX: u64 = 16 * 1024;
-const TOLERATED_MS: u64 = 10_000;
+/// for `DEFRAG_RETRY_DELAY_MS`.
+const DEFRAG_SCAN_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const DEFRAG_STEP_BASE_COST_MAX: u64 = 16 * 1024;
+const DEFRAG_RETRY_DELAY_MS: u64 = 10_000;
 
 /// Each byte that compression saves or samples earns credit to scan this many bytes at full speed, up to one pass over
 /// the store.
-const SAVE_CREDIT_FACTOR: u64 = 40;
+const SCAN_CREDIT_PER_SAVED_BYTE: u64 = 40;
 /// Compression gets credit for another full pass when the keys have grown by the limit divided by this.
-const GROWTH_DIVISOR: u64 = 64;
+const RESCAN_GROWTH_DIVISOR: u64 = 64;
 /// A step counts as at least this many visited bytes.
-const STEP_BYTES_MIN: u64 = 64;
+const STEP_COST_BYTES_MIN: u64 = 64;
 /// Without scan credit, the compactor sleeps this many times as long as it has worked.
-const FRUITLESS_REST_FACTOR: u32 = 200;
+const NO_GAIN_SLEEP_FACTOR: u32 = 200;
 /// The longest sleep. A cap is needed because the measured working time includes preemption by other threads.
-const REST_MAX: Duration = Duration::from_millis(200);
+const SLEEP_MAX: Duration = Duration::from_millis(200);
 /// The compactor may use one core per this many worker threads, and at most one core.
-const WORKERS_PER_CORE: u32 = 2;
+const WORKERS_PER_COMPACTOR_CORE: u32 = 2;
 
 /// The compactor's state and counters, for other threads.
 #[derive(Debug, Default)]
-pub struct Compaction {
+pub struct CompactionStatus {
     /// Whether compression may still make room. `false` without a compactor.
     pub may_free_memory: AtomicBool,
-    /// Whether compression has been behind for longer than [`BEHIND_MS_MAX`].
+    /// Whether compression has been behind for longer than [`TRANSFER_PAUSE_MS_MAX`].
     has_pause_timed_out: AtomicBool,
     /// Whether blocks are being moved out of half-empty pages.
     pub is_defragmenting: AtomicBool,
@@ -97,7 +97,7 @@ pub struct Compaction {
 
 impl Memory {
     /// The allocator, if the process belongs to this node.
-    pub fn pages(&self) -> Option<&'static dyn super::Allocator> {
+    pub fn process_allocator(&self) -> Option<&'static dyn super::Allocator> {
         self.allocator.get().copied()
     }
 
@@ -107,9 +107,9 @@ impl Memory {
         self.compaction.throttles_clients.load(Relaxed)
     }
 
-    /// Waits until the compactor has caught up with the growth of the process, for about `SLOWED_MS_MAX` at most.
+    /// Waits until the compactor has caught up with the growth of the process, for about `THROTTLE_MS_MAX` at most.
     pub async fn await_defragmentation(&self) {
-        for _ in (0..SLOWED_MS_MAX).take_while(|_| self.throttles_clients()) {
+        for _ in (0..THROTTLE_MS_MAX).take_while(|_| self.throttles_clients()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -118,7 +118,8 @@ impl Memory {
     /// node is nearly full, because it may not have seen the latest writes.
     pub fn is_compression_behind(&self) -> bool {
         let (state, limit_bytes) = (&self.compaction, self.limit_bytes.load(Relaxed));
-        let is_full = limit_bytes > 0 && self.held().by_keys() * 100 / limit_bytes >= BEHIND_FROM_PERCENT;
+        let is_full =
+            limit_bytes > 0 && self.current_usage().dataset_bytes() * 100 / limit_bytes >= PAUSE_TRANSFERS_FROM_PERCENT;
         state.thread.get().filter(|_| is_full).inspect(|thread| thread.unpark());
         is_full && state.may_free_memory.load(Relaxed) && !state.has_pause_timed_out.load(Relaxed)
     }
@@ -126,41 +127,41 @@ impl Memory {
     /// Blocks until there is room, or until the compactor finds nothing more to compress, for about ten seconds at
     /// most. Returns whether there is room.
     pub fn await_compression(&self) -> bool {
-        const WAITS_MAX: usize = 10_000;
+        const POLLS_MAX: usize = 10_000;
         let (state, asked_at) = (&self.compaction, self.compaction.decisions.load(Acquire));
         let may_free_memory = || state.decisions.load(Acquire) < asked_at + 2 || state.may_free_memory.load(Relaxed);
-        for _ in (0..WAITS_MAX).take_while(|_| self.room_bytes() == 0 && may_free_memory()) {
+        for _ in (0..POLLS_MAX).take_while(|_| self.headroom_bytes() == 0 && may_free_memory()) {
             state.thread.get().inspect(|thread| thread.unpark());
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.room_bytes() > 0
+        self.headroom_bytes() > 0
     }
 
     /// The bytes that can be allocated without an eviction.
-    pub fn room_bytes(&self) -> u64 {
+    pub fn headroom_bytes(&self) -> u64 {
         match self.limit_bytes.load(Relaxed) {
             0 => u64::MAX,
             bytes if self.pressure.has_incoming_streams() => bytes - super::pressure::margin_bytes(bytes),
             bytes => bytes,
         }
-        .saturating_sub(self.held().by_keys())
+        .saturating_sub(self.current_usage().dataset_bytes())
     }
 }
 
 /// Looks up the allocator on each call, because it may be set after the compactor has started.
-impl Pages for Memory {
+impl DefragHints for Memory {
     fn is_sparse(&self, block: *const u8) -> bool {
-        self.pages().is_some_and(|pages| pages.is_sparse(block))
+        self.process_allocator().is_some_and(|pages| pages.is_sparse(block))
     }
 
     fn allocate_beside(&self, block: *const u8) {
-        self.pages().map_or(&UnknownPages as &dyn Pages, |pages| pages).allocate_beside(block);
+        self.process_allocator().map_or(&NoDefragHints as &dyn DefragHints, |pages| pages).allocate_beside(block);
     }
 }
 
 /// Decides what the compactor does next and how fast, based on the gains of its recent work.
 #[derive(Debug, Default)]
-pub struct Policy {
+pub struct CompactionPolicy {
     /// How many more bytes the compactor may scan at full speed without saving any by compression.
     compress_credit: u64,
     /// The lowest memory use of the keys since `compress_credit` was refilled. `has_saved`: compression has saved memory
@@ -178,60 +179,61 @@ pub struct Policy {
 }
 
 /// The bytes scanned in one pass over a full node, plus a margin.
-fn round_bytes(limit_bytes: u64) -> u64 {
-    limit_bytes.saturating_add(limit_bytes / 8 + (STRIPES * SHARDS) as u64 * STEP_BYTES_MIN)
+fn full_scan_bytes(limit_bytes: u64) -> u64 {
+    limit_bytes.saturating_add(limit_bytes / 8 + (ADDRESS_STRIPES * SHARDS) as u64 * STEP_COST_BYTES_MIN)
 }
 
-impl Policy {
+impl CompactionPolicy {
     /// Chooses the compactor's next task, and publishes its state. Also pauses or resumes slot transfers, and lowers
     /// the effective limit after compression or to leave room for defragmentation.
-    pub fn task(&mut self, memory: &Memory, settings: &Settings, now_ms: u64) -> Task {
-        let (held, state) = (memory.held(), &memory.compaction);
+    pub fn plan_next_task(&mut self, memory: &Memory, settings: &Settings, now_ms: u64) -> CompactionTask {
+        let (held, state) = (memory.current_usage(), &memory.compaction);
         let (limit_bytes, is_capped) = {
             let limit = memory.limit.lock();
-            (Some(limit.bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX), limit.is_capped())
+            (Some(limit.bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX), limit.is_capped_by_container())
         };
-        let percent = held.by_keys() * 100 / limit_bytes;
+        let percent = held.dataset_bytes() * 100 / limit_bytes;
         let strings = match percent {
-            _ if !settings.compresses => Strings::None,
-            ALL_FROM_PERCENT.. => Strings::All,
-            REPLICAS_FROM_PERCENT.. if memory.pressure.has_incoming_streams() => Strings::OfReplicas,
-            _ => Strings::None,
+            _ if !settings.compresses => CompressionScope::None,
+            COMPRESS_ALL_FROM_PERCENT.. => CompressionScope::All,
+            COMPRESS_REPLICAS_FROM_PERCENT.. if memory.pressure.has_incoming_streams() => CompressionScope::OfReplicas,
+            _ => CompressionScope::None,
         };
-        self.key_bytes_min = self.key_bytes_min.min(held.by_keys());
-        let has_grown = self.has_saved && held.by_keys() > self.key_bytes_min + limit_bytes / GROWTH_DIVISOR;
+        self.key_bytes_min = self.key_bytes_min.min(held.dataset_bytes());
+        let has_grown =
+            self.has_saved && held.dataset_bytes() > self.key_bytes_min + limit_bytes / RESCAN_GROWTH_DIVISOR;
         // New strings may be compressible, so grant credit for another full pass.
-        if has_grown || percent < REPLICAS_FROM_PERCENT {
+        if has_grown || percent < COMPRESS_REPLICAS_FROM_PERCENT {
             (self.compress_credit, self.key_bytes_min, self.has_saved) =
-                (round_bytes(limit_bytes), held.by_keys(), false);
+                (full_scan_bytes(limit_bytes), held.dataset_bytes(), false);
         }
         state
             .may_free_memory
-            .store(settings.compresses && (strings != Strings::All || self.compress_credit > 0), Relaxed);
+            .store(settings.compresses && (strings != CompressionScope::All || self.compress_credit > 0), Relaxed);
 
-        let is_saving = strings == Strings::All && self.compress_credit > 0;
-        let is_behind = is_saving && percent >= BEHIND_FROM_PERCENT;
+        let is_saving = strings == CompressionScope::All && self.compress_credit > 0;
+        let is_behind = is_saving && percent >= PAUSE_TRANSFERS_FROM_PERCENT;
         let was_paused = self.behind_since_ms.is_some() && !state.has_pause_timed_out.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
         // Above the limit, the pause of slot transfers needs no timeout: compression or eviction ends it.
         let has_pause_timed_out =
-            percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + BEHIND_MS_MAX);
+            percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + TRANSFER_PAUSE_MS_MAX);
         state.has_pause_timed_out.store(has_pause_timed_out, Relaxed);
         if was_paused != (is_behind && !has_pause_timed_out) {
-            memory.pressure.repeat_demand();
+            memory.pressure.resend_eviction_demand();
         }
         if is_saving {
-            memory.follow_compression();
+            memory.lower_limit_after_compression();
         }
 
-        let is_measured = settings.maxmemory_bytes > 0 && memory.pages().is_some();
+        let is_measured = settings.maxmemory_bytes > 0 && memory.process_allocator().is_some();
         let process_bytes = is_measured.then(os::private_bytes).flatten().unwrap_or(0);
         // In a nearly full container, the reduced limit applies instead of `maxmemory`.
         let allowed = if is_capped { limit_bytes } else { settings.maxmemory_bytes };
-        let process_bytes = process_bytes.saturating_sub(held.total - held.by_keys());
+        let process_bytes = process_bytes.saturating_sub(held.total - held.dataset_bytes());
         let gaps = || {
-            let gap_bytes = super::gap_bytes()?;
-            if process_bytes > held.by_keys() + gap_bytes + allowed / 32 + UNEXPLAINED_BYTES_MAX {
+            let gap_bytes = super::fragmented_bytes()?;
+            if process_bytes > held.dataset_bytes() + gap_bytes + allowed / 32 + UNEXPLAINED_RSS_BYTES_MAX {
                 // The excess comes from the kernel, which makes freed pages resident again to form huge pages.
                 os::allow_huge_pages(false);
             }
@@ -241,11 +243,11 @@ impl Policy {
         state.throttles_clients.store(throttles_clients, Relaxed);
         // Holding a reserve evicts keys, so wait until compression can make no more room.
         if throttles_clients && !state.may_free_memory.load(Relaxed) {
-            memory.limit.lock().hold_reserve();
+            memory.limit.lock().hold_defrag_reserve();
         }
         state.is_defragmenting.store(self.move_credit.is_some(), Relaxed);
         state.decisions.fetch_add(1, Release);
-        Task { strings, defragments: self.move_credit.is_some(), limit_bytes }
+        CompactionTask { strings, defragments: self.move_credit.is_some(), limit_bytes }
     }
 
     /// Decides whether to defragment. Returns whether to throttle clients. Measuring fragmentation takes some 50 µs.
@@ -259,53 +261,61 @@ impl Policy {
         if self.tolerated_gaps.0 > 0 && now_ms >= self.tolerated_gaps.1 {
             (self.tolerated_gaps, self.accepted_resident_bytes) = Default::default();
         }
-        self.accepted_resident_bytes = self.accepted_resident_bytes.min(process_bytes + SLACK_BYTES);
-        let is_grown = self.move_credit.is_some() || process_bytes > self.accepted_resident_bytes + SLACK_BYTES;
+        self.accepted_resident_bytes = self.accepted_resident_bytes.min(process_bytes + RSS_GROWTH_SLACK_BYTES);
+        let is_grown =
+            self.move_credit.is_some() || process_bytes > self.accepted_resident_bytes + RSS_GROWTH_SLACK_BYTES;
         let is_large = is_grown && process_bytes > allowed_bytes / 100 * DEFRAGMENT_FROM_PERCENT;
         let Some(gap_bytes) = is_large.then(gaps).flatten() else {
             self.move_credit = None;
             return false;
         };
         if self.move_credit == Some(0) {
-            self.tolerated_gaps = (gap_bytes + SLACK_BYTES, now_ms + TOLERATED_MS);
+            self.tolerated_gaps = (gap_bytes + RSS_GROWTH_SLACK_BYTES, now_ms + DEFRAG_RETRY_DELAY_MS);
         }
-        let gap_bytes_max = (allowed_bytes / 100 + GAP_BYTES_MIN).max(self.tolerated_gaps.0);
+        let gap_bytes_max = (allowed_bytes / 100 + FRAGMENTED_BYTES_MIN).max(self.tolerated_gaps.0);
         if gap_bytes <= gap_bytes_max {
             (self.move_credit, self.accepted_resident_bytes) = (None, process_bytes);
             return false;
         }
-        self.move_credit.get_or_insert(MOVE_CREDIT_BYTES_MAX.min(allowed_bytes));
-        gap_bytes > gap_bytes_max + SLACK_BYTES && process_bytes > allowed_bytes / 100 * SLOW_FROM_PERCENT
+        self.move_credit.get_or_insert(DEFRAG_SCAN_CREDIT_BYTES_MAX.min(allowed_bytes));
+        gap_bytes > gap_bytes_max + RSS_GROWTH_SLACK_BYTES
+            && process_bytes > allowed_bytes / 100 * THROTTLE_FROM_PERCENT
     }
 
     /// Updates the scan credits after a step of the compactor.
-    pub fn note(&mut self, task: Task, work: &Work) {
+    pub fn update_scan_credits(&mut self, task: CompactionTask, work: &StepStats) {
         // An empty table costs time, too.
-        let spent = work.visited_bytes.max(STEP_BYTES_MIN);
-        let earned = (work.saved_bytes + work.sampled_bytes) * SAVE_CREDIT_FACTOR;
+        let spent = work.visited_bytes.max(STEP_COST_BYTES_MIN);
+        let earned = (work.saved_bytes + work.sampled_bytes) * SCAN_CREDIT_PER_SAVED_BYTE;
         self.compress_credit =
-            self.compress_credit.saturating_add(earned).saturating_sub(spent).min(round_bytes(task.limit_bytes));
+            self.compress_credit.saturating_add(earned).saturating_sub(spent).min(full_scan_bytes(task.limit_bytes));
         self.has_saved |= work.saved_bytes > 0;
         if let Some(credit) = &mut self.move_credit {
             // A collection counts as only a few scanned bytes. Charge a minimum per step, so that a full pass over
             // collections also costs about `limit_bytes`.
-            let spent = spent.max((task.limit_bytes / (STRIPES * SHARDS) as u64).min(MOVE_STEP_BYTES_MAX));
-            *credit =
-                (*credit + work.moved_bytes * MOVE_CREDIT_FACTOR).saturating_sub(spent).min(MOVE_CREDIT_BYTES_MAX);
+            let spent =
+                spent.max((task.limit_bytes / (ADDRESS_STRIPES * SHARDS) as u64).min(DEFRAG_STEP_BASE_COST_MAX));
+            *credit = (*credit + work.moved_bytes * SCAN_CREDIT_PER_MOVED_BYTE)
+                .saturating_sub(spent)
+                .min(DEFRAG_SCAN_CREDIT_BYTES_MAX);
         }
     }
 
     /// Drops the remaining compression credit, because the compactor has scanned all strings.
-    pub fn give_up(&mut self) {
+    pub fn clear_compression_credit(&mut self) {
         self.compress_credit = 0;
     }
 
     /// How long to rest after work that took `worked`, on a node with `threads` workers.
-    pub fn rest(&self, task: Task, worked: Duration, threads: usize) -> Duration {
-        let threads = threads.clamp(1, WORKERS_PER_CORE as usize) as u32;
+    pub fn sleep_after_work(&self, task: CompactionTask, worked: Duration, threads: usize) -> Duration {
+        let threads = threads.clamp(1, WORKERS_PER_COMPACTOR_CORE as usize) as u32;
         let is_worthwhile = self.compress_credit > 0 || task.defragments;
-        if is_worthwhile { worked * (WORKERS_PER_CORE - threads) / threads } else { worked * FRUITLESS_REST_FACTOR }
-            .min(REST_MAX)
+        if is_worthwhile {
+            worked * (WORKERS_PER_COMPACTOR_CORE - threads) / threads
+        } else {
+            worked * NO_GAIN_SLEEP_FACTOR
+        }
+        .min(SLEEP_MAX)
     }
 }
 
@@ -314,10 +324,16 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const TASK: Task = Task { strings: Strings::All, defragments: false, limit_bytes: 200 * MIB };
+    const TASK: CompactionTask =
+        CompactionTask { strings: CompressionScope::All, defragments: false, limit_bytes: 200 * MIB };
 
     /// Whether the policy defragments, and whether it slows clients, at a limit of 200 MiB.
-    fn verdict(policy: &mut Policy, process_mib: u64, gap_mib: u64, now_ms: u64) -> (bool, bool) {
+    fn defragments_and_throttles(
+        policy: &mut CompactionPolicy,
+        process_mib: u64,
+        gap_mib: u64,
+        now_ms: u64,
+    ) -> (bool, bool) {
         let slows = policy.plan_defragmentation(process_mib * MIB, 200 * MIB, || Some(gap_mib * MIB), now_ms);
         (policy.move_credit.is_some(), slows)
     }
@@ -327,27 +343,30 @@ mod tests {
         for (process_mib, gap_mib, wanted) in
             [(150, 50, (false, false)), (220, 3, (false, false)), (208, 7, (true, false)), (214, 9, (true, true))]
         {
-            assert_eq!(verdict(&mut Policy::default(), process_mib, gap_mib, 0), wanted);
+            assert_eq!(defragments_and_throttles(&mut CompactionPolicy::default(), process_mib, gap_mib, 0), wanted);
         }
     }
 
     #[test]
     fn stuck_gaps_slow_no_client_and_are_retried_later() {
-        let mut policy = Policy::default();
-        assert_eq!(verdict(&mut policy, 230, 25, 0), (true, true));
-        policy.note(TASK, &Work { visited_bytes: MOVE_CREDIT_BYTES_MAX, ..Work::default() });
-        assert_eq!(verdict(&mut policy, 230, 25, 100), (false, false));
-        assert_eq!(verdict(&mut policy, 230, 25, TOLERATED_MS), (false, false));
-        assert_eq!(verdict(&mut policy, 230, 25, 100 + TOLERATED_MS), (true, true));
+        let mut policy = CompactionPolicy::default();
+        assert_eq!(defragments_and_throttles(&mut policy, 230, 25, 0), (true, true));
+        policy.update_scan_credits(
+            TASK,
+            &StepStats { visited_bytes: DEFRAG_SCAN_CREDIT_BYTES_MAX, ..StepStats::default() },
+        );
+        assert_eq!(defragments_and_throttles(&mut policy, 230, 25, 100), (false, false));
+        assert_eq!(defragments_and_throttles(&mut policy, 230, 25, DEFRAG_RETRY_DELAY_MS), (false, false));
+        assert_eq!(defragments_and_throttles(&mut policy, 230, 25, 100 + DEFRAG_RETRY_DELAY_MS), (true, true));
     }
 
     #[test]
     fn walk_keeps_to_its_budget_and_nearly_stops_without_gains() {
-        let (mut policy, worked) = (Policy::default(), Duration::from_micros(500));
-        assert_eq!(policy.rest(TASK, worked, 2), worked * FRUITLESS_REST_FACTOR);
-        policy.note(TASK, &Work { visited_bytes: 8000, saved_bytes: 500, ..Work::default() });
+        let (mut policy, worked) = (CompactionPolicy::default(), Duration::from_micros(500));
+        assert_eq!(policy.sleep_after_work(TASK, worked, 2), worked * NO_GAIN_SLEEP_FACTOR);
+        policy.update_scan_credits(TASK, &StepStats { visited_bytes: 8000, saved_bytes: 500, ..StepStats::default() });
         assert_eq!(
-            [1, 2, 64].map(|threads| policy.rest(TASK, worked, threads)),
+            [1, 2, 64].map(|threads| policy.sleep_after_work(TASK, worked, threads)),
             [worked, Duration::ZERO, Duration::ZERO]
         );
     }

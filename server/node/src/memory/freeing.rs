@@ -11,25 +11,25 @@ use rondache_store::databases::Flushed;
 use super::Memory;
 
 /// If this many removals wait for the thread, further ones are freed by their callers.
-const WAITING_MAX: usize = 64;
+const QUEUE_LEN_MAX: usize = 64;
 
 /// The thread ends after this time without work.
-const IDLE_MAX: Duration = Duration::from_secs(1);
+const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a write waits before it checks again whether there is room.
 const PROGRESS_WAIT: Duration = Duration::from_millis(1);
 
 /// The background thread that frees memory.
 #[derive(Debug, Default)]
-pub(super) struct Freeing {
-    work: Mutex<Work>,
+pub(super) struct LazyFree {
+    work: Mutex<FreeQueue>,
     arrived: Condvar,
     progressed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Work {
-    /// Removed keys that wait to be freed. Bound: [`WAITING_MAX`].
+struct FreeQueue {
+    /// Removed keys that wait to be freed. Bound: [`QUEUE_LEN_MAX`].
     waiting: VecDeque<Flushed>,
     has_thread: bool,
     /// The keys that wait, or are being freed.
@@ -37,8 +37,8 @@ struct Work {
     freed_keys: usize,
 }
 
-impl Freeing {
-    pub(super) fn is_running(&self) -> bool {
+impl LazyFree {
+    pub(super) fn has_pending_keys(&self) -> bool {
         self.work.lock().pending_keys > 0
     }
 
@@ -68,7 +68,7 @@ impl Memory {
                 Err(error) => tracing::warn!(%error, "removed keys are freed on the spot"),
             }
         }
-        if work.has_thread && work.waiting.len() < WAITING_MAX {
+        if work.has_thread && work.waiting.len() < QUEUE_LEN_MAX {
             work.pending_keys += flushed.len();
             work.waiting.push_back(flushed);
             self.freeing.arrived.notify_one();
@@ -76,14 +76,14 @@ impl Memory {
     }
 
     fn free_until_idle(&self) {
-        let _visit = self.visit();
+        let _visit = self.meter_current_thread();
         let report = || {
-            self.publish();
+            self.publish_thread_usage();
             self.freeing.progressed.notify_all();
         };
         let mut work = self.freeing.work.lock();
         loop {
-            self.freeing.arrived.wait_while_for(&mut work, |work| work.waiting.is_empty(), IDLE_MAX);
+            self.freeing.arrived.wait_while_for(&mut work, |work| work.waiting.is_empty(), THREAD_IDLE_TIMEOUT);
             let Some(flushed) = work.waiting.pop_front() else { break };
             let keys = flushed.len();
             MutexGuard::unlocked(&mut work, || flushed.free(report));

@@ -13,29 +13,29 @@ use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
-use rondache_store::{Store, evict::kept::Tally};
+use rondache_store::{Store, evict::kept::KeptKeysMeter};
 
 use super::Memory;
 
 /// Writes other than pushes may exceed the limit by `maxmemory` divided by this. A consumer records each job that it
 /// has popped, in a hash or a sorted set. If that failed, the job would be lost, and the queue would never drain.
-const RESERVE_DIVISOR: u64 = 16;
-/// The scan completes one pass for every `maxmemory / ROUND_DIVISOR` written bytes.
-const ROUND_DIVISOR: u64 = 32;
+const MAXMEMORY_TO_RESERVE_RATIO: u64 = 16;
+/// The scan completes this many passes while `maxmemory` bytes are written to kept keys.
+const SCANS_PER_MAXMEMORY_WRITTEN: u64 = 32;
 /// The maximum number of scan steps per call. They take a few milliseconds.
-const STEPS_MAX: u64 = 2048;
+const SCAN_STEPS_PER_CALL_MAX: u64 = 2048;
 /// The approximate memory overhead of a new key, beyond the bytes of its request.
-const KEY_BYTES: usize = 64;
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Kept {
-    tally: Mutex<Tally>,
+pub(super) struct KeptKeysUsage {
+    tally: Mutex<KeptKeysMeter>,
     bytes: AtomicU64,
     /// The written bytes for which the scan has not advanced yet.
     unscanned_bytes: AtomicU64,
 }
 
-fn is_beyond_share(settings: &Settings, bytes: u64) -> bool {
+fn exceeds_kept_keys_limit(settings: &Settings, bytes: u64) -> bool {
     settings.maxmemory_policy != EvictionPolicy::NoEviction && (1..bytes * 2).contains(&settings.maxmemory_bytes)
 }
 
@@ -47,14 +47,20 @@ impl Memory {
 
     /// Whether the kept keys use more than half of `maxmemory`. Always `false` without a limit, or under `noeviction`.
     pub fn are_kept_keys_full(&self, settings: &Settings) -> bool {
-        is_beyond_share(settings, self.kept_bytes())
+        exceeds_kept_keys_limit(settings, self.kept_bytes())
     }
 
-    /// Checks a client's write that may need memory.
+    /// Checks a client's write against the memory limit of kept keys, which are never evicted.
     ///
     /// # Errors
     /// The write adds to kept keys, which are full. A move between kept keys is a pop, and is never refused.
-    pub fn check_kept(&self, settings: &Settings, db: usize, spec: &CommandSpec, args: &Args<'_>) -> CommandResult {
+    pub fn check_kept_keys_limit(
+        &self,
+        settings: &Settings,
+        db: usize,
+        spec: &CommandSpec,
+        args: &Args<'_>,
+    ) -> CommandResult {
         if settings.keep.is_empty() {
             return Ok(());
         }
@@ -74,7 +80,7 @@ impl Memory {
         if !adds || pops {
             return Ok(());
         }
-        self.check_kept_growth(settings, args.encoded_len() + KEY_BYTES)?;
+        self.check_kept_growth(settings, args.encoded_len() + KEY_OVERHEAD_BYTES)?;
         if spec.group == Group::List && self.are_kept_keys_full(settings) {
             Err(CommandError::KeptKeysFull)
         } else {
@@ -88,8 +94,8 @@ impl Memory {
     /// The kept keys would exceed their share and the reserve.
     pub fn check_kept_growth(&self, settings: &Settings, bytes: usize) -> CommandResult {
         self.kept.unscanned_bytes.fetch_add(bytes as u64, Relaxed);
-        let reserve_bytes = settings.maxmemory_bytes / RESERVE_DIVISOR;
-        if is_beyond_share(settings, (self.kept_bytes() + bytes as u64).saturating_sub(reserve_bytes)) {
+        let reserve_bytes = settings.maxmemory_bytes / MAXMEMORY_TO_RESERVE_RATIO;
+        if exceeds_kept_keys_limit(settings, (self.kept_bytes() + bytes as u64).saturating_sub(reserve_bytes)) {
             Err(CommandError::KeptKeysFull)
         } else {
             Ok(())
@@ -99,16 +105,17 @@ impl Memory {
     /// Advances the scan that measures kept keys, in proportion to recent writes and by at least `steps_min` steps.
     /// Does nothing while another thread scans.
     #[inline(never)]
-    pub fn measure_kept(&self, store: &Store, settings: &Settings, steps_min: u64) {
-        let Kept { tally, bytes, unscanned_bytes } = &self.kept;
+    pub fn advance_kept_keys_scan(&self, store: &Store, settings: &Settings, steps_min: u64) {
+        let KeptKeysUsage { tally, bytes, unscanned_bytes } = &self.kept;
         let Some(mut tally) = tally.try_lock() else { return };
         if settings.keep.is_empty() || settings.maxmemory_bytes == 0 {
-            *tally = Tally::default();
+            *tally = KeptKeysMeter::default();
         } else {
-            let round_bytes = settings.maxmemory_bytes / ROUND_DIVISOR;
+            let round_bytes = settings.maxmemory_bytes / SCANS_PER_MAXMEMORY_WRITTEN;
             let step_bytes = (round_bytes / tally.steps_per_round()).max(1);
             let due = unscanned_bytes.fetch_min(round_bytes, Relaxed).min(round_bytes) / step_bytes;
-            let steps = (0..due.max(steps_min).min(STEPS_MAX)).take_while(|_| tally.step(store, &settings.keep));
+            let steps =
+                (0..due.max(steps_min).min(SCAN_STEPS_PER_CALL_MAX)).take_while(|_| tally.step(store, &settings.keep));
             unscanned_bytes.fetch_sub(due.min(steps.count() as u64) * step_bytes, Relaxed);
         }
         bytes.store(tally.bytes(), Relaxed);

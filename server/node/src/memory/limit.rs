@@ -20,32 +20,32 @@
 //! the rest as writes arrive. So a membership change alone evicts nothing.
 
 /// Resident memory is tolerated up to this percentage of `maxmemory`.
-const TOLERATED_PERCENT: u64 = 103;
+const TOLERATED_RSS_PERCENT: u64 = 103;
 
 /// This many resident bytes are tolerated in addition, because each size class of the allocator has one or two partly
 /// filled pages.
-const TOLERATED_BYTES: u64 = 2 * 1024 * 1024;
+const TOLERATED_EXTRA_RSS_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Up to this many bytes of an empty node's memory do not count against a small `maxmemory`.
-const EMPTY_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const EXEMPT_BASELINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The empty node's memory is exempt only if `maxmemory` is below this, where it would be a large share.
-const SMALL_BYTES: u64 = 24 * 1024 * 1024;
+const SMALL_MAXMEMORY_BYTES: u64 = 24 * 1024 * 1024;
 
 /// The limit never falls below this percentage of `maxmemory`.
-const PERCENT_MIN: u64 = 70;
+const LIMIT_FLOOR_PERCENT: u64 = 70;
 
 /// The excess is averaged over about this many measurements.
 const SMOOTHING_TICKS: u64 = 16;
 
-/// The reserve for defragmentation is `maxmemory` divided by this. It is held for `RESERVE_TICKS` measurements.
-const RESERVE_DIVISOR: u64 = 32;
-const RESERVE_TICKS: u32 = 100;
+/// The reserve for defragmentation is `maxmemory` divided by this. It is held for `DEFRAG_RESERVE_TICKS` measurements.
+const DEFRAG_RESERVE_DIVISOR: u64 = 32;
+const DEFRAG_RESERVE_TICKS: u32 = 100;
 
-/// Extra memory that is allowed during membership changes. It lasts for `BONUS_TICKS` measurements after the last
-/// change of a slot.
-const BONUS_BYTES: u64 = 8 * 1024 * 1024;
-const BONUS_TICKS: u32 = 30;
+/// Extra memory that is allowed during membership changes. It lasts for `REBALANCE_BONUS_TICKS` measurements after the
+/// last change of a slot.
+const REBALANCE_BONUS_BYTES: u64 = 8 * 1024 * 1024;
+const REBALANCE_BONUS_TICKS: u32 = 30;
 
 /// Computes the effective memory limit.
 #[derive(Debug, Default)]
@@ -68,8 +68,8 @@ pub(super) struct Limit {
 
 impl Limit {
     /// Sets the memory of the node before it has any keys.
-    pub(super) fn set_empty(&mut self, bytes: u64) {
-        self.empty_bytes = bytes.min(EMPTY_BYTES_MAX);
+    pub(super) fn set_baseline_bytes(&mut self, bytes: u64) {
+        self.empty_bytes = bytes.min(EXEMPT_BASELINE_BYTES_MAX);
         self.tolerated_bytes = self.tolerated_bytes.max(self.tolerated_bytes_min());
     }
 
@@ -96,51 +96,51 @@ impl Limit {
     }
 
     /// Lowers the limit by the reserve for a while. Called while the process grows faster than it is defragmented.
-    pub(super) fn hold_reserve(&mut self) {
-        self.reserve_ticks = RESERVE_TICKS;
+    pub(super) fn hold_defrag_reserve(&mut self) {
+        self.reserve_ticks = DEFRAG_RESERVE_TICKS;
     }
 
-    /// Raises the limit by `BONUS_BYTES` if the node is more than three quarters full. On an emptier node only new keys
-    /// would use the bonus.
-    pub(super) fn grant_bonus(&mut self, used_bytes: u64) {
+    /// Raises the limit by `REBALANCE_BONUS_BYTES` if the node is more than three quarters full, unless it is still
+    /// evicting for a lowered `maxmemory`.
+    pub(super) fn grant_rebalance_bonus(&mut self, used_bytes: u64) {
         if used_bytes > self.maxmemory_bytes / 4 * 3 && !self.is_lowered {
-            (self.bonus_bytes, self.bonus_ticks) = (BONUS_BYTES, BONUS_TICKS);
+            (self.bonus_bytes, self.bonus_ticks) = (REBALANCE_BONUS_BYTES, REBALANCE_BONUS_TICKS);
         }
     }
 
-    /// Records that the limit in force has come down to this one.
-    pub(super) fn note_reached(&mut self) {
+    /// Records that the effective limit, which falls in steps, has reached its target.
+    pub(super) fn finish_lowering(&mut self) {
         self.is_lowered = false;
     }
 
-    pub(super) fn prolong_bonus(&mut self) {
+    pub(super) fn prolong_rebalance_bonus(&mut self) {
         if self.bonus_ticks > 0 {
-            self.bonus_ticks = BONUS_TICKS;
+            self.bonus_ticks = REBALANCE_BONUS_TICKS;
         }
     }
 
-    /// Whether a bonus or a reserve ends after some more measurements.
-    pub(super) fn is_counting_ticks(&self) -> bool {
+    /// Whether a temporary bonus or reserve is active, which further ticks will end.
+    pub(super) fn has_timed_adjustment(&self) -> bool {
         self.bonus_ticks > 0 || self.reserve_ticks > 0
     }
 
-    /// Takes back the unused part of the bonus. Called with each measurement.
-    pub(super) fn trim_bonus(&mut self, needed_bytes: u64) {
+    /// Counts down the time of the bonus. Once that is over, takes back its unused part. Called with each measurement.
+    pub(super) fn tick_rebalance_bonus(&mut self, needed_bytes: u64) {
         self.bonus_ticks = self.bonus_ticks.saturating_sub(1);
-        self.repay_bonus(self.uncapped_bytes().saturating_sub(needed_bytes));
+        self.shrink_expired_bonus(self.uncapped_bytes().saturating_sub(needed_bytes));
     }
 
-    pub(super) fn repay_bonus(&mut self, bytes: u64) {
+    pub(super) fn shrink_expired_bonus(&mut self, bytes: u64) {
         if self.bonus_ticks == 0 {
-            self.bonus_bytes = self.bonus_bytes.saturating_sub(bytes).min(BONUS_BYTES / 2);
+            self.bonus_bytes = self.bonus_bytes.saturating_sub(bytes).min(REBALANCE_BONUS_BYTES / 2);
         }
     }
 
-    pub(super) fn set_cap(&mut self, bytes: u64) {
+    pub(super) fn set_container_cap(&mut self, bytes: u64) {
         self.cap_bytes = Some(bytes);
     }
 
-    pub(super) fn is_capped(&self) -> bool {
+    pub(super) fn is_capped_by_container(&self) -> bool {
         self.bytes() < self.uncapped_bytes()
     }
 
@@ -152,36 +152,39 @@ impl Limit {
     /// `maxmemory` minus the memory that the empty node uses. `None`: no limit.
     pub(super) fn bytes_for_keys(&self) -> Option<u64> {
         let bytes = Some(self.maxmemory_bytes).filter(|bytes| *bytes > 0)?;
-        Some((bytes + self.allowance_bytes(bytes)).saturating_sub(self.empty_bytes))
+        Some((bytes + self.exempt_baseline_bytes(bytes)).saturating_sub(self.empty_bytes))
     }
 
     fn uncapped_bytes(&self) -> u64 {
         if self.maxmemory_bytes == 0 {
             return 0;
         }
-        let least = self.maxmemory_bytes / 100 * PERCENT_MIN;
-        let reserve_bytes = if self.reserve_ticks > 0 { self.maxmemory_bytes / RESERVE_DIVISOR } else { 0 };
+        let least = self.maxmemory_bytes / 100 * LIMIT_FLOOR_PERCENT;
+        let reserve_bytes = if self.reserve_ticks > 0 { self.maxmemory_bytes / DEFRAG_RESERVE_DIVISOR } else { 0 };
         self.maxmemory_bytes.saturating_sub(reserve_bytes.max(2 * self.excess_bytes)).max(least)
-            + self.allowance_bytes(self.maxmemory_bytes)
+            + self.exempt_baseline_bytes(self.maxmemory_bytes)
             + self.bonus_bytes
     }
 
     /// The limit if `maxmemory` were multiplied by a factor. `None`: no limit.
-    pub(super) fn bytes_at(&self, factor: f64) -> Option<f64> {
-        let nominal = |bytes: f64| bytes + self.allowance_bytes(bytes as u64) as f64;
+    pub(super) fn bytes_if_scaled_by(&self, factor: f64) -> Option<f64> {
+        let nominal = |bytes: f64| bytes + self.exempt_baseline_bytes(bytes as u64) as f64;
         let maxmemory = Some(self.maxmemory_bytes as f64).filter(|bytes| *bytes > 0.0)?;
         Some(self.bytes() as f64 * nominal(maxmemory * factor) / nominal(maxmemory))
     }
 
     /// The part of the empty node's memory that is exempt from `maxmemory`. It tapers off, so that a higher `maxmemory`
     /// never gives a lower limit.
-    fn allowance_bytes(&self, maxmemory_bytes: u64) -> u64 {
-        self.empty_bytes.min(SMALL_BYTES.saturating_sub(maxmemory_bytes))
+    fn exempt_baseline_bytes(&self, maxmemory_bytes: u64) -> u64 {
+        self.empty_bytes.min(SMALL_MAXMEMORY_BYTES.saturating_sub(maxmemory_bytes))
     }
 
     /// The resident memory that is always tolerated.
     fn tolerated_bytes_min(&self) -> u64 {
-        self.maxmemory_bytes / 100 * TOLERATED_PERCENT + self.empty_bytes + self.bonus_bytes + TOLERATED_BYTES
+        self.maxmemory_bytes / 100 * TOLERATED_RSS_PERCENT
+            + self.empty_bytes
+            + self.bonus_bytes
+            + TOLERATED_EXTRA_RSS_BYTES
     }
 }
 
@@ -193,7 +196,7 @@ mod tests {
 
     fn limit(maxmemory: u64) -> Limit {
         let mut limit = Limit::default();
-        limit.set_empty(6 * MIB);
+        limit.set_baseline_bytes(6 * MIB);
         limit.set_maxmemory(maxmemory);
         limit
     }

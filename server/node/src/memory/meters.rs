@@ -4,9 +4,10 @@
 //! entries, tables, buffers and everything else. It is exact at any time, and needs no shared counter on the hot path.
 //!
 //! A block may be allocated on one thread and freed on another. So the sum is only right if *every* thread that uses
-//! the node's memory has a meter. Therefore [`Memory::spawn`] and [`Memory::runtime`] are the only ways to start a
-//! thread. A test checks this in the source code. Threads of a service that embeds the node are only metered while they
-//! run its commands ([`Memory::visit`]), so that the service's own memory does not count.
+//! the node's memory has a meter. Therefore [`Memory::spawn_metered_thread`] and [`Memory::build_metered_runtime`] are
+//! the only ways to start a thread. A test checks this in the source code. Threads of a service that embeds the node
+//! are only metered while they run its commands ([`Memory::meter_current_thread`]), so that the service's own memory
+//! does not count.
 
 use std::{
     cell::Cell,
@@ -30,10 +31,10 @@ const STACK_LEN: usize = 8 * 1024 * 1024;
 
 /// Within a batch, a thread publishes its count only when it has changed by more than this. Every write reads the
 /// counts of all threads, and each publication invalidates a cache line for them.
-const DRIFT_BYTES_MAX: u64 = 4096;
+const UNPUBLISHED_BYTES_MAX: u64 = 4096;
 
 /// The number of threads with their own counters. Further threads share one.
-const OWN_METERS_MAX: usize = 256;
+const DEDICATED_METERS_MAX: usize = 256;
 
 /// The counters of a thread.
 #[derive(Debug, Default)]
@@ -54,13 +55,13 @@ pub(super) struct Meters {
     shared: CachePadded<MeterCell>,
     /// The memory of the replication streams' queues.
     pub(super) backlog: Arc<Backlog>,
-    /// The memory of other in-flight buffers: see [`Charge`](super::budget::Charge).
+    /// The memory of other in-flight buffers: see [`Charge`](super::budget::InFlightCharge).
     in_flight_buffer_bytes: AtomicUsize,
 }
 
 /// The allocator's counters of one thread.
 #[derive(Clone, Copy)]
-struct Counters {
+struct JemallocCounters {
     allocated: allocator::ThreadLocal<u64>,
     deallocated: allocator::ThreadLocal<u64>,
 }
@@ -68,9 +69,9 @@ struct Counters {
 #[derive(Clone, Copy)]
 enum Meter {
     /// The thread lives as long as the node, and has its own entry in `Meters::places`.
-    Own { place: usize, counters: Counters },
+    Own { place: usize, counters: JemallocCounters },
     /// The thread adds its new allocations to `Meters::shared` each time it publishes.
-    Shared { counters: Counters },
+    Shared { counters: JemallocCounters },
 }
 
 thread_local! {
@@ -78,12 +79,12 @@ thread_local! {
     /// The part of this thread's memory that is already counted in `Meters::shared`, or does not belong to the node.
     static SHARED_SEEN: Cell<i64> = const { Cell::new(0) };
     /// Cached, because looking jemalloc's counters up by name takes longer than a command.
-    static COUNTERS: Cell<Option<Counters>> = const { Cell::new(None) };
+    static COUNTERS: Cell<Option<JemallocCounters>> = const { Cell::new(None) };
     /// The size of the buffer for replies that this thread's clients share.
     static REPLY_BUFFER: Cell<usize> = const { Cell::new(0) };
 }
 
-impl Counters {
+impl JemallocCounters {
     /// Returns `None` if the allocator is not jemalloc.
     fn of_this_thread() -> Option<Self> {
         if let Some(known) = COUNTERS.get() {
@@ -97,7 +98,7 @@ impl Counters {
     }
 
     #[inline]
-    fn net(self) -> i64 {
+    fn net_allocated_bytes(self) -> i64 {
         self.allocated.get().wrapping_sub(self.deallocated.get()) as i64
     }
 }
@@ -105,7 +106,7 @@ impl Counters {
 impl Default for Meters {
     fn default() -> Self {
         Self {
-            places: (0..OWN_METERS_MAX).map(|_| CachePadded::default()).collect(),
+            places: (0..DEDICATED_METERS_MAX).map(|_| CachePadded::default()).collect(),
             taken: AtomicUsize::new(0),
             shared: CachePadded::default(),
             backlog: Arc::default(),
@@ -127,14 +128,14 @@ pub(super) struct MemoryUse {
 
 impl MemoryUse {
     /// The part that `maxmemory` limits.
-    pub(super) fn by_keys(self) -> u64 {
+    pub(super) fn dataset_bytes(self) -> u64 {
         self.total.saturating_sub(self.clients + self.queued)
     }
 }
 
 impl Meters {
     pub(super) fn sum(&self) -> MemoryUse {
-        let taken = self.taken.load(Relaxed).min(OWN_METERS_MAX);
+        let taken = self.taken.load(Relaxed).min(DEDICATED_METERS_MAX);
         let (mut total, mut clients) = (0, 0);
         for place in self.places[..taken].iter().chain([&self.shared]) {
             total += place.held.load(Relaxed);
@@ -145,21 +146,23 @@ impl Meters {
     }
 
     /// The bytes that this thread has allocated, and not freed, since it last published its count.
-    pub(super) fn unpublished(&self) -> u64 {
-        self.drift().max(0) as u64
+    pub(super) fn unpublished_growth_bytes(&self) -> u64 {
+        self.unpublished_delta_bytes().max(0) as u64
     }
 
     /// The bytes that this thread has allocated minus those it has freed, since it last published its count.
     #[inline]
-    fn drift(&self) -> i64 {
+    fn unpublished_delta_bytes(&self) -> i64 {
         match METER.get() {
-            Some(Meter::Own { place, counters }) => counters.net() - self.places[place].held.load(Relaxed),
-            Some(Meter::Shared { counters }) => counters.net() - SHARED_SEEN.get(),
+            Some(Meter::Own { place, counters }) => {
+                counters.net_allocated_bytes() - self.places[place].held.load(Relaxed)
+            }
+            Some(Meter::Shared { counters }) => counters.net_allocated_bytes() - SHARED_SEEN.get(),
             None => 0,
         }
     }
 
-    fn own_place(&self) -> Option<&MeterCell> {
+    fn this_thread_cell(&self) -> Option<&MeterCell> {
         match METER.get() {
             Some(Meter::Own { place, .. }) => Some(&self.places[place]),
             _ => None,
@@ -167,10 +170,10 @@ impl Meters {
     }
 
     /// Meters the calling thread from its first allocation to its end.
-    fn meter_for_life(&self) {
-        let Some(counters) = Counters::of_this_thread() else { return };
+    fn register_current_thread(&self) {
+        let Some(counters) = JemallocCounters::of_this_thread() else { return };
         let place = self.taken.fetch_add(1, Relaxed);
-        METER.set(Some(if place < OWN_METERS_MAX {
+        METER.set(Some(if place < DEDICATED_METERS_MAX {
             Meter::Own { place, counters }
         } else {
             Meter::Shared { counters }
@@ -181,9 +184,11 @@ impl Meters {
     #[inline]
     fn publish(&self) {
         match METER.get() {
-            Some(Meter::Own { place, counters }) => self.places[place].held.store(counters.net(), Relaxed),
+            Some(Meter::Own { place, counters }) => {
+                self.places[place].held.store(counters.net_allocated_bytes(), Relaxed)
+            }
             Some(Meter::Shared { counters }) => {
-                let net = counters.net();
+                let net = counters.net_allocated_bytes();
                 self.shared.held.fetch_add(net - SHARED_SEEN.replace(net), Relaxed);
             }
             None => {}
@@ -198,7 +203,7 @@ pub struct MeterGuard<'a> {
 
 impl Drop for MeterGuard<'_> {
     fn drop(&mut self) {
-        self.memory.publish();
+        self.memory.publish_thread_usage();
         METER.set(None);
     }
 }
@@ -208,16 +213,16 @@ impl Memory {
     ///
     /// # Errors
     /// The system's error for starting a thread.
-    pub fn spawn(
+    pub fn spawn_metered_thread(
         self: &Arc<Self>,
         name: impl Into<String>,
         work: impl FnOnce() + Send + 'static,
     ) -> io::Result<thread::JoinHandle<()>> {
         let memory = self.clone();
         thread::Builder::new().name(name.into()).stack_size(STACK_LEN).spawn(move || {
-            memory.meters.meter_for_life();
+            memory.meters.register_current_thread();
             work();
-            memory.publish();
+            memory.publish_thread_usage();
         })
     }
 
@@ -226,35 +231,35 @@ impl Memory {
     ///
     /// # Errors
     /// The system's error for creating the runtime.
-    pub fn runtime(self: &Arc<Self>) -> io::Result<tokio::runtime::Runtime> {
+    pub fn build_metered_runtime(self: &Arc<Self>) -> io::Result<tokio::runtime::Runtime> {
         let (starting, ending, pausing) = (self.clone(), self.clone(), self.clone());
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
-            .on_thread_start(move || METER.set(starting.visiting_meter()))
-            .on_thread_stop(move || ending.publish())
-            .on_thread_park(move || pausing.publish())
+            .on_thread_start(move || METER.set(starting.start_shared_meter()))
+            .on_thread_stop(move || ending.publish_thread_usage())
+            .on_thread_park(move || pausing.publish_thread_usage())
             .build()
     }
 
     /// Meters a thread that does not belong to the node, as long as the returned value exists. Returns `None` if the
     /// thread already has a meter, or if jemalloc's counters are not available.
-    pub fn visit(&self) -> Option<MeterGuard<'_>> {
+    pub fn meter_current_thread(&self) -> Option<MeterGuard<'_>> {
         if METER.get().is_some() {
             return None;
         }
-        METER.set(Some(self.visiting_meter()?));
+        METER.set(Some(self.start_shared_meter()?));
         Some(MeterGuard { memory: self })
     }
 
-    fn visiting_meter(&self) -> Option<Meter> {
-        let counters = Counters::of_this_thread()?;
-        SHARED_SEEN.set(counters.net());
+    fn start_shared_meter(&self) -> Option<Meter> {
+        let counters = JemallocCounters::of_this_thread()?;
+        SHARED_SEEN.set(counters.net_allocated_bytes());
         Some(Meter::Shared { counters })
     }
 
     /// Makes the calling thread's allocations visible to other threads.
     #[inline]
-    pub fn publish(&self) {
+    pub fn publish_thread_usage(&self) {
         self.meters.publish();
     }
 
@@ -263,39 +268,39 @@ impl Memory {
     /// next buffer count or write, or when the thread parks.
     #[inline]
     pub fn publish_unless_large(&self) {
-        let drift = self.meters.drift();
-        if drift != 0 && (!self.is_limited() || drift <= super::budget::SMALL_BYTES_MAX as i64) {
-            self.publish();
+        let drift = self.meters.unpublished_delta_bytes();
+        if drift != 0 && (!self.is_limited() || drift <= super::budget::SMALL_BUFFER_BYTES_MAX as i64) {
+            self.publish_thread_usage();
         }
     }
 
     /// The bytes that the node's threads have allocated, including buffers. Resident memory can be higher.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        self.held().total
+        self.current_usage().total
     }
 
     /// The memory of the clients' buffers in bytes.
     #[must_use]
     pub fn client_bytes(&self) -> u64 {
-        self.held().clients
+        self.current_usage().clients
     }
 
     #[inline]
-    pub(super) fn held(&self) -> MemoryUse {
-        self.publish();
+    pub(super) fn current_usage(&self) -> MemoryUse {
+        self.publish_thread_usage();
         self.meters.sum()
     }
 
     /// The memory that `maxmemory` limits. Cheap enough for every write, because it publishes this thread's count only
-    /// beyond [`DRIFT_BYTES_MAX`].
+    /// beyond [`UNPUBLISHED_BYTES_MAX`].
     #[inline]
     pub(super) fn key_bytes(&self) -> u64 {
-        match self.meters.drift() {
-            drift if drift.unsigned_abs() <= DRIFT_BYTES_MAX => {
-                self.meters.sum().by_keys().saturating_add_signed(drift)
+        match self.meters.unpublished_delta_bytes() {
+            drift if drift.unsigned_abs() <= UNPUBLISHED_BYTES_MAX => {
+                self.meters.sum().dataset_bytes().saturating_add_signed(drift)
             }
-            _ => self.held().by_keys(),
+            _ => self.current_usage().dataset_bytes(),
         }
     }
 
@@ -303,11 +308,11 @@ impl Memory {
     pub fn count_client_buffers(&self, before: usize, now: usize) {
         if now < before {
             // Publish first. Otherwise another thread would count the freed buffer as memory of keys.
-            self.publish();
+            self.publish_thread_usage();
         }
-        let place = self.meters.own_place().unwrap_or(&self.meters.shared);
+        let place = self.meters.this_thread_cell().unwrap_or(&self.meters.shared);
         place.clients.fetch_add(now as i64 - before as i64, Relaxed);
-        self.note_resized(before, now);
+        self.on_buffer_resized(before, now);
     }
 
     /// The memory of the replication streams' queues. No keys are evicted for it.
@@ -319,16 +324,16 @@ impl Memory {
     pub fn count_in_flight(&self, before: usize, now: usize) {
         // Add before publishing and subtract afterwards, so that no other thread counts the buffer as memory of keys.
         self.meters.in_flight_buffer_bytes.fetch_add(now.saturating_sub(before), Relaxed);
-        self.publish();
+        self.publish_thread_usage();
         self.meters.in_flight_buffer_bytes.fetch_sub(before.saturating_sub(now), Relaxed);
-        self.note_resized(before, now);
+        self.on_buffer_resized(before, now);
     }
 
     /// Records the size of the buffer for replies that this worker's clients share.
     #[inline]
     pub fn count_reply_buffer(&self, bytes: usize) {
         // Count only on the node's own threads. In an embedding service, buffers move between threads.
-        if REPLY_BUFFER.get() != bytes && self.meters.own_place().is_some() {
+        if REPLY_BUFFER.get() != bytes && self.meters.this_thread_cell().is_some() {
             self.count_client_buffers(REPLY_BUFFER.replace(bytes), bytes);
         }
     }

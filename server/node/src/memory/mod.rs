@@ -37,7 +37,7 @@ use rondache_protocol::{
 };
 use rondache_store::{
     Store,
-    compact::Pages,
+    compact::DefragHints,
     evict::{Candidates, Scope, sampled::Criterion},
     keyspace::Keyspace,
 };
@@ -45,11 +45,12 @@ use rondache_system::{clock, os};
 use tikv_jemalloc_ctl::{epoch, stats};
 
 use self::{
-    ceiling::Ceiling, compaction::Compaction, freeing::Freeing, limit::Limit, meters::Meters, pressure::Pressure,
+    ceiling::RssCeiling, compaction::CompactionStatus, freeing::LazyFree, limit::Limit, meters::Meters,
+    pressure::Pressure,
 };
 
 /// The number of keys that a sampled policy compares for each eviction.
-const SAMPLES: usize = 16;
+const EVICTION_SAMPLES: usize = 16;
 
 /// A write increments [`Memory::long_evictions`] each time it has evicted this many keys.
 const LONG_EVICTION_KEYS: u64 = 1024;
@@ -57,23 +58,24 @@ const LONG_EVICTION_KEYS: u64 = 1024;
 /// The largest step by which the effective limit falls.
 const LIMIT_STEP_BYTES: u64 = 256 * 1024;
 
-/// [`Memory::defer_excess`] raises the effective limit by at most the limit divided by this.
-const DEFERRED_DIVISOR: u64 = 32;
+/// [`Memory::raise_limit_to_defer_eviction`] raises the effective limit by at most the limit divided by this.
+const DEFERRED_EVICTION_DIVISOR: u64 = 32;
 
 /// Ticks that compression gets to make room before a lowered limit evicts keys.
-const GRACE_TICKS: u64 = 10;
+const COMPRESSION_GRACE_TICKS: u64 = 10;
 
-/// The most that [`Memory::note_uncompressed_copies`] adds to the limit for copied values that are not compressed yet.
-const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The most that [`Memory::raise_limit_for_uncompressed_keys`] adds to the limit for copied values that are not
+/// compressed yet.
+const UNCOMPRESSED_ALLOWANCE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Without `maxmemory`, smaller cache sizes are simulated only if the node uses at least this much memory.
-pub(crate) const SHRINKABLE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+pub(crate) const SHRINK_SIMULATION_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// The allocator of a process that belongs to one node.
-pub trait Allocator: Pages + Sync + std::fmt::Debug {
+pub trait Allocator: DefragHints + Sync + std::fmt::Debug {
     /// Returns free pages to the system: those that have been free for a moment, or all.
     fn return_free_pages(&self, returns_all: bool);
     /// Disables the calling thread's allocation cache, which would hand a freed block straight back to the thread.
@@ -84,11 +86,11 @@ pub trait Allocator: Pages + Sync + std::fmt::Debug {
 #[derive(Debug, Default)]
 pub struct Memory {
     meters: Meters,
-    budget: budget::Budget,
-    kept: kept::Kept,
-    freeing: Freeing,
+    budget: budget::InFlightBudget,
+    kept: kept::KeptKeysUsage,
+    freeing: LazyFree,
     pressure: Pressure,
-    ceiling: Ceiling,
+    ceiling: RssCeiling,
     limit: Mutex<Limit>,
     /// The effective limit. 0: no limit. Only written while `limit` is locked.
     limit_bytes: AtomicU64,
@@ -110,7 +112,7 @@ pub struct Memory {
     /// Not set if the node shares its process.
     allocator: OnceLock<&'static dyn Allocator>,
     /// The state of compression and defragmentation.
-    pub compaction: Compaction,
+    pub compaction: CompactionStatus,
 }
 
 impl Memory {
@@ -123,13 +125,13 @@ impl Memory {
 
     /// Applies `maxmemory`, its policy and `maxmemory-clients`. Called at the start, and after changes of the settings.
     /// If the policy evicts, a limit below the current use takes effect in steps: see `lower_limit`.
-    pub fn apply(&self, store: &Store, settings: &Settings) {
-        self.client_bytes_max.store(settings.client_bytes_max(), Relaxed);
+    pub fn apply_settings(&self, store: &Store, settings: &Settings) {
+        self.client_bytes_max.store(settings.client_buffers_bytes_max(), Relaxed);
         self.set_budget(settings);
         {
             let mut limit = self.limit.lock();
             limit.set_maxmemory(settings.maxmemory_bytes);
-            let (wanted, used) = (limit.bytes(), self.held().by_keys());
+            let (wanted, used) = (limit.bytes(), self.current_usage().dataset_bytes());
             let evicts = settings.maxmemory_policy != EvictionPolicy::NoEviction;
             self.evicts.store(evicts && wanted > 0, Relaxed);
             let now = match self.limit_bytes.load(Relaxed) {
@@ -138,7 +140,7 @@ impl Memory {
                 before => wanted.max(used.min(before)),
             };
             self.limit_bytes.store(now, Relaxed);
-            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+            self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
         }
         let scope = match settings.maxmemory_policy {
             EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
@@ -151,13 +153,11 @@ impl Memory {
     /// Returns the room for keys if `maxmemory` were multiplied by `factor`, as a multiple of the memory that keys use
     /// now. `empty_bytes` is the node's use without keys. Without `maxmemory` the result is infinite, except that on a
     /// large enough node a factor below 1 scales the current use.
-    pub fn room_at(&self, factor: f64, empty_bytes: u64) -> f64 {
-        let used = self.held().by_keys() as f64;
-        let limit = self
-            .limit
-            .lock()
-            .bytes_at(factor)
-            .unwrap_or(if factor < 1.0 && used >= SHRINKABLE_BYTES_MIN as f64 { used * factor } else { f64::INFINITY });
+    pub fn relative_capacity_if_scaled_by(&self, factor: f64, empty_bytes: u64) -> f64 {
+        let used = self.current_usage().dataset_bytes() as f64;
+        let limit = self.limit.lock().bytes_if_scaled_by(factor).unwrap_or(
+            if factor < 1.0 && used >= SHRINK_SIMULATION_BYTES_MIN as f64 { used * factor } else { f64::INFINITY },
+        );
         (limit - empty_bytes as f64).max(0.0) / (used - empty_bytes as f64).max(1.0)
     }
 
@@ -182,9 +182,9 @@ impl Memory {
     }
 
     /// Whether the keys use more than `limit + limit / part`.
-    pub fn exceeds_limit_by(&self, part: u64) -> bool {
+    pub fn exceeds_limit_by_one_nth(&self, part: u64) -> bool {
         let limit_bytes = self.limit_bytes.load(Relaxed);
-        limit_bytes != 0 && self.held().by_keys() > limit_bytes + limit_bytes / part
+        limit_bytes != 0 && self.current_usage().dataset_bytes() > limit_bytes + limit_bytes / part
     }
 
     /// Whether there is no room, and [`Memory::make_room`] has failed. Lack of room alone is not enough: a node that
@@ -211,25 +211,25 @@ impl Memory {
         version: RespVersion,
         is_repeatable: bool,
     ) -> ReplyWriter<'a> {
-        let allowed = if is_repeatable { budget::SMALL_BYTES_MAX } else { budget::REPLY_SURPLUS_BYTES };
-        ReplyWriter::new(out, version).limited(allowed, Some(self))
+        let allowed = if is_repeatable { budget::SMALL_BUFFER_BYTES_MAX } else { budget::REPLY_SURPLUS_BYTES };
+        ReplyWriter::new(out, version).with_len_limit(allowed, Some(self))
     }
 
     /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes` or more than
-    /// twice `buffer_len_max`. Batches of up to `MEDIUM_BYTES_MAX` never count.
+    /// twice `buffer_len_max`. Batches of up to `MEDIUM_REQUEST_BYTES_MAX` never count.
     pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
-        let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished());
+        let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished_growth_bytes());
         limit_bytes != 0
-            && grown > budget::MEDIUM_BYTES_MAX as u64
+            && grown > budget::MEDIUM_REQUEST_BYTES_MAX as u64
             && (grown > bytes || grown / 2 > self.buffer_len_max() as u64)
-            && self.meters.sum().by_keys() + grown > limit_bytes
+            && self.meters.sum().dataset_bytes() + grown > limit_bytes
     }
 
     /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
     /// will make room.
     #[must_use]
     pub(crate) fn must_evict(&self) -> bool {
-        !self.has_room() && !self.freeing.is_running()
+        !self.has_room() && !self.freeing.has_pending_keys()
     }
 
     /// Evicts keys until there is room. Returns whether the write may proceed. It may also proceed without room if
@@ -243,18 +243,18 @@ impl Memory {
         for count in (1_u64..).take_while(|_| !self.has_room()) {
             if count.is_multiple_of(LONG_EVICTION_KEYS) {
                 self.long_evictions.fetch_add(1, Relaxed);
-                self.defer_excess();
+                self.raise_limit_to_defer_eviction();
             }
             if self.freeing.await_progress() {
                 continue;
             }
             let has_failed = !self.evict_with_backoff(ks, settings, rng);
-            if has_failed && ks.store().release_flushed_keys() && !self.exceeds_limit_by(8) {
+            if has_failed && ks.store().abort_snapshot_holding_flushed_keys() && !self.exceeds_limit_by_one_nth(8) {
                 return true;
             }
             if has_failed
                 && self.pressure.has_incoming_streams()
-                && scope_of(settings.maxmemory_policy) == Some(Scope::All)
+                && eviction_scope(settings.maxmemory_policy) == Some(Scope::All)
             {
                 // This node holds only replicas, and their owners are about to evict. Let the write proceed.
                 return true;
@@ -273,10 +273,10 @@ impl Memory {
     /// Raises the effective limit after a large allocation, so that a single write does not have to evict for all of
     /// it. The limit then falls in steps. For example, the first eviction allocates S3-FIFO's ghost, about 1 % of the
     /// memory.
-    fn defer_excess(&self) {
-        let (limit, used) = (self.limit.lock(), self.held().by_keys());
-        if used > self.limit_bytes.load(Relaxed) + 4 * LIMIT_STEP_BYTES && !limit.is_capped() {
-            self.limit_bytes.fetch_max(used.min(limit.bytes() + limit.bytes() / DEFERRED_DIVISOR), Relaxed);
+    fn raise_limit_to_defer_eviction(&self) {
+        let (limit, used) = (self.limit.lock(), self.current_usage().dataset_bytes());
+        if used > self.limit_bytes.load(Relaxed) + 4 * LIMIT_STEP_BYTES && !limit.is_capped_by_container() {
+            self.limit_bytes.fetch_max(used.min(limit.bytes() + limit.bytes() / DEFERRED_EVICTION_DIVISOR), Relaxed);
         }
     }
 
@@ -297,21 +297,21 @@ impl Memory {
     /// Records the current memory use as the empty node's baseline, which does not count against a small `maxmemory`.
     pub fn record_baseline(&self) {
         let mut limit = self.limit.lock();
-        limit.set_empty(self.held().by_keys());
+        limit.set_baseline_bytes(self.current_usage().dataset_bytes());
         self.limit_bytes.store(limit.bytes(), Relaxed);
     }
 
     /// Called if the process belongs to this node alone, so that the node may manage its pages. `awaits_huge_pages`:
     /// huge pages are disabled, and are to be enabled when they are useful.
-    pub fn own_process(&self, awaits_huge_pages: bool, allocator: &'static dyn Allocator) {
-        os::container_bytes().into_iter().for_each(|bytes| self.ceiling.fit(bytes));
+    pub fn manage_process_memory(&self, awaits_huge_pages: bool, allocator: &'static dyn Allocator) {
+        os::container_memory_limit_bytes().into_iter().for_each(|bytes| self.ceiling.init_from_container_limit(bytes));
         self.awaits_huge_pages.store(awaits_huge_pages, Relaxed);
         self.allocator.get_or_init(|| allocator);
     }
 
     /// Measures the used and the resident memory. Called every 100 ms, unless the node is idle.
     pub fn tick(&self) {
-        let held = self.held();
+        let held = self.current_usage();
         self.peak_bytes.fetch_max(held.total, Relaxed);
         if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
             // Best effort: the node also works without huge pages.
@@ -320,12 +320,12 @@ impl Memory {
         if let Some(allocator) = self.allocator.get() {
             allocator.return_free_pages(false);
         }
-        self.measure_ceiling();
+        self.update_cap_from_rss();
         self.tick_pressure();
-        let Some(gap_bytes) = self.is_limited().then(gap_bytes).flatten() else { return };
+        let Some(gap_bytes) = self.is_limited().then(fragmented_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
-        limit.trim_bonus(held.by_keys() + 2 * pressure::margin_bytes(held.by_keys()));
-        limit.record_resident(held.by_keys() + gap_bytes);
+        limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::margin_bytes(held.dataset_bytes()));
+        limit.record_resident(held.dataset_bytes() + gap_bytes);
         // A lower limit takes effect in steps: see `lower_limit`.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
@@ -333,46 +333,47 @@ impl Memory {
     /// Whether further ticks are going to change the limit in force.
     pub fn is_limit_moving(&self) -> bool {
         let limit = self.limit.lock();
-        self.is_limited() && (limit.is_counting_ticks() || self.limit_bytes.load(Relaxed) > limit.bytes())
+        self.is_limited() && (limit.has_timed_adjustment() || self.limit_bytes.load(Relaxed) > limit.bytes())
     }
 
-    /// Called for each change of a slot, so that the bonus lasts until the cluster has settled.
-    pub fn prolong_bonus(&self) {
-        self.limit.lock().prolong_bonus();
+    /// Extends the temporary raise of the limit. Called for each change of a slot, so that the raise lasts until the
+    /// cluster has settled.
+    pub fn prolong_rebalance_bonus(&self) {
+        self.limit.lock().prolong_rebalance_bonus();
     }
 
     /// Raises the limit temporarily, so that the working memory of cluster changes evicts no keys. Called when members
     /// join or leave, after a freeze, and when slot copies arrive.
-    pub fn grant_bonus(&self) {
+    pub fn grant_rebalance_bonus(&self) {
         if self.evicts() {
             let mut limit = self.limit.lock();
-            limit.grant_bonus(self.held().by_keys());
+            limit.grant_rebalance_bonus(self.current_usage().dataset_bytes());
             self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
         }
     }
 
     /// Raises the effective limit for copied or loaded keys, which arrive uncompressed, so that they cause no
     /// evictions. The limit falls again as they are compressed. Does nothing if this node has no compressed values.
-    pub fn note_uncompressed_copies(&self, store: &Store) {
+    pub fn raise_limit_for_uncompressed_keys(&self, store: &Store) {
         let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
-        let needed = self.held().by_keys() + 2 * pressure::margin_bytes(now);
-        let next = needed.min(limit.bytes() + UNPACKED_BYTES_MAX);
-        if self.evicts() && next > now && store.savings().values > 0 && !limit.is_capped() {
+        let needed = self.current_usage().dataset_bytes() + 2 * pressure::margin_bytes(now);
+        let next = needed.min(limit.bytes() + UNCOMPRESSED_ALLOWANCE_BYTES_MAX);
+        if self.evicts() && next > now && store.savings().values > 0 && !limit.is_capped_by_container() {
             self.limit_bytes.store(next, Relaxed);
-            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+            self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
         }
     }
 
     /// Lowers the effective limit by the room that compression has made. As long as compression makes progress, no key
     /// is evicted for a lower `maxmemory`.
-    fn follow_compression(&self) {
+    fn lower_limit_after_compression(&self) {
         let limit = self.limit.lock();
         let now = self.limit_bytes.load(Relaxed);
         let margin = if self.pressure.has_incoming_streams() { 2 * pressure::margin_bytes(now) } else { 0 };
-        let next = (self.held().by_keys() + margin).max(limit.bytes());
+        let next = (self.current_usage().dataset_bytes() + margin).max(limit.bytes());
         if next < now {
             self.limit_bytes.store(next, Relaxed);
-            self.grace_ticks.store(GRACE_TICKS, Relaxed);
+            self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
         }
     }
 
@@ -383,7 +384,7 @@ impl Memory {
         let mut limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
         if now <= wanted {
-            limit.note_reached();
+            limit.finish_lowering();
             return false;
         }
         if self.compaction.may_free_memory.load(Relaxed)
@@ -394,7 +395,7 @@ impl Memory {
         if self.pressure.has_incoming_streams() {
             // Take one step per tick, smaller than the margin, so that the owners of this node's replicas evict their
             // shares too.
-            let (margin, used) = (pressure::margin_bytes(now), self.held().by_keys());
+            let (margin, used) = (pressure::margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
             // Cap the step. On a large node the owners need many ticks to evict half a margin, and the next local write
             // would have to evict in their place.
@@ -402,20 +403,20 @@ impl Memory {
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;
         }
-        let next = now.min(self.held().by_keys()).saturating_sub(LIMIT_STEP_BYTES).max(wanted);
+        let next = now.min(self.current_usage().dataset_bytes()).saturating_sub(LIMIT_STEP_BYTES).max(wanted);
         self.limit_bytes.store(next, Relaxed);
         true
     }
 }
 
 /// The free bytes in the allocator's pages that are in use.
-fn gap_bytes() -> Option<u64> {
+fn fragmented_bytes() -> Option<u64> {
     epoch::advance().ok()?;
     Some(stats::active::read().ok()?.saturating_sub(stats::allocated::read().ok()?) as u64)
 }
 
 /// The keys that a policy may evict. `None`: it evicts nothing.
-fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
+fn eviction_scope(policy: EvictionPolicy) -> Option<Scope> {
     use EvictionPolicy::*;
     match policy {
         NoEviction => None,
@@ -428,15 +429,15 @@ fn scope_of(policy: EvictionPolicy) -> Option<Scope> {
 /// are candidates.
 fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identity>, rng: &mut fastrand::Rng) -> bool {
     use EvictionPolicy::*;
-    let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
+    let Some(scope) = eviction_scope(settings.maxmemory_policy) else { return false };
     let candidates = Candidates { scope, replica, keep: &settings.keep };
     let (criterion, samples) = match settings.maxmemory_policy {
         NoEviction => return false,
         AllKeysS3Fifo | VolatileS3Fifo => return ks.evict_s3fifo(candidates, rng),
-        AllKeysLru | VolatileLru => (Criterion::Idle, SAMPLES),
-        AllKeysLfu | VolatileLfu => (Criterion::Rare(settings.lfu_decay_minutes), SAMPLES),
+        AllKeysLru | VolatileLru => (Criterion::Idle, EVICTION_SAMPLES),
+        AllKeysLfu | VolatileLfu => (Criterion::Rare(settings.lfu_decay_minutes), EVICTION_SAMPLES),
         AllKeysRandom | VolatileRandom => (Criterion::Random, 1),
-        VolatileTtl => (Criterion::Deadline, SAMPLES),
+        VolatileTtl => (Criterion::Deadline, EVICTION_SAMPLES),
     };
     ks.evict_sampled(candidates, criterion, samples, rng)
 }

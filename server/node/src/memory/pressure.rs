@@ -16,33 +16,34 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use rondache_config::settings::Settings;
-use rondache_protocol::bus::{identity::Identity, replicate::SHARE_ALL};
+use rondache_protocol::bus::{identity::Identity, replicate::EVICTION_SHARE_ALL};
 use rondache_store::{
     evict::{Candidates, Scope},
     keyspace::Keyspace,
 };
 use tokio::sync::watch;
 
-use super::{Memory, evict_one, scope_of};
+use super::{Memory, evict_one, eviction_scope};
 
 /// A node with replicas starts to evict this far below its limit, in percent.
-const MARGIN_PERCENT: u64 = 2;
-/// The smallest fraction of keys that owners are asked to evict, unless it would exceed [`ROUND_KEYS_MAX`] keys.
-const SHARE_MIN: f64 = 0.001;
+const EVICTION_MARGIN_PERCENT: u64 = 2;
+/// The smallest fraction of keys that owners are asked to evict, unless it would exceed [`EVICTIONS_PER_ROUND_MAX`]
+/// keys.
+const EVICTION_SHARE_MIN: f64 = 0.001;
 /// The largest fraction of keys that is evicted in one round.
-const SHARE_MAX: f64 = 0.05;
+const EVICTION_SHARE_MAX: f64 = 0.05;
 /// The maximum number of keys that are evicted in one round. It limits how long a worker is busy evicting.
-const ROUND_KEYS_MAX: f64 = 4096.0;
+const EVICTIONS_PER_ROUND_MAX: f64 = 4096.0;
 /// Each tick multiplies the number of evictions expected from owners by this. Some never arrive: an owner may have
 /// died, or have no key to evict.
-const AWAITED_DECAY_PER_TICK: f64 = 0.95;
+const EXPECTED_EVICTIONS_DECAY_PER_TICK: f64 = 0.95;
 /// From this percentage of its own limit on, an owner would soon have to evict anyway.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// A node's request to the owners of its replicas to evict keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvictionDemand {
-    /// The running total of the requested fractions of keys. [`SHARE_ALL`] means 100 %.
+    /// The running total of the requested fractions of keys. [`EVICTION_SHARE_ALL`] means 100 %.
     pub shares: u64,
     /// Whether the node has no room for further writes.
     pub is_full: bool,
@@ -74,9 +75,9 @@ impl PendingEvictions {
     /// and the number of this node's own keys to evict. `None`: too little excess remains after the evictions that are
     /// already expected.
     fn start_round(&mut self, excess: f64, own_keys: f64, held_keys: f64) -> Option<(f64, usize)> {
-        let share_max = SHARE_MAX.min(ROUND_KEYS_MAX / held_keys);
+        let share_max = EVICTION_SHARE_MAX.min(EVICTIONS_PER_ROUND_MAX / held_keys);
         let share = (excess - self.awaited / held_keys).min(share_max);
-        if share < SHARE_MIN.min(share_max) {
+        if share < EVICTION_SHARE_MIN.min(share_max) {
             return None;
         }
         self.awaited += share * (held_keys - own_keys);
@@ -94,7 +95,7 @@ impl Pressure {
     }
 
     /// Wakes each incoming stream, so that it sends this node's memory state to its owner.
-    pub(super) fn repeat_demand(&self) {
+    pub(super) fn resend_eviction_demand(&self) {
         self.demand.send_modify(|_| {});
     }
 
@@ -107,13 +108,13 @@ impl Pressure {
 
 /// The headroom below the limit that absorbs replicated writes.
 pub(super) fn margin_bytes(limit_bytes: u64) -> u64 {
-    limit_bytes / 100 * MARGIN_PERCENT
+    limit_bytes / 100 * EVICTION_MARGIN_PERCENT
 }
 
 impl Memory {
     /// Registers an incoming stream. It must call [`Memory::relieve_pressure`] after it has applied records, and after every
     /// change of the demand.
-    pub fn demand(&self) -> watch::Receiver<EvictionDemand> {
+    pub fn subscribe_to_eviction_demand(&self) -> watch::Receiver<EvictionDemand> {
         self.pressure.demand.subscribe()
     }
 
@@ -127,49 +128,49 @@ impl Memory {
 
     /// The fraction of the used memory that exceeds the limit minus the margin. `None`: there is no excess, or memory
     /// is being freed in the background.
-    fn excess(&self) -> Option<f64> {
+    fn excess_fraction(&self) -> Option<f64> {
         let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
-        let used_bytes = self.held().by_keys();
+        let used_bytes = self.current_usage().dataset_bytes();
         let excess_bytes = used_bytes.checked_sub(limit_bytes - margin_bytes(limit_bytes))?;
-        (!self.freeing.is_running()).then(|| excess_bytes as f64 / used_bytes as f64)
+        (!self.freeing.has_pending_keys()).then(|| excess_bytes as f64 / used_bytes as f64)
     }
 
     /// Lets the expected evictions decay. Wakes the incoming streams while memory is short, because they may all be
     /// idle.
     pub(super) fn tick_pressure(&self) {
-        self.pressure.balance.lock().awaited *= AWAITED_DECAY_PER_TICK;
-        let is_short = self.excess().is_some();
+        self.pressure.balance.lock().awaited *= EXPECTED_EVICTIONS_DECAY_PER_TICK;
+        let is_short = self.excess_fraction().is_some();
         self.pressure.demand.send_if_modified(|demand| is_short || demand.is_full);
     }
 
     /// Whether [`Memory::relieve_pressure`] has something to do.
-    pub fn needs_relief(&self) -> bool {
-        self.excess().is_some() || self.pressure.demand.borrow().is_full
+    pub fn is_under_pressure(&self) -> bool {
+        self.excess_fraction().is_some() || self.pressure.demand.borrow().is_full
     }
 
     /// Evicts this node's share of keys, and updates the eviction request to the owners.
     pub fn relieve_pressure(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) {
-        let (share, is_full) = match scope_of(settings.maxmemory_policy) {
-            Some(scope) => (self.run_round(scope, ks, settings, rng), self.must_evict()),
-            None => (None, self.excess().is_some()),
+        let (share, is_full) = match eviction_scope(settings.maxmemory_policy) {
+            Some(scope) => (self.run_eviction_round(scope, ks, settings, rng), self.must_evict()),
+            None => (None, self.excess_fraction().is_some()),
         };
         self.pressure.demand.send_if_modified(|demand| {
-            demand.shares += (share.unwrap_or(0.0) * f64::from(SHARE_ALL)) as u64;
+            demand.shares += (share.unwrap_or(0.0) * f64::from(EVICTION_SHARE_ALL)) as u64;
             std::mem::replace(&mut demand.is_full, is_full) != is_full || share.is_some()
         });
     }
 
     /// Evicts this node's own part of one round. Returns the fraction of keys that the owners must evict, or `None` if
     /// no round is needed.
-    fn run_round(
+    fn run_eviction_round(
         &self,
         scope: Scope,
         ks: &mut Keyspace<'_>,
         settings: &Settings,
         rng: &mut fastrand::Rng,
     ) -> Option<f64> {
-        let census = ks.census(Candidates { scope, replica: None, keep: &settings.keep });
-        let excess = self.excess().filter(|_| census.held_keys > census.keys)?;
+        let census = ks.eviction_census(Candidates { scope, replica: None, keep: &settings.keep });
+        let excess = self.excess_fraction().filter(|_| census.held_keys > census.keys)?;
         let (share, count) = {
             let mut balance = self.pressure.balance.lock();
             balance.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
@@ -181,7 +182,7 @@ impl Memory {
 
     /// Evicts the fraction `share` of the keys that `replica` holds for this node, or of all own keys if this node is
     /// nearly full too. Returns `true` if the policy evicts, and this node is less than half full or has no limit.
-    pub fn shed(
+    pub fn evict_for_replica(
         &self,
         ks: &mut Keyspace<'_>,
         settings: &Settings,
@@ -189,17 +190,18 @@ impl Memory {
         share: f64,
         rng: &mut fastrand::Rng,
     ) -> bool {
-        let Some(scope) = scope_of(settings.maxmemory_policy) else { return false };
+        let Some(scope) = eviction_scope(settings.maxmemory_policy) else { return false };
         // Eviction chooses better victims among all keys. But an owner with free memory evicts only from the slots of
         // the full replica.
         let limit_bytes = self.limit_bytes.load(Relaxed);
-        let has_room = limit_bytes == 0 || self.held().by_keys() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
+        let has_room =
+            limit_bytes == 0 || self.current_usage().dataset_bytes() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
         let replica = has_room.then_some(replica);
-        let keys = ks.census(Candidates { scope, replica, keep: &settings.keep }).keys;
+        let keys = ks.eviction_census(Candidates { scope, replica, keep: &settings.keep }).keys;
         // Rounded at random, so that a small share of a few large keys is right on average.
         let count = (share * keys as f64 + rng.f64()) as usize;
         (0..count).all(|_| evict_one(ks, settings, replica, rng));
-        limit_bytes == 0 || self.held().by_keys() < limit_bytes / 2
+        limit_bytes == 0 || self.current_usage().dataset_bytes() < limit_bytes / 2
     }
 
     /// Whether a replica of one of this node's slots is full, and eviction cannot help it.
@@ -215,8 +217,8 @@ impl Memory {
 }
 
 /// Whether the eviction policy lets this node evict keys that `replica` holds.
-pub fn can_shed(ks: &mut Keyspace<'_>, settings: &Settings, replica: Identity) -> bool {
-    scope_of(settings.maxmemory_policy).is_some_and(|scope| {
+pub fn can_evict_for_replica(ks: &mut Keyspace<'_>, settings: &Settings, replica: Identity) -> bool {
+    eviction_scope(settings.maxmemory_policy).is_some_and(|scope| {
         scope == Scope::All || ks.has_candidate(Candidates { scope, replica: Some(replica), keep: &settings.keep })
     })
 }

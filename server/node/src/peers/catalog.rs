@@ -39,7 +39,7 @@ pub const SHIELD_RULES: &str = "shield-rules";
 
 /// The parameters that list items of a kind. The names in such a list count as a configured value, too. So an item is
 /// deleted when all members have removed it from their lists.
-const LISTS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
+const LIST_PARAMETERS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
 
 /// The kinds of items. Libraries and scripts are *code*. A separate task applies them, because they must be compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl Kind {
 }
 
 /// An item's kind and name.
-pub(crate) type Item = (Kind, String);
+pub(crate) type ItemKey = (Kind, String);
 
 /// Decides which of two changes wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ pub struct Version {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The item.
-    pub item: Item,
+    pub item: ItemKey,
     /// The new value. `None`: the item was deleted.
     pub value: Option<String>,
     /// When and on which node the change was made.
@@ -96,8 +96,8 @@ impl fmt::Debug for Change {
     }
 }
 
-/// Hashes of the values that a node's configuration names.
-pub type Configured = Vec<(Item, u64)>;
+/// The items that a node's configuration sets explicitly, each with a hash of its value.
+pub type ConfiguredHashes = Vec<(ItemKey, u64)>;
 
 /// The catalog of the cluster that a node was in before its start.
 #[derive(Clone)]
@@ -107,7 +107,7 @@ pub struct SavedCatalog {
     /// The latest change of each entry.
     pub changes: Vec<Change>,
     /// The items that the operator has changed in the node's configuration since the catalog was saved.
-    pub edited: Vec<Item>,
+    pub edited: Vec<ItemKey>,
 }
 
 /// The catalog, as one node knows it.
@@ -115,12 +115,12 @@ pub struct Catalog {
     node: NodeId,
     /// The time of the latest change.
     clock: u64,
-    entries: BTreeMap<Item, Change>,
+    entries: BTreeMap<ItemKey, Change>,
     /// The items' values in this node's own configuration, including defaults. `configured` lists the explicit ones.
-    own: BTreeMap<Item, String>,
-    configured: Configured,
+    own: BTreeMap<ItemKey, String>,
+    configured: ConfiguredHashes,
     /// Items that the node's configuration contained before the last restart or reload.
-    formerly_configured: BTreeSet<Item>,
+    formerly_configured: BTreeSet<ItemKey>,
     started_ms: u64,
     /// The cluster versions that this program speaks.
     versions: (u16, u16),
@@ -136,24 +136,24 @@ impl fmt::Debug for Catalog {
 }
 
 /// The items that are part of the settings, with their values.
-fn items_of(settings: &Settings) -> BTreeMap<Item, String> {
+fn items_of(settings: &Settings) -> BTreeMap<ItemKey, String> {
     let shared = parameters::all().filter(|parameter| parameter.is_cluster_wide && parameter.name != SHIELD_RULES);
     let shared =
         shared.map(|parameter| ((Kind::Setting, parameter.name.to_owned()), parameter.get_for_catalog(settings)));
     let users = settings.users.iter().map(|user| ((Kind::User, user.name().to_string()), rules::describe(user)));
-    let rules = shield::each_rule(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), options));
+    let rules = shield::rules_as_text(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), options));
     shared.chain(users).chain(rules).collect()
 }
 
 /// Returns the items that the configuration sets explicitly. For all other items a node adopts the cluster's value.
-pub fn configured_in(settings: &Settings) -> Configured {
+pub fn explicitly_configured_items(settings: &Settings) -> ConfiguredHashes {
     let defaults = items_of(&Settings::default());
-    let is_named = |(item, value): &(Item, String)| {
+    let is_named = |(item, value): &(ItemKey, String)| {
         defaults.get(item) != Some(value) || settings.cluster.configured.iter().any(|name| *name == item.1)
     };
     let items = items_of(settings);
     let is_given = |(_, names): &(Kind, &[&str])| names.iter().any(|name| settings.cluster.configured.contains(name));
-    let lists = LISTS.into_iter().filter(is_given).map(|(kind, names)| {
+    let lists = LIST_PARAMETERS.into_iter().filter(is_given).map(|(kind, names)| {
         let listed: Vec<&str> = items.keys().filter(|item| item.0 == kind).map(|item| item.1.as_str()).collect();
         ((Kind::Setting, names[0].to_owned()), listed.join(" "))
     });
@@ -161,7 +161,7 @@ pub fn configured_in(settings: &Settings) -> Configured {
     values.map(|(item, value)| (item, xxh3_64(value.as_bytes()))).collect()
 }
 
-fn names(configured: &Configured, item: &Item) -> bool {
+fn contains_item(configured: &ConfiguredHashes, item: &ItemKey) -> bool {
     configured.iter().any(|(named, _)| named == item)
 }
 
@@ -171,13 +171,13 @@ fn split_passwords(rules: &str) -> (Vec<&str>, Vec<&str>) {
 }
 
 /// The key of the entry that stores the hash of an item's configured value.
-fn configured_hash_key((kind, name): &Item) -> Item {
+fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
 /// The key of the entry that stores the version of the newest dropped tombstone of `kind`. The entry is sent only
 /// together with all users and rules. Release 0.1 forwards it unchanged.
-fn tombstone_mark_key(kind: Kind) -> Item {
+fn tombstone_mark_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
 
@@ -189,17 +189,17 @@ pub(super) fn version_entry(number: u16) -> Change {
 }
 
 /// Returns the cluster version, if `changes` contains it.
-pub fn version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> Option<u16> {
+pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> Option<u16> {
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
 /// The key of the entry that keeps the hash of the default user's configuration after its removal, so that one node can
 /// restore the password.
-fn removed_password() -> Item {
+fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }
 
-fn default_user() -> Item {
+fn default_user_key() -> ItemKey {
     (Kind::User, DEFAULT_USER.to_owned())
 }
 
@@ -207,7 +207,7 @@ impl Catalog {
     /// The empty catalog of a node that is in no cluster yet.
     #[must_use]
     pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
-        let (own, configured) = (items_of(settings), configured_in(settings));
+        let (own, configured) = (items_of(settings), explicitly_configured_items(settings));
         Self {
             node,
             clock: 0,
@@ -223,30 +223,30 @@ impl Catalog {
 
     /// Adopts a reloaded configuration, as if the node had been started with it now. Returns the items that have to be
     /// applied.
-    pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<Item> {
+    pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<ItemKey> {
         let own = items_of(settings);
-        let has_other_password = own.get(&default_user()) != self.own.get(&default_user());
+        let has_other_password = own.get(&default_user_key()) != self.own.get(&default_user_key());
         self.formerly_configured.extend(self.configured.drain(..).map(|(item, _)| item));
-        (self.own, self.configured) = (own, configured_in(settings));
+        (self.own, self.configured) = (own, explicitly_configured_items(settings));
         if has_other_password {
             self.started_ms = now_ms;
         }
-        Vec::from_iter((has_other_password && self.is_known()).then(default_user))
+        Vec::from_iter((has_other_password && self.is_initialized()).then(default_user_key))
     }
 
     /// Whether the node has its cluster's catalog, and so knows whether clients need a password.
     #[must_use]
-    pub fn is_known(&self) -> bool {
-        self.entries.contains_key(&default_user())
+    pub fn is_initialized(&self) -> bool {
+        self.entries.contains_key(&default_user_key())
     }
 
     /// An item's value. `None`: the item is unknown or deleted.
-    pub(crate) fn get(&self, item: &Item) -> Option<&str> {
+    pub(crate) fn get(&self, item: &ItemKey) -> Option<&str> {
         self.entries.get(item)?.value.as_deref()
     }
 
     /// The items of a kind, without deleted ones.
-    pub(crate) fn names(&self, kind: Kind) -> impl Iterator<Item = &Item> {
+    pub(crate) fn live_items_of(&self, kind: Kind) -> impl Iterator<Item = &ItemKey> {
         self.entries
             .values()
             .filter(move |change| change.item.0 == kind && change.value.is_some())
@@ -255,12 +255,12 @@ impl Catalog {
 
     /// The items that this node's configuration names.
     #[must_use]
-    pub fn configured(&self) -> &Configured {
+    pub fn configured_hashes(&self) -> &ConfiguredHashes {
         &self.configured
     }
 
     /// Fills the missing entries from this node's settings. Called when the node starts a cluster.
-    pub(crate) fn found(&mut self) {
+    pub(crate) fn fill_from_own_settings(&mut self) {
         let version = Version { time: 1, node: self.node };
         let markers = self.configured.iter().map(|(item, hash)| (configured_hash_key(item), hash.to_string()));
         for (item, value) in self.own.clone().into_iter().chain(markers) {
@@ -268,42 +268,44 @@ impl Catalog {
         }
     }
 
-    /// Clears the entries, and sets the catalog of the node's previous run aside until `enter`.
-    pub(super) fn remember(&mut self, remembered: SavedCatalog) {
+    /// Clears the entries, and sets the catalog of the node's previous run aside until the node is in a cluster.
+    pub(super) fn stash_saved_catalog(&mut self, remembered: SavedCatalog) {
         self.entries.clear();
         self.remembered = Some(remembered);
     }
 
     /// Called when the node has joined or started a cluster. Drops a saved catalog of another cluster. A founder fills
     /// the catalog from the saved one and from its configuration. Returns the items that have to be applied.
-    pub(super) fn enter(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<Item> {
+    pub(super) fn on_cluster_entered(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<ItemKey> {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
         self.formerly_configured.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
         let Some(SavedCatalog { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
             if !is_founder {
                 return Vec::new();
             }
-            self.found();
+            self.fill_from_own_settings();
             return self.merge(vec![version_entry(self.versions.1)]);
         };
         // Default to the first version. A cluster that never saved its catalog must not jump to this program's newest
         // version.
-        let mut items = self.merge(vec![version_entry(super::version::FIRST)]);
+        let mut items = self.merge(vec![version_entry(super::version::FIRST_VERSION)]);
         items.extend(self.merge(changes));
-        if self.is_known() {
-            items.extend(edited.iter().flat_map(|item| self.configure(item, now_ms)).map(|change| change.item));
+        if self.is_initialized() {
+            items.extend(
+                edited.iter().flat_map(|item| self.set_from_own_config(item, now_ms)).map(|change| change.item),
+            );
         }
-        self.found();
+        self.fill_from_own_settings();
         items.extend(edited);
         items
     }
 
     /// Records a change on this node, and returns it for the other nodes. `None` deletes the item. A change that
     /// exceeds the catalog's limits is returned too, but not stored.
-    pub fn set(&mut self, item: Item, value: Option<String>, now_ms: u64) -> Change {
+    pub fn set(&mut self, item: ItemKey, value: Option<String>, now_ms: u64) -> Change {
         self.clock = now_ms.max(self.clock.saturating_add(1)).max(2);
         let change = Change { item, value, version: Version { time: self.clock, node: self.node } };
-        if self.fits(&change) {
+        if self.is_within_limits(&change) {
             self.entries.insert(change.item.clone(), change.clone());
         } else {
             tracing::warn!(item = ?change.item, "too large or too many: members that join later will not get this item");
@@ -313,19 +315,19 @@ impl Catalog {
 
     /// Records the current values of these settings and users, and returns the changes. The item `shield-rules` stands
     /// for every rule that has changed.
-    pub(crate) fn note(&mut self, settings: &Settings, items: &[Item], now_ms: u64) -> Vec<Change> {
-        let value_of = |(kind, name): &Item| match kind {
+    pub(crate) fn record_current_values(&mut self, settings: &Settings, items: &[ItemKey], now_ms: u64) -> Vec<Change> {
+        let value_of = |(kind, name): &ItemKey| match kind {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
             _ => parameters::lookup(name).map(|parameter| parameter.get_for_catalog(settings)),
         };
-        let (rules, items): (Vec<&Item>, Vec<&Item>) =
+        let (rules, items): (Vec<&ItemKey>, Vec<&ItemKey>) =
             items.iter().partition(|item| item.0 == Kind::Setting && item.1 == SHIELD_RULES);
-        let mut values: BTreeMap<Item, Option<String>> =
+        let mut values: BTreeMap<ItemKey, Option<String>> =
             items.into_iter().map(|item| (item.clone(), value_of(item))).collect();
         if !rules.is_empty() {
-            values.extend(self.names(Kind::Rule).map(|item| (item.clone(), None)));
+            values.extend(self.live_items_of(Kind::Rule).map(|item| (item.clone(), None)));
             values.extend(
-                shield::each_rule(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), Some(options))),
+                shield::rules_as_text(&settings.shield).map(|(prefix, options)| ((Kind::Rule, prefix), Some(options))),
             );
             values.retain(|item, value| item.0 != Kind::Rule || self.get(item) != value.as_deref());
         }
@@ -333,13 +335,13 @@ impl Catalog {
     }
 
     /// Gives an item the value of this node's configuration. For a list, deletes the items that it no longer has.
-    fn configure(&mut self, item: &Item, now_ms: u64) -> Vec<Change> {
+    fn set_from_own_config(&mut self, item: &ItemKey, now_ms: u64) -> Vec<Change> {
         let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
-        let values = match LISTS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
+        let values = match LIST_PARAMETERS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
             Some((kind, _)) => {
                 let is_removed =
-                    |item: &&Item| self.get(&configured_hash_key(item)).is_some() && !self.own.contains_key(*item);
-                let removed = self.names(*kind).filter(is_removed).filter(|_| hash.is_some());
+                    |item: &&ItemKey| self.get(&configured_hash_key(item)).is_some() && !self.own.contains_key(*item);
+                let removed = self.live_items_of(*kind).filter(is_removed).filter(|_| hash.is_some());
                 removed.flat_map(|item| [(item.clone(), None), (configured_hash_key(item), None)]).collect()
             }
             None => vec![(item.clone(), self.configured_value(item))],
@@ -353,12 +355,12 @@ impl Catalog {
 
     /// Returns an item's configured value. If the configuration sets only the default user's password, permissions set
     /// by ACL SETUSER are preserved.
-    fn configured_value(&self, item: &Item) -> Option<String> {
+    fn configured_value(&self, item: &ItemKey) -> Option<String> {
         let own = self.own.get(item)?;
         let (passwords, permissions) = split_passwords(own);
         let is_only_password = || permissions == split_passwords(&rules::describe(&User::unrestricted(DEFAULT_USER))).1;
         Some(match self.get(item).filter(|_| !self.is_as_configured(item)).map(|rules| split_passwords(rules).1) {
-            Some(present) if *item == default_user() && present != permissions && is_only_password() => {
+            Some(present) if *item == default_user_key() && present != permissions && is_only_password() => {
                 [present, passwords].concat().join(" ")
             }
             _ => own.clone(),
@@ -367,81 +369,89 @@ impl Catalog {
 
     /// The items whose value in this node's configuration differs from the last configuration that the cluster agreed
     /// on.
-    pub fn pending(&self) -> impl Iterator<Item = &(Item, u64)> {
+    pub fn unagreed_config_items(&self) -> impl Iterator<Item = &(ItemKey, u64)> {
         self.configured.iter().filter(|(item, hash)| self.get(&configured_hash_key(item)) != Some(&hash.to_string()))
     }
 
     /// Whether an item was configured, and no command has changed it since.
-    fn is_as_configured(&self, item: &Item) -> bool {
+    fn is_as_configured(&self, item: &ItemKey) -> bool {
         self.get(&configured_hash_key(item))
             .is_some_and(|hash| self.get(item).is_none_or(|value| xxh3_64(value.as_bytes()).to_string() == hash))
     }
 
     /// The items that were removed from this node's configuration, and still have their configured value.
-    pub fn removed(&self) -> impl Iterator<Item = &Item> {
-        self.formerly_configured.iter().filter(|item| !names(&self.configured, item) && self.is_as_configured(item))
+    pub fn items_removed_from_config(&self) -> impl Iterator<Item = &ItemKey> {
+        self.formerly_configured
+            .iter()
+            .filter(|item| !contains_item(&self.configured, item) && self.is_as_configured(item))
     }
 
-    /// Gives the removed items their defaults, unless one of the `others` still names them.
-    pub(crate) fn reset_removed(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
-        let removed = self.removed().filter(|item| !others.iter().any(|theirs| names(theirs, item)));
+    /// Resets the items that were removed from this node's configuration to their defaults, unless another member
+    /// (`others`) still configures them.
+    pub(crate) fn reset_removed_to_defaults(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
+        let removed =
+            self.items_removed_from_config().filter(|item| !others.iter().any(|theirs| contains_item(theirs, item)));
         let mut changes = Vec::new();
         for item in Vec::from_iter(removed.cloned()) {
             tracing::warn!(?item, "no member has this in its configuration any more, so its default applies");
-            if item == default_user() {
+            if item == default_user_key() {
                 changes.push(self.set(
-                    removed_password(),
+                    removed_password_key(),
                     self.get(&configured_hash_key(&item)).map(str::to_owned),
                     now_ms,
                 ));
             }
-            changes.extend(self.configure(&item, now_ms));
+            changes.extend(self.set_from_own_config(&item, now_ms));
         }
         changes
     }
 
     /// Applies each new configured value that all `others` have too, and returns the changes. A removed password of the
     /// default user is restored without agreement, because a single node can also cause its removal.
-    pub(crate) fn agree(&mut self, others: &[&Configured], now_ms: u64) -> Vec<Change> {
-        let is_undo = |(item, hash): &(Item, u64)| {
-            let is_open =
-                *item == default_user() && self.get(item).is_some_and(|rules| split_passwords(rules).0 == ["nopass"]);
+    pub(crate) fn apply_agreed_config(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
+        let is_undo = |(item, hash): &(ItemKey, u64)| {
+            let is_open = *item == default_user_key()
+                && self.get(item).is_some_and(|rules| split_passwords(rules).0 == ["nopass"]);
             is_open
                 && self.get(&configured_hash_key(item)).is_none()
-                && self.get(&removed_password()) == Some(&hash.to_string())
+                && self.get(&removed_password_key()) == Some(&hash.to_string())
         };
-        let agreed = self
-            .pending()
-            .filter(|mine| self.is_known() && (is_undo(mine) || others.iter().all(|theirs| theirs.contains(mine))));
-        let agreed: Vec<Item> = agreed.map(|(item, _)| item.clone()).collect();
-        agreed.iter().flat_map(|item| self.configure(item, now_ms)).collect()
+        let agreed = self.unagreed_config_items().filter(|mine| {
+            self.is_initialized() && (is_undo(mine) || others.iter().all(|theirs| theirs.contains(mine)))
+        });
+        let agreed: Vec<ItemKey> = agreed.map(|(item, _)| item.clone()).collect();
+        agreed.iter().flat_map(|item| self.set_from_own_config(item, now_ms)).collect()
     }
 
-    fn fits(&self, change: &Change) -> bool {
+    fn is_within_limits(&self, change: &Change) -> bool {
         let len = change.item.1.len() + change.value.as_ref().map_or(0, String::len);
         len <= VALUE_LEN_MAX && (self.entries.len() < ENTRIES_MAX || self.entries.contains_key(&change.item))
     }
 
     /// Merges the changes of another node. Returns the items that have to be applied.
-    pub(crate) fn merge(&mut self, mut changes: Vec<Change>) -> Vec<Item> {
-        let was_known = self.is_known();
-        let mut items = Vec::from_iter(LISTS.iter().flat_map(|(kind, _)| self.drop_deleted(*kind, &mut changes)));
+    pub(crate) fn merge(&mut self, mut changes: Vec<Change>) -> Vec<ItemKey> {
+        let was_known = self.is_initialized();
+        let mut items =
+            Vec::from_iter(LIST_PARAMETERS.iter().flat_map(|(kind, _)| self.drop_deleted(*kind, &mut changes)));
         for change in changes {
             let known = self.entries.get(&change.item);
-            if known.is_none_or(|known| change.version > known.version) && self.fits(&change) {
+            if known.is_none_or(|known| change.version > known.version) && self.is_within_limits(&change) {
                 self.clock = self.clock.max(change.version.time);
                 let is_other = known.is_none_or(|known| known.value != change.value);
                 items.extend(is_other.then(|| change.item.clone()));
                 self.entries.insert(change.item.clone(), change);
             }
         }
-        if self.is_known() && !was_known {
+        if self.is_initialized() && !was_known {
             // Users and rules from this node's configuration are removed unless the cluster has them too.
             items.extend(self.own.keys().filter(|item| item.0 != Kind::Setting && self.get(item).is_none()).cloned());
         }
         // Apply the default user again if its agreed configuration has changed: `with_own_password` depends on it.
         items.extend(
-            items.contains(&configured_hash_key(&default_user())).then(default_user).filter(|_| self.is_known()),
+            items
+                .contains(&configured_hash_key(&default_user_key()))
+                .then(default_user_key)
+                .filter(|_| self.is_initialized()),
         );
         self.limit_tombstones();
         items
@@ -449,7 +459,7 @@ impl Catalog {
 
     /// Removes deleted items whose tombstones are gone, from this catalog and from `theirs`. An item counts as deleted
     /// if the other side lacks it, and has dropped a newer tombstone. Returns the removed items.
-    fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<Item> {
+    fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
         let (mark, mut dropped) = (tombstone_mark_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
             let stays = change.item.0 != kind || is_known || mark < Some(change.version);
@@ -459,7 +469,7 @@ impl Catalog {
         let own_mark = self.entries.get(&mark).map(|mark| mark.version);
         theirs.retain(|change| stays(change, self.entries.contains_key(&change.item), own_mark));
         if let Some(mark) = theirs.iter().find(|change| change.item == mark) {
-            let known: BTreeSet<&Item> = theirs.iter().map(|change| &change.item).collect();
+            let known: BTreeSet<&ItemKey> = theirs.iter().map(|change| &change.item).collect();
             self.entries.retain(|item, change| stays(change, known.contains(item), Some(mark.version)));
         }
         dropped
@@ -467,10 +477,12 @@ impl Catalog {
 
     /// Takes the changes saved by the previous run, which the cluster may have missed. Returns nothing until the node
     /// has the current catalog. Leaves out a cluster version above `version_max`.
-    pub(super) fn take_remembered(&mut self, version_max: u16) -> Vec<Change> {
-        let is_known = self.is_known();
+    pub(super) fn take_saved_changes(&mut self, version_max: u16) -> Vec<Change> {
+        let is_known = self.is_initialized();
         let changes = self.remembered.take_if(|_| is_known).into_iter().flat_map(|remembered| remembered.changes);
-        changes.filter(|change| version_in([change].into_iter()).is_none_or(|version| version <= version_max)).collect()
+        changes
+            .filter(|change| cluster_version_in([change].into_iter()).is_none_or(|version| version <= version_max))
+            .collect()
     }
 
     /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind, and advances the marks for users and rules. All
@@ -483,7 +495,7 @@ impl Catalog {
         for of_kind in tombstones.chunk_by(|one, other| one.0 == other.0) {
             for (kind, version, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
                 self.entries.remove(&(*kind, name.clone()));
-                if LISTS.iter().any(|(listed, _)| listed == kind) {
+                if LIST_PARAMETERS.iter().any(|(listed, _)| listed == kind) {
                     let new = Change { item: tombstone_mark_key(*kind), value: Some(String::new()), version: *version };
                     let mark = self.entries.entry(tombstone_mark_key(*kind)).or_insert(new);
                     mark.version = mark.version.max(*version);
@@ -519,7 +531,7 @@ impl Catalog {
 
     /// Applies items to the settings. A value that this program cannot read causes a warning: a setting or rule is then
     /// skipped, and a user loses all permissions.
-    pub(crate) fn apply(&self, settings: &mut Settings, items: &[Item]) {
+    pub(crate) fn apply(&self, settings: &mut Settings, items: &[ItemKey]) {
         for item @ (kind, name) in items {
             let applied = match (kind, self.get(item)) {
                 (Kind::User, rules) => {
@@ -535,7 +547,7 @@ impl Catalog {
                 (Kind::Setting, Some(value)) => {
                     match parameters::lookup(name).filter(|parameter| parameter.is_cluster_wide) {
                         Some(parameter) if parameter.get_for_catalog(settings) != value => {
-                            let value = parameter.with_unit(value).unwrap_or_else(|| value.to_owned());
+                            let value = parameter.add_missing_duration_unit(value).unwrap_or_else(|| value.to_owned());
                             let shown = if parameter.is_secret { "(hidden)" } else { &value };
                             tracing::info!("the cluster's '{name}' is '{shown}'");
                             parameter.set(settings, &value)
@@ -554,8 +566,9 @@ impl Catalog {
     /// Adds this node's configured password to the default user's rules. During a rolling restart with a new password,
     /// a restarted node thus requires a password and accepts both. This ends when the user is changed after the node's
     /// start.
-    fn with_own_password(&self, item: &Item, rules: &str) -> String {
-        let is_pending = *item == default_user() && self.pending().any(|(pending, _)| pending == item);
+    fn with_own_password(&self, item: &ItemKey, rules: &str) -> String {
+        let is_pending =
+            *item == default_user_key() && self.unagreed_config_items().any(|(pending, _)| pending == item);
         let is_earlier = self.entries.get(item).is_some_and(|change| change.version.time <= self.started_ms);
         let own = self.own.get(item).filter(|_| is_pending && is_earlier).map_or("", String::as_str);
         own.split(' ').filter(|rule| rule.starts_with('#')).fold(rules.to_owned(), |rules, hash| rules + " " + hash)
@@ -585,7 +598,7 @@ pub fn put_user(settings: &mut Settings, name: &str, rules: Option<&str>) -> Res
     let users = Arc::make_mut(&mut settings.users);
     let changed = match rules {
         None => users.remove(name).map(drop),
-        Some(rules) => rules::read(name, rules, false).map_err(Into::into).and_then(|user| users.put(user)),
+        Some(rules) => rules::parse_user(name, rules, false).map_err(Into::into).and_then(|user| users.put(user)),
     };
     changed.map_err(|refusal| {
         let _ = users.put(User::new(name, false));
@@ -615,21 +628,21 @@ mod tests {
 
         fn founder(configured: &[(&str, &str)]) -> Self {
             let mut founder = Self::new(1, configured);
-            founder.0.found();
+            founder.0.fill_from_own_settings();
             founder
         }
 
-        fn learn(&mut self, other: &Self) {
+        fn merge_from(&mut self, other: &Self) {
             let items = self.0.merge(other.0.changes().cloned().collect());
             self.0.apply(&mut self.1, &items);
         }
 
-        fn accepts(&self, password: &str) -> bool {
+        fn accepts_password(&self, password: &str) -> bool {
             self.1.users.log_in(b"default", password.as_bytes()).is_some()
         }
     }
 
-    fn user(name: &str) -> Item {
+    fn user(name: &str) -> ItemKey {
         (Kind::User, name.to_owned())
     }
 
@@ -637,27 +650,27 @@ mod tests {
     fn joiner_takes_the_clusters_values_users_and_rules_in_place_of_its_own() {
         let founder = Member::founder(&[("user", "ours on"), ("shield-rules", "a: LOADS 5")]);
         let mut joiner = Member::new(2, &[("replicas", "3"), ("user", "mine on"), ("shield-rules", "b:")]);
-        joiner.learn(&founder);
+        joiner.merge_from(&founder);
         assert_eq!((items_of(&joiner.1), joiner.0.digest()), (items_of(&founder.1), founder.0.digest()));
-        assert_eq!(joiner.0.pending().count(), 3);
+        assert_eq!(joiner.0.unagreed_config_items().count(), 3);
     }
 
     #[test]
     fn durations_are_shared_as_numbers_of_milliseconds() {
         let (founder, mut joiner) = (Member::founder(&[("forget-after", "2m")]), Member::new(2, &[]));
         assert_eq!(founder.0.get(&(Kind::Setting, "forget-after".to_owned())), Some("120000"));
-        joiner.learn(&founder);
+        joiner.merge_from(&founder);
         assert_eq!(joiner.1.cluster.forget_after_ms, 120_000);
     }
 
     #[test]
     fn later_deletion_wins_over_any_number_of_earlier_edits() {
         let (mut founder, mut apart) = (Member::founder(&[("user", "u on")]), Member::new(2, &[]));
-        apart.learn(&founder);
+        apart.merge_from(&founder);
         (200..205).for_each(|now_ms| drop(apart.0.set(user("u"), Some("on nopass".to_owned()), now_ms)));
         founder.0.set(user("u"), None, 300);
-        founder.learn(&apart);
-        apart.learn(&founder);
+        founder.merge_from(&apart);
+        apart.merge_from(&founder);
         assert!(founder.0.get(&user("u")).is_none() && apart.1.users.get("u").is_none());
     }
 
@@ -665,45 +678,45 @@ mod tests {
     fn change_wins_over_those_that_its_node_knew_although_its_clock_is_behind() {
         let (mut ahead, mut behind) = (Member::founder(&[]), Member::new(2, &[]));
         ahead.0.set(user("u"), Some("on".to_owned()), 9_000);
-        behind.learn(&ahead);
+        behind.merge_from(&ahead);
         behind.0.set(user("u"), None, 200);
-        ahead.learn(&behind);
+        ahead.merge_from(&behind);
         assert_eq!(ahead.0.get(&user("u")), None);
     }
 
     #[test]
     fn configured_password_counts_once_all_members_have_it() {
         let (old, mut new) = (Member::founder(&[("requirepass", "old")]), Member::new(2, &[("requirepass", "new")]));
-        new.learn(&old);
-        assert!(new.accepts("old") && new.accepts("new") && !new.accepts("other"));
-        assert!(new.0.agree(&[old.0.configured()], 200).is_empty());
-        let agreed = new.0.agree(&[&new.0.configured().clone()], 200);
+        new.merge_from(&old);
+        assert!(new.accepts_password("old") && new.accepts_password("new") && !new.accepts_password("other"));
+        assert!(new.0.apply_agreed_config(&[old.0.configured_hashes()], 200).is_empty());
+        let agreed = new.0.apply_agreed_config(&[&new.0.configured_hashes().clone()], 200);
         new.0.apply(&mut new.1, &Vec::from_iter(agreed.into_iter().map(|change| change.item)));
-        assert!(!new.accepts("old") && new.accepts("new"));
+        assert!(!new.accepts_password("old") && new.accepts_password("new"));
         new.0.set(user("default"), Some("on nopass".to_owned()), 300);
-        assert!(new.0.agree(&[], 400).is_empty(), "the same configuration does not undo a command");
+        assert!(new.0.apply_agreed_config(&[], 400).is_empty(), "the same configuration does not undo a command");
     }
 
     #[test]
     fn members_that_name_no_password_do_not_remove_it() {
         let mut joiner = Member::new(2, &[]);
-        joiner.learn(&Member::founder(&[("requirepass", "secret")]));
-        assert!(joiner.0.agree(&[], 200).is_empty() && !joiner.accepts("other"));
+        joiner.merge_from(&Member::founder(&[("requirepass", "secret")]));
+        assert!(joiner.0.apply_agreed_config(&[], 200).is_empty() && !joiner.accepts_password("other"));
     }
 
     #[test]
     fn removal_of_a_password_can_be_undone_and_spares_what_a_command_has_set() {
         let mut member = Member::founder(&[("requirepass", "secret")]);
-        let is_open = |catalog: &Catalog| catalog.get(&default_user()).unwrap().contains("nopass");
+        let is_open = |catalog: &Catalog| catalog.get(&default_user_key()).unwrap().contains("nopass");
         member.0.reconfigure(&Settings::default(), 200);
-        member.0.reset_removed(&[&Vec::new()], 200);
+        member.0.reset_removed_to_defaults(&[&Vec::new()], 200);
         assert!(is_open(&member.0));
         member.0.reconfigure(&member.1, 300);
-        member.0.agree(&[&Vec::new()], 300);
+        member.0.apply_agreed_config(&[&Vec::new()], 300);
         assert!(!is_open(&member.0));
-        member.0.set(default_user(), Some("off".to_owned()), 400);
+        member.0.set(default_user_key(), Some("off".to_owned()), 400);
         member.0.reconfigure(&Settings::default(), 500);
-        assert!(member.0.reset_removed(&[], 500).is_empty());
+        assert!(member.0.reset_removed_to_defaults(&[], 500).is_empty());
     }
 
     #[test]
@@ -711,11 +724,11 @@ mod tests {
         for (version_max, brought) in [(1, None), (2, Some(2))] {
             let mut returning = Member::new(2, &[]);
             let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
-            returning.0.remember(SavedCatalog { cluster: ClusterId(1), changes, edited: Vec::new() });
-            returning.learn(&Member::founder(&[]));
-            let changes = returning.0.take_remembered(version_max);
+            returning.0.stash_saved_catalog(SavedCatalog { cluster: ClusterId(1), changes, edited: Vec::new() });
+            returning.merge_from(&Member::founder(&[]));
+            let changes = returning.0.take_saved_changes(version_max);
             assert!(changes.iter().any(|change| change.item == user("u")));
-            assert_eq!(version_in(changes.iter()), brought);
+            assert_eq!(cluster_version_in(changes.iter()), brought);
         }
     }
 
@@ -726,8 +739,8 @@ mod tests {
             let member = if number % 2 == 0 { &mut one } else { &mut other };
             member.0.set(user(&number.to_string()), None, 10 + number);
         }
-        other.learn(&one);
-        one.learn(&other);
+        other.merge_from(&one);
+        one.merge_from(&other);
         assert_eq!(one.0.digest(), other.0.digest());
         assert_eq!(one.0.changes().filter(|change| change.value.is_none()).count(), TOMBSTONES_MAX);
     }
@@ -737,14 +750,17 @@ mod tests {
         for is_away_first in [false, true] {
             let (mut stayed, mut away) = (Member::founder(&[("user", "kept on")]), Member::new(2, &[]));
             stayed.0.set(user("0"), Some("on nopass".to_owned()), 200);
-            away.learn(&stayed);
+            away.merge_from(&stayed);
             (0..TOMBSTONES_MAX + 10).for_each(|number| drop(stayed.0.set(user(&number.to_string()), None, 300)));
             stayed.0.limit_tombstones();
             away.0.set(user("later"), Some("on".to_owned()), 9_000);
             let (first, second) = if is_away_first { (&mut away, &mut stayed) } else { (&mut stayed, &mut away) };
-            first.learn(second);
-            second.learn(first);
-            assert_eq!(Vec::from_iter(away.0.names(Kind::User).map(|item| &item.1)), ["default", "kept", "later"]);
+            first.merge_from(second);
+            second.merge_from(first);
+            assert_eq!(
+                Vec::from_iter(away.0.live_items_of(Kind::User).map(|item| &item.1)),
+                ["default", "kept", "later"]
+            );
             assert!(away.0.digest() == stayed.0.digest() && away.1.users.get("0").is_none());
         }
     }

@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rondache_cluster::restart::Run;
+use rondache_cluster::restart::NodeRun;
 use rondache_protocol::bus::identity::{ClusterId, NodeId};
 use rondache_script::busy::Kind;
 use tokio::sync::Notify;
 
-use super::bus::control::Introduction;
+use super::bus::control::ClusterDescription;
 
 /// Requests that wait for the cluster layer.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub struct ControlRequests {
     /// The error message if the node exits with a failure: it could not hand off its slots, or load its snapshot.
     pub loss: std::sync::OnceLock<String>,
     /// Set if the node has stopped in order to join this other cluster.
-    pub winner: std::sync::OnceLock<Introduction>,
+    pub winner: std::sync::OnceLock<ClusterDescription>,
     /// SCRIPT KILL and FUNCTION KILL requests that the other members have not received yet. Bound: one of each kind.
     kills: Mutex<Vec<Kind>>,
     has_kills: Notify,
@@ -32,8 +32,8 @@ pub struct ControlRequests {
     changed: Notify,
 }
 
-/// The cluster's id, this node's `Run`, and the `Run` of each live member.
-pub(crate) type Membership = (ClusterId, Option<Run>, Vec<Run>);
+/// The cluster's id, this node's `NodeRun`, and the `NodeRun` of each live member.
+pub(crate) type Membership = (ClusterId, Option<NodeRun>, Vec<NodeRun>);
 
 impl ControlRequests {
     /// Returns the node's cluster and its live members. `None`: the node is in no cluster yet.
@@ -64,18 +64,18 @@ impl ControlRequests {
     }
 
     /// Waits for requests to kill, and takes them. Only one task may wait.
-    pub async fn take_kills(&self) -> Vec<Kind> {
+    pub async fn wait_for_kill_requests(&self) -> Vec<Kind> {
         self.has_kills.notified().await;
         std::mem::take(&mut self.kills.lock())
     }
 
     /// Waits for a request to leave or to forget a member, or for a change of the settings. Only one task may wait.
-    pub async fn changed(&self) {
+    pub async fn wait_for_request_or_settings_change(&self) {
         self.changed.notified().await;
     }
 
     /// Wakes the cluster layer. Call this after a change of a setting that it may use.
-    pub fn note_own_change(&self) {
+    pub fn notify_settings_changed(&self) {
         self.changed.notify_one();
     }
 
@@ -89,7 +89,7 @@ impl ControlRequests {
     }
 
     /// Takes the members that were passed to `request_forget`.
-    pub fn take_forgotten(&self) -> Vec<NodeId> {
+    pub fn take_forget_requests(&self) -> Vec<NodeId> {
         std::mem::take(&mut self.forgotten.lock())
     }
 }

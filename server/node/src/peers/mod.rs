@@ -31,15 +31,15 @@ pub mod version;
 use std::{net::SocketAddr, sync::Arc};
 
 use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
-use rondache_config::{cluster::or_loopback, settings::Settings};
+use rondache_config::{cluster::loopback_if_unspecified, settings::Settings};
 use rondache_protocol::bus::identity::{Identity, NodeId};
 
 use self::{
-    bus::forwarding::Forwarding,
+    bus::forwarding::SharedDialler,
     catalog::Catalog,
     control_requests::ControlRequests,
     problems::Problems,
-    routing::{Routing, awaited::AwaitedReplicas, guard::Guard, read_routes::ReadRoutes},
+    routing::{Routing, awaited::SlotsAwaitingReplicas, guard::FreezeGuard, read_routes::ReadRoutes},
     shared_catalog::SharedCatalog,
     status::{ClusterStatus, GossipStats, ReplicationStats, StatusCell},
 };
@@ -54,7 +54,7 @@ pub struct Cluster {
     /// Which replicas serve reads.
     pub read_routes: ReadRoutes,
     /// Whether this node may execute requests.
-    pub guard: Guard,
+    pub guard: FreezeGuard,
     /// The latest cluster status for users and operators.
     pub status: StatusCell,
     /// Requests of operators to the cluster layer.
@@ -62,9 +62,9 @@ pub struct Cluster {
     /// The cluster's settings, users, rules and code.
     pub catalog: SharedCatalog,
     /// The dialler with which workers open their links to other nodes.
-    pub forwarding: Forwarding,
+    pub forwarding: SharedDialler,
     /// Slots whose writes wait for replicas.
-    pub awaited: AwaitedReplicas,
+    pub awaited: SlotsAwaitingReplicas,
     /// What is wrong with this node.
     pub problems: Arc<Problems>,
     /// Counters of the cluster thread.
@@ -79,18 +79,18 @@ impl Cluster {
     pub fn new(id: NodeId, started_ms: u64, settings: &Settings) -> Self {
         let mut catalog = Catalog::new(id, settings, started_ms);
         if settings.cluster.join.is_empty() {
-            catalog.found();
+            catalog.fill_from_own_settings();
         }
         Self {
             identity: Identity { generation: started_ms, id },
             routing: Routing::default(),
             read_routes: ReadRoutes::default(),
-            guard: Guard::default(),
+            guard: FreezeGuard::default(),
             status: StatusCell::default(),
             control: ControlRequests::default(),
             catalog: SharedCatalog::new(catalog),
-            forwarding: Forwarding::default(),
-            awaited: AwaitedReplicas::default(),
+            forwarding: SharedDialler::default(),
+            awaited: SlotsAwaitingReplicas::default(),
             problems: Arc::default(),
             gossip_stats: Arc::default(),
             replication_stats: Arc::default(),
@@ -100,16 +100,16 @@ impl Cluster {
     /// The cluster's state as this node knows it.
     #[must_use]
     pub fn status(&self, settings: &Settings) -> Arc<ClusterStatus> {
-        self.status.latest().unwrap_or_else(|| Arc::new(self.alone(settings)))
+        self.status.latest().unwrap_or_else(|| Arc::new(self.standalone_status(settings)))
     }
 
     /// The status of this node as a cluster of one.
-    pub fn alone(&self, settings: &Settings) -> ClusterStatus {
+    pub fn standalone_status(&self, settings: &Settings) -> ClusterStatus {
         let name = settings.cluster.name.clone();
-        let mut status = ClusterStatus::alone(&self.identity, settings.node_name(), own_addrs(settings), name);
+        let mut status = ClusterStatus::standalone(&self.identity, settings.node_name(), own_addrs(settings), name);
         (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
         status.problems = self.problems.list();
-        let obstacles = || self.problems.obstacles.before_joining(settings.cluster.whole_databases);
+        let obstacles = || self.problems.obstacles.problems_if_clustered(settings.cluster.whole_databases);
         status.obstacles = (!self.routing.is_clustered()).then(obstacles);
         for me in &mut status.members {
             (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
@@ -131,7 +131,7 @@ impl Cluster {
 #[must_use]
 pub fn own_addrs(settings: &Settings) -> Addrs {
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-    let first = |addrs: &[SocketAddr]| settings.advertised(addrs.first().copied().unwrap_or(nowhere));
+    let first = |addrs: &[SocketAddr]| settings.advertised_addr(addrs.first().copied().unwrap_or(nowhere));
     let bus = settings.bus_addrs().first().copied().unwrap_or(nowhere);
     let is_local = settings.cluster.secret.is_empty() && settings.cluster.advertise.is_empty();
     let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
@@ -140,7 +140,7 @@ pub fn own_addrs(settings: &Settings) -> Addrs {
         client: first(&settings.main_addrs()),
         redirect: first(&plain.redirect),
         replica: first(&plain.replica),
-        bus: if is_local { or_loopback(bus) } else { settings.advertised(bus) },
+        bus: if is_local { loopback_if_unspecified(bus) } else { settings.advertised_addr(bus) },
         admin: first(&settings.admin_addrs()),
         tls: (!tls.main.is_empty()).then_some(with_tls),
     }

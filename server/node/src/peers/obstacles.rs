@@ -10,16 +10,16 @@ use rondache_config::parameters::show_databases;
 use rondache_protocol::slot::WholeDatabases;
 use rondache_system::clock;
 
-use super::problems::{Problem, SHOW_EVENT_FOR};
+use super::problems::{ONE_TIME_PROBLEM_TTL, Problem};
 
 /// The maximum number of commands listed per database and remedy, and of clients listed per command.
-const NAMED_MAX: usize = 8;
+const LISTED_NAMES_MAX: usize = 8;
 /// Names are cut to this many characters.
 const NAME_LEN_MAX: usize = 80;
 
 /// Why a cluster refuses a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
+pub enum ObstacleCause {
     /// The command's keys are in several slots.
     SeveralSlots,
     /// A script or a SORT uses keys that its arguments do not name.
@@ -32,7 +32,7 @@ pub enum Cause {
     NeedsOneNode,
 }
 
-impl Cause {
+impl ObstacleCause {
     fn text(self) -> &'static str {
         match self {
             Self::SeveralSlots => "keys of several slots",
@@ -47,38 +47,39 @@ impl Cause {
 /// The obstacles since the node's start, or since `CONFIG RESETSTAT`. The map's key is the database, and whether the
 /// cause is `NeedsOneNode`.
 #[derive(Debug, Default)]
-pub struct Obstacles(Mutex<BTreeMap<(usize, bool), Group>>);
+pub struct Obstacles(Mutex<BTreeMap<(usize, bool), ObstacleGroup>>);
 
 /// The obstacles of one database that have the same remedy.
 #[derive(Debug, Default)]
-struct Group {
+struct ObstacleGroup {
     /// Each command with its clients. The most recent is last.
-    commands: Vec<(String, Cause, Vec<String>)>,
+    commands: Vec<(String, ObstacleCause, Vec<String>)>,
     /// Until when the group is reported as a problem, by the boot clock.
     until_ms: u64,
 }
 
 impl Obstacles {
-    /// Records a command and its client. If a cluster has really refused it (`is_refused`), also reports a problem.
-    pub(crate) fn note(&self, db: usize, (name, cause): (&str, Cause), client: &str, is_refused: bool) {
+    /// Records a command and its client. `is_refused`: the node is in a cluster, so the command has failed. It is then
+    /// also reported as a problem.
+    pub(crate) fn record(&self, db: usize, (name, cause): (&str, ObstacleCause), client: &str, is_refused: bool) {
         let [name, client] = [name, client].map(|text| text.chars().take(NAME_LEN_MAX).collect::<String>());
         let mut groups = self.0.lock();
-        let group = groups.entry((db, cause == Cause::NeedsOneNode)).or_default();
+        let group = groups.entry((db, cause == ObstacleCause::NeedsOneNode)).or_default();
         let known = group.commands.iter().position(|known| known.0 == name && known.1 == cause);
         let mut clients = known.map(|at| group.commands.remove(at).2).unwrap_or_default();
-        if clients.len() < NAMED_MAX && !clients.contains(&client) {
+        if clients.len() < LISTED_NAMES_MAX && !clients.contains(&client) {
             clients.push(client);
         }
         group.commands.push((name, cause, clients));
-        group.commands.drain(..group.commands.len().saturating_sub(NAMED_MAX));
+        group.commands.drain(..group.commands.len().saturating_sub(LISTED_NAMES_MAX));
         if is_refused {
-            group.raise(db);
+            group.report_as_problem(db);
         }
     }
 
     /// Reports all recorded obstacles as problems. Called when a second node has joined.
-    pub fn raise_all(&self) {
-        self.0.lock().iter_mut().for_each(|((db, _), group)| group.raise(*db));
+    pub fn report_all_as_problems(&self) {
+        self.0.lock().iter_mut().for_each(|((db, _), group)| group.report_as_problem(*db));
     }
 
     /// Forgets all obstacles.
@@ -93,15 +94,15 @@ impl Obstacles {
     }
 
     /// Returns the problems that a second node would cause, given the whole databases of this single node.
-    pub(super) fn before_joining(&self, whole: WholeDatabases) -> Vec<Problem> {
+    pub(super) fn problems_if_clustered(&self, whole: WholeDatabases) -> Vec<Problem> {
         let groups = self.0.lock();
         let helped = groups.keys().filter(|(_, needs_one_node)| !needs_one_node);
         let wanted =
             show_databases(WholeDatabases::from_bits(helped.fold(whole.bits(), |bits, (db, _)| bits | 1 << db)));
-        let describe = |((db, needs_one_node), group): (&(usize, bool), &Group)| Problem {
-            what: format!("in database {db} a cluster would refuse {}", group.list()),
+        let describe = |((db, needs_one_node), group): (&(usize, bool), &ObstacleGroup)| Problem {
+            what: format!("in database {db} a cluster would refuse {}", group.format_commands()),
             remedy: match needs_one_node {
-                true => CHANGE.to_owned(),
+                true => CHANGE_APPLICATION_REMEDY.to_owned(),
                 false => format!(
                     "send SHUTDOWN SAVE, and start this node again with --whole-databases {wanted}. It keeps its keys. \
                      Database {db} then has failover, but must fit into one node, and MOVE cannot leave it. Run your application, \
@@ -115,19 +116,19 @@ impl Obstacles {
 
 /// Returns the line that answers "Can I add a node?" for a single node with these obstacles.
 #[must_use]
-pub fn answer(obstacles: &[Problem]) -> &'static str {
+pub fn can_add_node_text(obstacles: &[Problem]) -> &'static str {
     match obstacles {
         [] => "Can I add a node? Yes: a cluster would accept all commands since this node's start.",
         _ => "Can I add a node? Not yet.",
     }
 }
 
-const CHANGE: &str = "change the application: no setting makes this work in a cluster";
+const CHANGE_APPLICATION_REMEDY: &str = "change the application: no setting makes this work in a cluster";
 
-impl Group {
-    fn raise(&mut self, db: usize) {
+impl ObstacleGroup {
+    fn report_as_problem(&mut self, db: usize) {
         let now_ms = clock::boot_ms();
-        if std::mem::replace(&mut self.until_ms, now_ms + SHOW_EVENT_FOR.as_millis() as u64) <= now_ms {
+        if std::mem::replace(&mut self.until_ms, now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64) <= now_ms {
             let Problem { what, remedy } = self.problem(db);
             tracing::warn!("{what}; {remedy}");
         }
@@ -135,13 +136,16 @@ impl Group {
 
     fn problem(&self, db: usize) -> Problem {
         let remedy = match self.commands.first() {
-            Some((_, Cause::NeedsOneNode, _)) => CHANGE,
+            Some((_, ObstacleCause::NeedsOneNode, _)) => CHANGE_APPLICATION_REMEDY,
             _ => "let these clients use a whole database (by default 8 to 15), or give their keys a common {tag}",
         };
-        Problem { what: format!("in database {db} the cluster refuses {}", self.list()), remedy: remedy.to_owned() }
+        Problem {
+            what: format!("in database {db} the cluster refuses {}", self.format_commands()),
+            remedy: remedy.to_owned(),
+        }
     }
 
-    fn list(&self) -> String {
+    fn format_commands(&self) -> String {
         let (mut commands, mut text) = (Vec::from_iter(&self.commands), String::new());
         commands.sort_unstable();
         for (name, cause, clients) in commands {

@@ -18,16 +18,16 @@ use super::{
 };
 
 /// How long a problem is shown if its condition is checked at least once a second.
-pub const SHOW_ONGOING_FOR: Duration = Duration::from_secs(3);
+pub const ONGOING_PROBLEM_TTL: Duration = Duration::from_secs(3);
 /// How long a problem is shown if it is a one-time event.
-pub const SHOW_EVENT_FOR: Duration = Duration::from_mins(5);
+pub const ONE_TIME_PROBLEM_TTL: Duration = Duration::from_mins(5);
 
 /// The largest number of problems. Further ones are dropped.
-const LEN_MAX: usize = 256;
+const PROBLEMS_MAX: usize = 256;
 
 /// Clock skew and replication lag above these limits are reported as problems.
-const SKEW_MS_MAX: u64 = 1_000;
-const LAG_MS_MAX: u64 = 5_000;
+const CLOCK_SKEW_MS_MAX: u64 = 1_000;
+const REPLICATION_LAG_MS_MAX: u64 = 5_000;
 
 /// Something that an operator should change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,14 +43,14 @@ pub struct Problem {
 pub struct Problems {
     /// Maps each problem's description to its remedy and its expiry time.
     present: Mutex<BTreeMap<String, (&'static str, Instant)>>,
-    losses: Mutex<Losses>,
+    losses: Mutex<DataLossCounts>,
     /// The commands that a cluster refuses.
     pub obstacles: Obstacles,
 }
 
 /// A kind of data loss. The variant's name says what is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum DataLossKind {
     /// Slots that started serving with some or all of their keys missing.
     EmptySlots,
     /// Snapshots that were not loaded, or not completely.
@@ -63,14 +63,14 @@ pub enum Loss {
 
 /// The losses since the node's start.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Losses {
+pub struct DataLossCounts {
     counts: [u64; 4],
     /// The Unix time of the latest loss. 0: there was none.
     pub last_ms: u64,
 }
 
-impl Losses {
-    /// The name and the count of each [`Loss`].
+impl DataLossCounts {
+    /// The name and the count of each [`DataLossKind`].
     pub fn by_kind(self) -> impl Iterator<Item = (&'static str, u64)> {
         ["empty_slots", "refused_snapshots", "doubtful_keys", "old_databases"].into_iter().zip(self.counts)
     }
@@ -83,7 +83,7 @@ impl Problems {
         let (mut all, now) = (self.present.lock(), Instant::now());
         all.retain(|_, (_, until)| *until > now);
         if !all.contains_key(&what) {
-            if all.len() >= LEN_MAX {
+            if all.len() >= PROBLEMS_MAX {
                 return;
             }
             tracing::warn!("{what}; {remedy}");
@@ -93,7 +93,7 @@ impl Problems {
 
     /// Counts a loss of data, unless `count` is 0. It is shown as a problem for an hour, so that an operator can still
     /// find it after an alert.
-    pub fn raise_loss(&self, loss: Loss, count: u64, what: &str, remedy: &'static str) {
+    pub fn raise_loss(&self, loss: DataLossKind, count: u64, what: &str, remedy: &'static str) {
         if count == 0 {
             return;
         }
@@ -110,7 +110,7 @@ impl Problems {
 
     /// The losses since the node's start.
     #[must_use]
-    pub fn losses(&self) -> Losses {
+    pub fn losses(&self) -> DataLossCounts {
         *self.losses.lock()
     }
 
@@ -132,15 +132,15 @@ pub fn problem(what: String, remedy: &str) -> Problem {
 }
 
 /// Returns the problems that the cluster's status shows, such as dead members, missing replicas and clock skew.
-pub fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
+pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if status.is_searching() {
+    if status.is_searching_for_cluster() {
         return vec![problem(
             "this node is not in a cluster yet".to_owned(),
             "its log says what it has found at its seeds",
         )];
     }
-    if let Some(trouble) = status.trouble() {
+    if let Some(trouble) = status.unhealthy_reason() {
         let remedy = match status.has_majority {
             true => {
                 "stop no node; 'rondache status --wait' waits for the end. If nothing moves, a member is dead or full"
@@ -165,14 +165,14 @@ pub fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
             let what = format!("the program of {name} is too old for cluster version {}", status.cluster_version);
             problems.push(problem(what, "restart it with the release that the other members run"));
         }
-        if let Some(lag_ms) = lag_ms.filter(|lag_ms| *lag_ms > LAG_MS_MAX) {
+        if let Some(lag_ms) = lag_ms.filter(|lag_ms| *lag_ms > REPLICATION_LAG_MS_MAX) {
             let remedy = "give the links or the replicas more capacity, or slow the writers with write-acks 1";
             problems.push(problem(format!("replicas are {} s behind {name}", lag_ms / 1000), remedy));
         }
     }
     let clocks = status.members.iter().filter_map(|member| Some((member.clock_skew_ms?, &member.name)));
     if let (Some((slow_ms, slow)), Some((fast_ms, fast))) = (clocks.clone().min(), clocks.max())
-        && fast_ms.abs_diff(slow_ms) > SKEW_MS_MAX
+        && fast_ms.abs_diff(slow_ms) > CLOCK_SKEW_MS_MAX
     {
         let what = format!("the clock of {fast} is {} ms ahead of that of {slow}", fast_ms.abs_diff(slow_ms));
         problems
@@ -200,13 +200,13 @@ mod tests {
     #[test]
     fn statuses_show_clocks_lag_and_memory() {
         let mut status = three_nodes();
-        assert_eq!(of_cluster(&status), []);
+        assert_eq!(diagnose_cluster(&status), []);
         for (member, (skew_ms, limit)) in status.members.iter_mut().zip([(0, 0), (-900, 100), (900, 100)]) {
             (member.clock_skew_ms, member.memory_bytes_max) = (Some(skew_ms), Some(limit));
         }
         (status.members[0].lag_ms, status.headroom_bytes) = (Some(9_000), Some(-1024));
         assert_eq!(
-            Vec::from_iter(of_cluster(&status).into_iter().map(|problem| problem.what)),
+            Vec::from_iter(diagnose_cluster(&status).into_iter().map(|problem| problem.what)),
             [
                 "replicas are 9 s behind a",
                 "the clock of c is 1800 ms ahead of that of b",
@@ -220,7 +220,7 @@ mod tests {
     fn problem_is_listed_once_and_ends_by_itself() {
         let problems = Problems::default();
         problems.raise(Duration::ZERO, "over".to_owned(), "wait");
-        (0..2).for_each(|_| problems.raise(SHOW_EVENT_FOR, "present".to_owned(), "act"));
+        (0..2).for_each(|_| problems.raise(ONE_TIME_PROBLEM_TTL, "present".to_owned(), "act"));
         assert_eq!(problems.list(), [Problem { what: "present".to_owned(), remedy: "act".to_owned() }]);
     }
 }

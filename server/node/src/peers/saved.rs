@@ -28,9 +28,9 @@ const MAGIC: &str = "rondache-cluster 1 ";
 const WRITE_DEBOUNCE: Duration = Duration::from_millis(200);
 /// How long a member that left or was forgotten is kept in the file. When a whole cluster is stopped node by node, the
 /// last node must still know the first.
-const FORMER_KEPT_MS: u64 = 24 * 3600 * 1000;
+const FORMER_MEMBER_RETENTION_MS: u64 = 24 * 3600 * 1000;
 /// The largest number of former members. The oldest are dropped first.
-const FORMER_MAX: usize = 64;
+const FORMER_MEMBERS_MAX: usize = 64;
 
 /// A cluster that a node was in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub struct SavedMember {
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum SavedError {
+pub enum ClusterFileError {
     /// The file cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -77,18 +77,18 @@ impl SavedCluster {
     ///
     /// # Errors
     /// The file cannot be read, or is invalid.
-    pub fn read(path: &Path) -> Result<Option<Self>, SavedError> {
+    pub fn read(path: &Path) -> Result<Option<Self>, ClusterFileError> {
         let text = match disk::read_text(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(SavedError::Damaged),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(ClusterFileError::Damaged),
             Err(error) => return Err(error.into()),
         };
-        let (head, body) = text.split_once('\n').ok_or(SavedError::Damaged)?;
+        let (head, body) = text.split_once('\n').ok_or(ClusterFileError::Damaged)?;
         if head != header_line(body) {
-            return Err(SavedError::Damaged);
+            return Err(ClusterFileError::Damaged);
         }
-        serde_json::from_str(body).map(Some).map_err(|_| SavedError::Damaged)
+        serde_json::from_str(body).map(Some).map_err(|_| ClusterFileError::Damaged)
     }
 
     /// Replaces the file atomically: after a crash there is either the old file or the new one.
@@ -97,11 +97,11 @@ impl SavedCluster {
     /// The directory cannot be written.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         let body = serde_json::to_string_pretty(self)?;
-        disk::replace_text(path, &format!("{}\n{body}", header_line(&body)))
+        disk::replace_text_atomically(path, &format!("{}\n{body}", header_line(&body)))
     }
 
     /// Updates the members from the view, and keeps former members for a while.
-    pub fn update(&mut self, view: &View, me: &MemberInfo, now_ms: u64) {
+    pub fn update_members(&mut self, view: &View, me: &MemberInfo, now_ms: u64) {
         // A member at this node's own address is an earlier run of this node.
         let others = view.members.values().filter(|member| member.info.addrs.bus != me.addrs.bus);
         // Two processes cannot have the same address, so only the latest of several members at one address is kept.
@@ -117,9 +117,11 @@ impl SavedCluster {
         let is_taken =
             |place: SocketAddr| place == me.addrs.bus || members.iter().any(|member| member.info.addrs.bus == place);
         let mut former = std::mem::take(&mut self.members);
-        former.retain(|old| !is_taken(old.info.addrs.bus) && now_ms.saturating_sub(old.seen_ms) < FORMER_KEPT_MS);
+        former.retain(|old| {
+            !is_taken(old.info.addrs.bus) && now_ms.saturating_sub(old.seen_ms) < FORMER_MEMBER_RETENTION_MS
+        });
         former.sort_by_key(|old| std::cmp::Reverse(old.seen_ms));
-        former.truncate(FORMER_MAX);
+        former.truncate(FORMER_MEMBERS_MAX);
         members.append(&mut former);
         self.members = members;
     }
@@ -132,7 +134,13 @@ pub fn header_line(body: &str) -> String {
 
 /// Keeps the file up to date as long as the node runs. `before` is its content at the start. Also gives this node a new
 /// directory id if a newer member has the same one.
-pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: PathBuf, before: Option<SavedCluster>) {
+pub async fn keep_file_updated(
+    mut net: ClusterNet,
+    mut me: MemberInfo,
+    name: String,
+    path: PathBuf,
+    before: Option<SavedCluster>,
+) {
     let Ok(Some(joined)) = net.joined.wait_for(Option::is_some).await.map(|joined| *joined) else { return };
     // Members of another cluster are of no use.
     let members = before.filter(|before| before.facts == joined.facts).map(|before| before.members).unwrap_or_default();
@@ -146,9 +154,9 @@ pub async fn keep(mut net: ClusterNet, mut me: MemberInfo, name: String, path: P
             // or that member would count as this node's replacement.
             let dir_id = Some(fastrand::u64(..));
             (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
-            net.change(move |me| me.dir_id = dir_id).await;
+            net.update_own_info(move |me| me.dir_id = dir_id).await;
         }
-        saved.update(&view, &me, clock::unix_ms());
+        saved.update_members(&view, &me, clock::unix_ms());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
             let (saved, path) = (saved.clone(), path.clone());
@@ -197,8 +205,11 @@ mod tests {
     use super::*;
 
     fn saved(members: &[u128]) -> SavedCluster {
-        let facts =
-            ClusterFacts { id: ClusterId(u128::MAX - 1), hash_seed: u64::MAX, whole_databases: WholeDatabases::ALL };
+        let facts = ClusterFacts {
+            id: ClusterId(u128::MAX - 1),
+            hash_seed: u64::MAX,
+            whole_databases: WholeDatabases::ALL_BUT_DB_0,
+        };
         let members = members.iter().map(|id| SavedMember { info: info(*id, 1), seen_ms: 5 }).collect();
         SavedCluster { name: "shop".to_owned(), facts, dir_id: Some(1), members }
     }
@@ -235,18 +246,18 @@ mod tests {
         let all_garbage: [&[u8]; 6] = [&whole[..whole.len() - 1], &changed, b"", b"\n", b"garbage", &[0xff; 100]];
         for garbage in all_garbage {
             fs::write(&path, garbage).unwrap();
-            assert!(matches!(SavedCluster::read(&path), Err(SavedError::Damaged)), "{}", garbage.escape_ascii());
+            assert!(matches!(SavedCluster::read(&path), Err(ClusterFileError::Damaged)), "{}", garbage.escape_ascii());
         }
     }
 
     #[test]
     fn former_members_are_kept_for_a_day() {
         let (mut saved, me) = (saved(&[2, 3]), info(1, 1));
-        saved.update(&view(&[1, 2, 4]), &me, 100);
+        saved.update_members(&view(&[1, 2, 4]), &me, 100);
         assert_eq!(ids(&saved), [2, 4, 3]);
-        saved.update(&view(&[1]), &me, 5 + FORMER_KEPT_MS);
+        saved.update_members(&view(&[1]), &me, 5 + FORMER_MEMBER_RETENTION_MS);
         assert_eq!(ids(&saved), [2, 4]);
-        saved.update(&view(&[1]), &me, 100 + FORMER_KEPT_MS);
+        saved.update_members(&view(&[1]), &me, 100 + FORMER_MEMBER_RETENTION_MS);
         assert_eq!(ids(&saved), [0_u128; 0]);
     }
 }

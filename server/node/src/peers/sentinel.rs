@@ -8,20 +8,21 @@ use rondache_store::DATABASES;
 use super::status::{ClusterStatus, MemberState, MemberStatus};
 
 /// A member, with its main port for the clients of the sentinel port.
-pub type Server<'s> = (&'s MemberStatus, SocketAddr);
+pub type MemberWithAddr<'s> = (&'s MemberStatus, SocketAddr);
 
 /// The members that clients may use, with the master first. Empty while the node looks for its cluster.
 ///
 /// The master is the owner of the first whole database, or else of slot 0. Any node serves all keys, so a replica or
 /// another member takes its place as soon as it is dead or leaving.
 #[must_use]
-pub fn servers<'s>(status: &'s ClusterStatus, settings: &Settings) -> Vec<Server<'s>> {
+pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Settings) -> Vec<MemberWithAddr<'s>> {
     let slot = (0..DATABASES).find_map(|db| settings.cluster.whole_databases.database(db).whole_slot()).unwrap_or(0);
     let range = status.ranges.iter().find(|range| slot <= range.last);
     let holders = || range.into_iter().flat_map(|range| range.owner.iter().chain(&range.replicas));
     let is_usable = |member: &MemberStatus| !member.state.is_gone() && member.state != MemberState::Leaving;
-    let mut members =
-        Vec::from_iter(status.known_members().filter(|(_, member)| is_usable(member) && !status.is_searching()));
+    let mut members = Vec::from_iter(
+        status.known_members().filter(|(_, member)| is_usable(member) && !status.is_searching_for_cluster()),
+    );
     members.sort_by_key(|(place, _)| holders().position(|holder| holder == place).unwrap_or(usize::MAX));
     let uses_tls = !settings.tls_ports().main.is_empty();
     members.into_iter().filter_map(|(_, member)| Some((member, member.addrs.for_clients(uses_tls)?.main))).collect()

@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
-    catalog::{Catalog, Change, Configured, Item, Kind, SavedCatalog, split_into_messages, version_entry},
+    catalog::{Catalog, Change, ConfiguredHashes, ItemKey, Kind, SavedCatalog, split_into_messages, version_entry},
     version::{self, UpgradeTimer},
 };
 
 /// How long a changed library is left out of catalog sync. The command that changes it runs on every member, and would
 /// fail at a member that already got the library from the catalog.
-const CODE_SETTLING_MS: u64 = 2_000;
+const LIBRARY_SYNC_DELAY_MS: u64 = 2_000;
 /// How long a command waits for a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,7 @@ pub enum CatalogMessage {
         /// The `round` of the `Compare` message.
         round: u64,
         /// The items that the sender's configuration names.
-        configured: Configured,
+        configured: ConfiguredHashes,
     },
 }
 
@@ -65,17 +65,17 @@ pub struct SharedCatalog {
 struct State {
     catalog: Catalog,
     /// Changes that the other members have not been sent. Bound: one per item.
-    unsent: BTreeMap<Item, Change>,
+    unsent: BTreeMap<ItemKey, Change>,
     /// Libraries and scripts that have not been applied yet. Bound: one entry per item.
-    code: BTreeSet<Item>,
+    code: BTreeSet<ItemKey>,
     /// When each live member was first seen, by the boot clock. `library_changed_ms` has the times of recent library changes.
     first_seen_ms: BTreeMap<Identity, u64>,
-    library_changed_ms: BTreeMap<Item, u64>,
+    library_changed_ms: BTreeMap<ItemKey, u64>,
     /// The number of the latest quorum read that a command has requested. `sent_round` is the latest that was sent.
     round: u64,
     sent_round: u64,
     /// Each member's last answer: its round, and the member's configuration.
-    answers: BTreeMap<Identity, (u64, Configured)>,
+    answers: BTreeMap<Identity, (u64, ConfiguredHashes)>,
     /// How many members make a quorum, and how many are alive, this node included.
     quorum: usize,
     live: usize,
@@ -98,7 +98,7 @@ impl SharedCatalog {
             answers: BTreeMap::new(),
             quorum: 1,
             live: 1,
-            version_max_of_half: version::FIRST,
+            version_max_of_half: version::FIRST_VERSION,
             is_founder: false,
             rise: UpgradeTimer::default(),
         };
@@ -117,15 +117,15 @@ impl SharedCatalog {
     }
 
     /// Keeps the catalog of an earlier run, for the case that the node finds that cluster again.
-    pub fn remember(&self, remembered: SavedCatalog) {
-        self.state.lock().catalog.remember(remembered);
+    pub fn stash_saved_catalog(&self, remembered: SavedCatalog) {
+        self.state.lock().catalog.stash_saved_catalog(remembered);
     }
 
     /// Records that the node has joined or started a cluster. A founder also fills the catalog, and applies it.
-    pub fn enter(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
+    pub fn on_cluster_entered(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
         let mut state = self.state.lock();
         state.is_founder = is_founder;
-        let items = state.catalog.enter(cluster, is_founder, clock::unix_ms());
+        let items = state.catalog.on_cluster_entered(cluster, is_founder, clock::unix_ms());
         self.apply(&mut state, items, cell);
     }
 
@@ -138,16 +138,16 @@ impl SharedCatalog {
 
     /// Records that a client has changed these settings or users, and queues the changes for the other members. They
     /// are already applied here.
-    pub fn note(&self, items: &[Item], cell: &SettingsCell) {
+    pub fn record_and_broadcast(&self, items: &[ItemKey], cell: &SettingsCell) {
         let mut state = self.state.lock();
-        let changes = state.catalog.note(&cell.load(), items, clock::unix_ms());
-        self.send(&mut state, changes);
+        let changes = state.catalog.record_current_values(&cell.load(), items, clock::unix_ms());
+        self.queue_for_broadcast(&mut state, changes);
     }
 
     /// Records that a client has loaded or deleted a script or library. Every node runs that command, so nothing is
     /// sent.
-    pub fn note_code(&self, item: Item, text: Option<&[u8]>) {
-        let (mut state, value) = (self.state.lock(), text.map(code_as_value));
+    pub fn record_code_change(&self, item: ItemKey, text: Option<&[u8]>) {
+        let (mut state, value) = (self.state.lock(), text.map(latin1_to_string));
         if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
             if item.0 == Kind::Library && state.live > 1 {
                 state.library_changed_ms.insert(item.clone(), clock::boot_ms());
@@ -158,16 +158,16 @@ impl SharedCatalog {
     }
 
     /// Records that a client has deleted all scripts or all libraries.
-    pub fn note_flush(&self, kind: Kind) {
-        let items: Vec<Item> = self.read(|catalog| catalog.names(kind).cloned().collect());
-        items.into_iter().for_each(|item| self.note_code(item, None));
+    pub fn record_code_flush(&self, kind: Kind) {
+        let items: Vec<ItemKey> = self.read(|catalog| catalog.live_items_of(kind).cloned().collect());
+        items.into_iter().for_each(|item| self.record_code_change(item, None));
         self.state.lock().catalog.limit_tombstones();
     }
 
     /// Takes the scripts and libraries that other members have changed, with their source. `None`: deleted.
-    pub fn take_code(&self) -> Vec<(Item, Option<Vec<u8>>)> {
+    pub fn take_code_changes(&self) -> Vec<(ItemKey, Option<Vec<u8>>)> {
         let state = &mut *self.state.lock();
-        let with_text = |item: Item| (state.catalog.get(&item).map(code_of_value), item);
+        let with_text = |item: ItemKey| (state.catalog.get(&item).map(string_to_latin1), item);
         std::mem::take(&mut state.code).into_iter().map(with_text).map(|(text, item)| (item, text)).collect()
     }
 
@@ -186,7 +186,7 @@ impl SharedCatalog {
         }
     }
 
-    fn send(&self, state: &mut State, changes: Vec<Change>) {
+    fn queue_for_broadcast(&self, state: &mut State, changes: Vec<Change>) {
         if changes.iter().any(|change| change.value.is_none()) {
             state.catalog.limit_tombstones();
         }
@@ -195,8 +195,8 @@ impl SharedCatalog {
         self.has_changed.notify_one();
     }
 
-    fn apply(&self, state: &mut State, items: Vec<Item>, cell: &SettingsCell) {
-        let (code, others): (Vec<Item>, Vec<Item>) = items.into_iter().partition(|item| item.0.is_code());
+    fn apply(&self, state: &mut State, items: Vec<ItemKey>, cell: &SettingsCell) {
+        let (code, others): (Vec<ItemKey>, Vec<ItemKey>) = items.into_iter().partition(|item| item.0.is_code());
         if !others.is_empty() {
             let Ok(()) = cell.update(|settings| {
                 state.catalog.apply(settings, &others);
@@ -217,20 +217,20 @@ impl SharedCatalog {
             .collect();
         state.unsent.clear();
         if std::mem::replace(&mut state.sent_round, state.round) != state.round {
-            news.push((None, state.question()));
+            news.push((None, state.sync_request()));
         }
         news
     }
 
     /// The message by which this node asks another for what it has missed.
-    pub fn question(&self) -> CatalogMessage {
-        self.state.lock().question()
+    pub fn sync_request(&self) -> CatalogMessage {
+        self.state.lock().sync_request()
     }
 
     /// Updates the quorum and the state per member after a membership change.
-    pub fn see(&self, view: &View) {
+    pub fn on_view_change(&self, view: &View) {
         let mut state = self.state.lock();
-        (state.quorum, state.live) = (view.counted() / 2 + 1, view.live().count());
+        (state.quorum, state.live) = (view.quorum_population() / 2 + 1, view.live().count());
         state.version_max_of_half = version::supported_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
         let met = |member| (member, state.first_seen_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));
@@ -244,23 +244,23 @@ impl SharedCatalog {
         match message {
             CatalogMessage::Changes(changes) => {
                 let mut items = state.catalog.merge(changes);
-                let remembered = state.catalog.take_remembered(state.version_max_of_half);
+                let remembered = state.catalog.take_saved_changes(state.version_max_of_half);
                 if !remembered.is_empty() {
                     items.extend(state.catalog.merge(remembered.clone()));
-                    self.send(state, remembered);
+                    self.queue_for_broadcast(state, remembered);
                 }
                 self.apply(state, items, cell);
                 Vec::new()
             }
             CatalogMessage::Compare { digest, round } => {
-                state.library_changed_ms.retain(|_, changed_ms| clock::boot_ms() < *changed_ms + CODE_SETTLING_MS);
+                state.library_changed_ms.retain(|_, changed_ms| clock::boot_ms() < *changed_ms + LIBRARY_SYNC_DELAY_MS);
                 let first_seen_ms = state.first_seen_ms.get(&from).copied().unwrap_or(u64::MAX);
                 let is_sent = |change: &&Change| {
                     state.library_changed_ms.get(&change.item).is_none_or(|at_ms| *at_ms < first_seen_ms)
                 };
-                let differs = state.catalog.is_known() && digest != state.catalog.digest();
+                let differs = state.catalog.is_initialized() && digest != state.catalog.digest();
                 let changes = split_into_messages(state.catalog.changes().filter(|change| differs && is_sent(change)));
-                let end = CatalogMessage::Compared { round, configured: state.catalog.configured().clone() };
+                let end = CatalogMessage::Compared { round, configured: state.catalog.configured_hashes().clone() };
                 changes.into_iter().map(CatalogMessage::Changes).chain([end]).map(|reply| (Some(from), reply)).collect()
             }
             CatalogMessage::Compared { round, configured } => {
@@ -272,62 +272,64 @@ impl SharedCatalog {
     }
 
     /// Raises the cluster version once all members have supported a higher one for `upgrade-delay`.
-    pub fn raise_version(&self, view: &View, cell: &SettingsCell) {
+    pub fn raise_version_if_due(&self, view: &View, cell: &SettingsCell) {
         let (state, settings) = (&mut *self.state.lock(), cell.load());
-        let due = state.rise.due(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
-        if let Some(version) = due.filter(|_| state.catalog.is_known()) {
+        let due =
+            state.rise.due_version(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
+        if let Some(version) = due.filter(|_| state.catalog.is_initialized()) {
             tracing::info!(
                 "all members speak cluster version {version}, so it applies from now on; no node can go back"
             );
             let items = state.catalog.merge(vec![version_entry(version)]);
             self.apply(state, items, cell);
-            self.send(state, vec![version_entry(version)]);
+            self.queue_for_broadcast(state, vec![version_entry(version)]);
         }
     }
 
     /// Applies the configured values on which all members agree, and resets items that no member configures any more.
     /// Changes nothing while a member is dead, or has not sent its configuration. Returns the names of the disputed
     /// items, separated by commas, or an empty string until all live members have replied.
-    pub fn agree(&self, view: &View, cell: &SettingsCell) -> String {
+    pub fn apply_agreed_config(&self, view: &View, cell: &SettingsCell) -> String {
         let state = &mut *self.state.lock();
-        let others: Vec<&Configured> = state.answers.values().map(|(_, configured)| configured).collect();
-        if others.len() + 1 < view.live().count() || !state.catalog.is_known() {
+        let others: Vec<&ConfiguredHashes> = state.answers.values().map(|(_, configured)| configured).collect();
+        if others.len() + 1 < view.live().count() || !state.catalog.is_initialized() {
             return String::new();
         }
-        let has_heard_all = others.len() + 1 >= view.counted();
-        let mut changes = if has_heard_all { state.catalog.agree(&others, clock::unix_ms()) } else { Vec::new() };
+        let has_heard_all = others.len() + 1 >= view.quorum_population();
+        let mut changes =
+            if has_heard_all { state.catalog.apply_agreed_config(&others, clock::unix_ms()) } else { Vec::new() };
         // A member that has left may only be restarting, with the item still in its configuration.
         if view.members.values().all(|member| view.live().any(|live| live.info.dir_id == member.info.dir_id))
             && has_heard_all
         {
-            changes.extend(state.catalog.reset_removed(&others, clock::unix_ms()));
+            changes.extend(state.catalog.reset_removed_to_defaults(&others, clock::unix_ms()));
         }
         if !changes.is_empty() {
-            let items: Vec<Item> = changes.iter().map(|change| change.item.clone()).collect();
+            let items: Vec<ItemKey> = changes.iter().map(|change| change.item.clone()).collect();
             let agreed: Vec<_> = items.iter().filter(|item| item.0 != Kind::Configured).collect();
             tracing::info!(
                 ?agreed,
                 "the configurations of all members agree on these, so the cluster follows them now"
             );
             self.apply(state, items, cell);
-            self.send(state, changes);
+            self.queue_for_broadcast(state, changes);
         }
-        let names: Vec<&str> = state.catalog.pending().map(|((_, name), _)| name.as_str()).collect();
+        let names: Vec<&str> = state.catalog.unagreed_config_items().map(|((_, name), _)| name.as_str()).collect();
         names.join(", ")
     }
 }
 
 impl State {
-    fn question(&self) -> CatalogMessage {
+    fn sync_request(&self) -> CatalogMessage {
         CatalogMessage::Compare { digest: self.catalog.digest(), round: self.sent_round }
     }
 }
 
 /// Converts source code to a string as Latin-1, because it may contain bytes that are not valid UTF-8.
-fn code_as_value(text: &[u8]) -> String {
+fn latin1_to_string(text: &[u8]) -> String {
     text.iter().copied().map(char::from).collect()
 }
 
-fn code_of_value(value: &str) -> Vec<u8> {
+fn string_to_latin1(value: &str) -> Vec<u8> {
     value.chars().map(|character| character as u8).collect()
 }

@@ -2,7 +2,7 @@
 //! port and `rondache status` read.
 //!
 //! The cluster layer publishes a new snapshot after changes ([`StatusCell::publish`]). Until the first one, and on a
-//! single node, [`ClusterStatus::alone`] is used.
+//! single node, [`ClusterStatus::standalone`] is used.
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -23,14 +23,14 @@ use super::{
 
 /// The release of this program.
 pub const RELEASE: [u16; 3] = {
-    const fn number(digits: &str) -> u16 {
+    const fn parse_version_part(digits: &str) -> u16 {
         let Ok(number) = u16::from_str_radix(digits, 10) else { panic!("Cargo checks versions") };
         number
     }
     [
-        number(env!("CARGO_PKG_VERSION_MAJOR")),
-        number(env!("CARGO_PKG_VERSION_MINOR")),
-        number(env!("CARGO_PKG_VERSION_PATCH")),
+        parse_version_part(env!("CARGO_PKG_VERSION_MAJOR")),
+        parse_version_part(env!("CARGO_PKG_VERSION_MINOR")),
+        parse_version_part(env!("CARGO_PKG_VERSION_PATCH")),
     ]
 };
 
@@ -75,7 +75,7 @@ pub struct ClusterStatus {
     /// Slots that are moving.
     pub rebalancing: Rebalancing,
     /// Failovers since the node started.
-    pub takeovers: Takeovers,
+    pub takeovers: FailoverCounts,
     /// One entry for each other live member.
     pub links: Vec<LinkStatus>,
     /// Free bytes that the other members would have left if the largest node died. Negative if they have too few.
@@ -160,7 +160,7 @@ pub struct MemberStatus {
     /// Keys that it owns, if known.
     pub keys: Option<u64>,
     /// The member's hits and misses, if known.
-    pub reads: Option<Reads>,
+    pub reads: Option<HitsAndMisses>,
     /// Memory that it uses, if known.
     pub memory_bytes: Option<u64>,
     /// The member's `maxmemory`, if known. 0: no limit.
@@ -178,7 +178,7 @@ pub struct MemberStatus {
 
 /// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reads {
+pub struct HitsAndMisses {
     /// Lookups that found their key.
     pub hits: u64,
     /// Lookups that did not find their key.
@@ -206,7 +206,7 @@ impl SlotRange {
     }
 
     /// Combines all slots into ranges. `holders` returns the owner and the replicas of a slot.
-    pub(crate) fn collect(mut holders: impl FnMut(u16) -> (Option<u16>, Vec<u16>)) -> Vec<Self> {
+    pub(crate) fn group_slots_by_holders(mut holders: impl FnMut(u16) -> (Option<u16>, Vec<u16>)) -> Vec<Self> {
         let mut ranges: Vec<Self> = Vec::new();
         for slot in 0..SLOTS {
             let (owner, replicas) = holders(slot);
@@ -253,7 +253,7 @@ impl Rebalancing {
 
 /// Failovers in which this node took over the slots of dead nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Takeovers {
+pub struct FailoverCounts {
     /// Failovers with a quorum.
     pub firm: u64,
     /// Failovers without a quorum. They lose to failovers with a quorum.
@@ -278,7 +278,7 @@ pub struct LinkStatus {
 impl ClusterStatus {
     /// A cluster of one node.
     #[must_use]
-    pub fn alone(identity: &Identity, name: String, addrs: Addrs, cluster_name: String) -> Self {
+    pub fn standalone(identity: &Identity, name: String, addrs: Addrs, cluster_name: String) -> Self {
         let slots = u32::from(SLOTS);
         let myself = MemberStatus {
             id: identity.id.to_string(),
@@ -320,7 +320,7 @@ impl ClusterStatus {
             members: vec![myself],
             ranges: vec![SlotRange { first: 0, last: SLOTS - 1, owner: Some(0), replicas: Vec::new() }],
             rebalancing: Rebalancing::default(),
-            takeovers: Takeovers::default(),
+            takeovers: FailoverCounts::default(),
             links: Vec::new(),
             headroom_bytes: None,
             problems: Vec::new(),
@@ -331,7 +331,7 @@ impl ClusterStatus {
 
     /// Whether the node is still looking for its cluster. It then shows itself as a cluster of one.
     #[must_use]
-    pub fn is_searching(&self) -> bool {
+    pub fn is_searching_for_cluster(&self) -> bool {
         self.cluster_id.is_empty() && !self.is_warm
     }
 
@@ -340,7 +340,7 @@ impl ClusterStatus {
         (0..).zip(&self.members).filter(|(_, member)| member.state != MemberState::Left)
     }
 
-    /// An unambiguous argument for `rondache forget`: its name, or its address if another one has that name.
+    /// Identifies a member for `rondache forget`: by its name, or by its address if another member has the same name.
     #[must_use]
     pub fn unique_name(&self, member: &MemberStatus) -> String {
         let is_shared = self.known_members().any(|(_, other)| other.name == member.name && other.addrs != member.addrs);
@@ -354,7 +354,7 @@ impl ClusterStatus {
     }
 
     /// The recent traffic figures of the other live members, and this node's `own`.
-    pub fn pulses(&self, own: RecentTraffic) -> Vec<RecentTraffic> {
+    pub fn recent_traffic_of_members(&self, own: RecentTraffic) -> Vec<RecentTraffic> {
         let others = self.known_members().filter(|(place, member)| *place != self.myself && !member.state.is_gone());
         others.filter_map(|(_, member)| member.pulse).chain([own]).collect()
     }
@@ -367,7 +367,7 @@ impl ClusterStatus {
 
     /// The index of the member with this id of 40 hex digits.
     #[must_use]
-    pub fn place_of(&self, id: &str) -> Option<u16> {
+    pub fn member_index_of(&self, id: &str) -> Option<u16> {
         let found = self.members.iter().position(|member| member.id.eq_ignore_ascii_case(id))?;
         u16::try_from(found).ok()
     }
@@ -394,12 +394,12 @@ impl ClusterStatus {
     /// Why no further node should be stopped now. `None`: there is a quorum, all live members are active, and every
     /// slot has its planned owner and replicas.
     #[must_use]
-    pub fn trouble(&self) -> Option<String> {
+    pub fn unhealthy_reason(&self) -> Option<String> {
         let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());
         let changing =
             self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
         Some(match changing {
-            _ if self.is_searching() => "this node is not in a cluster yet".to_owned(),
+            _ if self.is_searching_for_cluster() => "this node is not in a cluster yet".to_owned(),
             _ if !self.has_majority => "this node has no quorum".to_owned(),
             _ if unserved > 0 => format!("{unserved} slots have no live owner"),
             _ if short > 0 => format!("{short} slots are short of replicas"),
@@ -433,7 +433,7 @@ impl StatusCell {
 ///
 /// A client that got `MOVED` and then asks for the slots must see the new owner.
 #[must_use]
-pub(crate) fn live(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatus> {
+pub(crate) fn with_current_owners(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatus> {
     if !routing.is_clustered() {
         return snapshot;
     }
@@ -441,7 +441,7 @@ pub(crate) fn live(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<Clust
     let peers: Vec<Option<u16>> =
         routing.peers().iter().map(|peer| places.get(peer.identity.id.to_string().as_str()).copied()).collect();
     let mut runs = snapshot.ranges.iter().peekable();
-    let ranges = SlotRange::collect(|slot| {
+    let ranges = SlotRange::group_slots_by_holders(|slot| {
         while runs.next_if(|run| run.last < slot).is_some() {}
         let (was, replicas) = runs.peek().map_or((None, &[][..]), |run| (run.owner, &run.replicas));
         let owner = match routing.route(slot) {
@@ -466,13 +466,13 @@ pub fn three_nodes() -> ClusterStatus {
         Addrs { client: at(0), redirect: at(1000), replica: at(3000), bus: at(10_000), admin: at(2000), tls: None }
     };
     let identity = |id| Identity { generation: 1, id: rondache_protocol::bus::identity::NodeId(id) };
-    let mut status = ClusterStatus::alone(&identity(1), "a".to_owned(), addrs(7001), "test".to_owned());
+    let mut status = ClusterStatus::standalone(&identity(1), "a".to_owned(), addrs(7001), "test".to_owned());
     for (id, name, port) in [(2, "b", 7002), (3, "c", 7003)] {
-        let other = ClusterStatus::alone(&identity(id), name.to_owned(), addrs(port), String::new());
+        let other = ClusterStatus::standalone(&identity(id), name.to_owned(), addrs(port), String::new());
         status.members.extend(other.members);
     }
     status.is_clustered = true;
-    status.ranges = SlotRange::collect(|slot| {
+    status.ranges = SlotRange::group_slots_by_holders(|slot| {
         let owner = slot / 5462;
         (Some(owner), vec![(owner + 1) % 3])
     });
@@ -528,7 +528,11 @@ mod tests {
     fn moved_slot_is_shown_at_once() {
         let snapshot = Arc::new(three_nodes());
         let routing = Routing::default();
-        assert_eq!(live(snapshot.clone(), &routing).ranges, snapshot.ranges, "alone, the snapshot stands");
+        assert_eq!(
+            with_current_owners(snapshot.clone(), &routing).ranges,
+            snapshot.ranges,
+            "alone, the snapshot stands"
+        );
         routing.set_clustered(true);
         let [b, c] = [2, 3].map(|id| {
             let addrs = snapshot.members[id as usize - 1].addrs;
@@ -540,10 +544,10 @@ mod tests {
                 routing.set(slot, [Route::Mine, Route::Peer(b), Route::Peer(c)][usize::from(slot / 5462)], false);
             }
         }
-        assert_eq!(live(snapshot.clone(), &routing).ranges, snapshot.ranges);
+        assert_eq!(with_current_owners(snapshot.clone(), &routing).ranges, snapshot.ranges);
         routing.set(0, Route::Peer(b), true);
         routing.set(1, Route::Parked, true);
-        let now = live(snapshot, &routing);
+        let now = with_current_owners(snapshot, &routing);
         assert_eq!((now.ranges[0].last, now.ranges[0].owner, now.ranges[0].replicas.len()), (0, Some(1), 0));
         assert_eq!((now.ranges[1].first, now.ranges[1].owner), (1, Some(0)));
         assert_eq!(now.members[1].slots_owned, 5463);
@@ -575,11 +579,11 @@ pub struct GossipStats {
 
 /// The state of a member, as it reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct MemberReport {
     /// Keys that it owns.
     pub keys: u64,
     /// The member's hits and misses.
-    pub reads: Reads,
+    pub reads: HitsAndMisses,
     /// Memory that it uses.
     pub memory_bytes: u64,
     /// The member's `maxmemory`; 0: no limit.
@@ -598,7 +602,7 @@ pub struct Report {
     pub pulse: RecentTraffic,
 }
 
-/// Counters, for metrics.
+/// Counters of replication, for the metrics.
 #[derive(Debug, Default)]
 pub struct ReplicationStats {
     /// Slot copies to replicas that were started.

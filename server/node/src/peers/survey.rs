@@ -31,7 +31,7 @@ pub enum SurveyMessage {
     /// Asks for [`SurveyMessage::Details`].
     Ask,
     /// The sender's details.
-    Details(Box<Details>),
+    Details(Box<MemberDetails>),
     /// Asks the owner of a key for [`SurveyMessage::Found`]: the question's id, the database and the key.
     LookUp(u64, u8, Vec<u8>),
     /// The question's id, and the key's type, TTL and size. `None`: the key does not exist.
@@ -40,7 +40,7 @@ pub enum SurveyMessage {
 
 /// The data that a member contributes to the console.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Details {
+pub struct MemberDetails {
     /// The member's name.
     pub name: String,
     /// The results of its samples.

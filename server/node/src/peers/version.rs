@@ -11,13 +11,13 @@ use rondache_cluster::member::View;
 use rondache_protocol::bus::identity::Identity;
 
 /// The version of a cluster whose catalog names none.
-pub const FIRST: u16 = 1;
+pub const FIRST_VERSION: u16 = 1;
 
 /// Checks that a program with this range of versions can be a member.
 ///
 /// # Errors
 /// `version` is outside the range. The text includes the remedy.
-pub fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
+pub fn check_compatible(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
     let (age, remedy) = match version {
         _ if version > max => ("old", "that cannot be undone, so start the release that the other members run"),
         _ if version < min => ("new", "first upgrade all members to a release in between, and let the version rise"),
@@ -36,18 +36,19 @@ pub fn check(version: u16, (min, max): (u16, u16)) -> Result<(), String> {
 pub(super) fn supported_by_half(view: &View) -> u16 {
     let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
     versions.sort_unstable();
-    versions.get(versions.len() / 2).copied().unwrap_or(FIRST)
+    versions.get(versions.len() / 2).copied().unwrap_or(FIRST_VERSION)
 }
 
-/// [`UpgradeTimer::due`] is called every second. After a longer gap the node was frozen, and its view may be out of date.
-const GAP_MS_MAX: u64 = 5_000;
+/// [`UpgradeTimer::due_version`] is called every second. After a longer gap the node was frozen, and its view may be
+/// out of date.
+const FREEZE_DETECTION_GAP_MS: u64 = 5_000;
 
 /// Decides when the version rises.
 #[derive(Debug, Default)]
 pub(super) struct UpgradeTimer {
-    /// The members at the last call of `due`, if all were alive and supported a higher version.
+    /// The members at the last check, if all were alive and supported a higher version.
     members: Vec<Identity>,
-    /// The time of the last call of `due`, and since when all `members` have been alive without interruption.
+    /// The time of the last check. `since_ms`: since when all `members` have been alive without interruption.
     checked_ms: u64,
     since_ms: u64,
 }
@@ -56,14 +57,14 @@ impl UpgradeTimer {
     /// The version to which the cluster has to rise now, if any. `delay_ms`: `upgrade-delay`. `now_ms` is monotonic.
     ///
     /// The delay restarts whenever a member is down, because that member may be rolling back to the previous release.
-    pub(super) fn due(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
+    pub(super) fn due_version(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
         let before = std::mem::take(&mut self.members);
         let common = view.live().map(|member| member.info.protocol.1).min().filter(|common| *common > version)?;
-        if view.counted() > view.live().count() || view.live().any(|member| member.info.is_leaving) {
+        if view.quorum_population() > view.live().count() || view.live().any(|member| member.info.is_leaving) {
             return None;
         }
         let have_stayed = !before.is_empty() && before.iter().all(|member| view.is_alive(member));
-        if !have_stayed || now_ms - self.checked_ms > GAP_MS_MAX {
+        if !have_stayed || now_ms - self.checked_ms > FREEZE_DETECTION_GAP_MS {
             self.since_ms = now_ms;
         }
         (self.members, self.checked_ms) = (view.live().map(|member| member.info.identity).collect(), now_ms);
@@ -83,7 +84,7 @@ mod tests {
     /// A member's id, the highest version that it speaks, and its health.
     type Members<'a> = &'a [(u128, u16, Health)];
 
-    const NEW: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 3, Health::Alive)];
+    const UPGRADED_MEMBERS: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 3, Health::Alive)];
 
     fn view(members: Members<'_>) -> View {
         let member = |(id, max, health): &(u128, u16, Health)| {
@@ -100,23 +101,30 @@ mod tests {
     }
 
     /// The first of these seconds in which version 1 rises to 2, with a delay of 10 s.
-    fn second_of_rise(seconds: impl Iterator<Item = u64>, members_at: impl Fn(u64) -> Members<'static>) -> Option<u64> {
+    fn second_of_version_upgrade(
+        seconds: impl Iterator<Item = u64>,
+        members_at: impl Fn(u64) -> Members<'static>,
+    ) -> Option<u64> {
         let (mut rise, mut held) = (UpgradeTimer::default(), UpgradeTimer::default());
         seconds.into_iter().find(|second| {
             let view = view(members_at(*second));
-            assert_eq!(held.due(1, &view, None, second * 1000), None);
-            rise.due(1, &view, Some(10_000), second * 1000) == Some(2)
+            assert_eq!(held.due_version(1, &view, None, second * 1000), None);
+            rise.due_version(1, &view, Some(10_000), second * 1000) == Some(2)
         })
     }
 
     #[test]
     fn version_rises_only_after_all_members_have_spoken_it_for_the_whole_delay() {
-        assert_eq!(second_of_rise(0..100, |_| NEW), Some(10));
+        assert_eq!(second_of_version_upgrade(0..100, |_| UPGRADED_MEMBERS), Some(10));
         let old: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 1, Health::Alive)];
         let dead: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 2, Health::Dead)];
         for members in [old, dead] {
             assert_eq!(
-                second_of_rise(0..100, |second| if (9..30).contains(&second) { members } else { NEW }),
+                second_of_version_upgrade(0..100, |second| if (9..30).contains(&second) {
+                    members
+                } else {
+                    UPGRADED_MEMBERS
+                }),
                 Some(40)
             );
         }
@@ -124,14 +132,21 @@ mod tests {
 
     #[test]
     fn delay_begins_anew_when_a_member_has_left_or_this_node_was_frozen() {
-        assert_eq!(second_of_rise(0..100, |second| if second < 9 { NEW } else { &NEW[..2] }), Some(19));
-        assert_eq!(second_of_rise((0..9).chain(50..100), |_| NEW), Some(60));
+        assert_eq!(
+            second_of_version_upgrade(0..100, |second| if second < 9 {
+                UPGRADED_MEMBERS
+            } else {
+                &UPGRADED_MEMBERS[..2]
+            }),
+            Some(19)
+        );
+        assert_eq!(second_of_version_upgrade((0..9).chain(50..100), |_| UPGRADED_MEMBERS), Some(60));
     }
 
     #[test]
     fn program_outside_the_version_is_told_which_way() {
-        assert_eq!([check(2, (2, 3)), check(3, (2, 3))], [Ok(()), Ok(())]);
-        assert!(check(4, (2, 3)).is_err_and(|reason| reason.contains("too old")));
-        assert!(check(1, (2, 3)).is_err_and(|reason| reason.contains("too new")));
+        assert_eq!([check_compatible(2, (2, 3)), check_compatible(3, (2, 3))], [Ok(()), Ok(())]);
+        assert!(check_compatible(4, (2, 3)).is_err_and(|reason| reason.contains("too old")));
+        assert!(check_compatible(1, (2, 3)).is_err_and(|reason| reason.contains("too new")));
     }
 }

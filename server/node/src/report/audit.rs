@@ -29,16 +29,16 @@ use tracing_subscriber::fmt::{
 const STDOUT: &str = "stdout";
 
 /// The largest number of lines that wait to be written.
-const LINES_MAX: usize = 4096;
+const QUEUED_LINES_MAX: usize = 4096;
 
 /// Lines that are written at once.
-const WRITTEN_AT_ONCE: usize = 256;
+const LINES_PER_WRITE_MAX: usize = 256;
 
 /// Longer texts are cut, in bytes. Together with the length of the queue this limits its memory.
 const TEXT_LEN_MAX: usize = 1024;
 
 /// Only the node's own user may read the file.
-const MODE: u32 = 0o600;
+const LOG_FILE_MODE: u32 = 0o600;
 
 /// An event. `user` is the user of the client that caused it.
 #[derive(Clone, Debug, Serialize)]
@@ -169,7 +169,7 @@ impl Audit {
     /// A log that follows changes of the settings.
     #[must_use]
     pub(crate) fn new(settings: &SettingsCell) -> Arc<Self> {
-        let (lines, queue) = mpsc::channel(LINES_MAX);
+        let (lines, queue) = mpsc::channel(QUEUED_LINES_MAX);
         let audit = Arc::new(Self {
             is_on: AtomicBool::new(false),
             shows_keys: AtomicBool::new(false),
@@ -179,11 +179,11 @@ impl Audit {
             lost: AtomicU64::new(0),
         });
         let adopted = audit.clone();
-        settings.on_change(move |settings| adopted.adopt(settings));
+        settings.on_change(move |settings| adopted.apply_settings(settings));
         audit
     }
 
-    fn adopt(&self, settings: &Settings) {
+    fn apply_settings(&self, settings: &Settings) {
         self.path.lock().clone_from(&settings.audit_log);
         self.shows_keys.store(settings.audits_keys, Relaxed);
         self.is_on.store(!settings.audit_log.is_empty(), Relaxed);
@@ -198,13 +198,13 @@ impl Audit {
 
     /// A key, channel or database for [`Event::Denied`], if `audit-log-keys` is on.
     #[must_use]
-    pub(crate) fn object(&self, object: &str) -> Option<String> {
-        self.shows_keys.load(Relaxed).then(|| cut(object).to_owned())
+    pub(crate) fn denied_object_if_enabled(&self, object: &str) -> Option<String> {
+        self.shows_keys.load(Relaxed).then(|| truncate_for_audit(object).to_owned())
     }
 
     /// Queues an event, if the log is on. Never waits: if the queue is full, the event is counted as lost.
     pub fn add(&self, event: &Event<'_>) {
-        if self.is_on() && self.lines.try_send(line_of(event)).is_err() {
+        if self.is_on() && self.lines.try_send(to_json_line(event)).is_err() {
             self.lost.fetch_add(1, Relaxed);
         }
     }
@@ -217,7 +217,7 @@ impl Audit {
         loop {
             let count = tokio::select! {
                 biased;
-                count = queue.recv_many(&mut lines, WRITTEN_AT_ONCE) => count,
+                count = queue.recv_many(&mut lines, LINES_PER_WRITE_MAX) => count,
                 () = shutdown.cancelled(), if !queue.is_closed() => {
                     // The remaining lines are still written.
                     queue.close();
@@ -229,7 +229,7 @@ impl Audit {
             }
             let lost = self.lost.swap(0, Relaxed);
             if lost > 0 {
-                lines.push(line_of(&Event::LinesLost { count: lost }));
+                lines.push(to_json_line(&Event::LinesLost { count: lost }));
             }
             let (path, text) = (self.path.lock().clone(), lines.concat());
             lines.clear();
@@ -251,7 +251,7 @@ impl Audit {
     }
 }
 
-fn line_of(event: &Event<'_>) -> String {
+fn to_json_line(event: &Event<'_>) -> String {
     let mut time = String::new();
     // Writing to a String cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
@@ -261,7 +261,7 @@ fn line_of(event: &Event<'_>) -> String {
 
 /// Truncates a text to `TEXT_LEN_MAX` bytes.
 #[must_use]
-pub fn cut(text: &str) -> &str {
+pub fn truncate_for_audit(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_LEN_MAX)]
 }
 
@@ -272,7 +272,7 @@ fn write(path: &str, text: &str) -> io::Result<()> {
         out.write_all(text.as_bytes())?;
         return out.flush();
     }
-    OpenOptions::new().append(true).create(true).mode(MODE).open(path)?.write_all(text.as_bytes())
+    OpenOptions::new().append(true).create(true).mode(LOG_FILE_MODE).open(path)?.write_all(text.as_bytes())
 }
 
 #[cfg(test)]
@@ -290,7 +290,7 @@ mod tests {
     }
 
     /// Writes all lines of the queue, and returns the file without the times.
-    async fn written(audit: &Arc<Audit>, path: &str) -> Vec<String> {
+    async fn flush_and_read_lines(audit: &Arc<Audit>, path: &str) -> Vec<String> {
         let shutdown = CancellationToken::new();
         shutdown.cancel();
         audit.clone().run(shutdown).await;
@@ -309,7 +309,7 @@ mod tests {
             client: "x".to_owned(),
             command: "get",
             reason: "key",
-            object: audit.object("secret"),
+            object: audit.denied_object_if_enabled("secret"),
         };
         audit.add(&command("config|set"));
         audit.add(&denied(&audit));
@@ -321,7 +321,7 @@ mod tests {
             .unwrap();
         audit.add(&denied(&audit));
         assert_eq!(
-            written(&audit, path).await,
+            flush_and_read_lines(&audit, path).await,
             [
                 r#""event":"command","user":"u","client":"1.2.3.4:5","command":"config|set"}"#,
                 r#""event":"denied","user":"a\"b","client":"x","command":"get","reason":"key"}"#,
@@ -336,23 +336,23 @@ mod tests {
         let path = dir.path().join("audit.log");
         let path = path.to_str().unwrap();
         let (_settings, audit) = log_to(path);
-        (0..LINES_MAX + 7).for_each(|_| audit.add(&command("x")));
-        let lines = written(&audit, path).await;
-        assert_eq!(lines.len(), LINES_MAX + 1);
-        assert_eq!(lines[WRITTEN_AT_ONCE], r#""event":"lines-lost","count":7}"#);
+        (0..QUEUED_LINES_MAX + 7).for_each(|_| audit.add(&command("x")));
+        let lines = flush_and_read_lines(&audit, path).await;
+        assert_eq!(lines.len(), QUEUED_LINES_MAX + 1);
+        assert_eq!(lines[LINES_PER_WRITE_MAX], r#""event":"lines-lost","count":7}"#);
     }
 
     #[test]
     fn nothing_is_queued_without_a_log() {
         let (_settings, audit) = log_to("");
         audit.add(&command("x"));
-        assert_eq!(audit.lines.capacity(), LINES_MAX);
+        assert_eq!(audit.lines.capacity(), QUEUED_LINES_MAX);
     }
 
     #[test]
     fn long_texts_are_cut_between_characters() {
-        assert_eq!(cut("short"), "short");
-        assert_eq!(cut(&"é".repeat(TEXT_LEN_MAX)).len(), TEXT_LEN_MAX);
-        assert_eq!(cut(&format!("x{}", "é".repeat(TEXT_LEN_MAX))).len(), TEXT_LEN_MAX - 1);
+        assert_eq!(truncate_for_audit("short"), "short");
+        assert_eq!(truncate_for_audit(&"é".repeat(TEXT_LEN_MAX)).len(), TEXT_LEN_MAX);
+        assert_eq!(truncate_for_audit(&format!("x{}", "é".repeat(TEXT_LEN_MAX))).len(), TEXT_LEN_MAX - 1);
     }
 }

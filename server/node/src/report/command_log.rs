@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use rondache_config::settings::LogLimits;
+use rondache_config::settings::CommandLogLimits;
 use rondache_protocol::command::{CommandSpec, Flags};
 use rondache_request::args::Args;
 use rondache_system::clock;
@@ -43,7 +43,7 @@ pub struct LoggedCommand {
     pub client_name: String,
 }
 
-/// One log. Bound: [`LogLimits::len_max`]. The oldest entry is removed first.
+/// One log. Bound: [`CommandLogLimits::len_max`]. The oldest entry is removed first.
 #[derive(Debug, Default)]
 pub struct CommandLog {
     /// Guards the entries. Locked only for commands that are logged.
@@ -59,19 +59,19 @@ struct Inner {
 
 impl CommandLog {
     /// Adds a command if its duration or size reaches the threshold. `client` returns its sender's address and name.
-    pub fn offer(
+    pub fn add_if_over_threshold(
         &self,
         spec: &CommandSpec,
         args: &Args<'_>,
         client: impl FnOnce() -> (String, String),
         amount: u64,
-        limits: LogLimits,
+        limits: CommandLogLimits,
     ) {
-        if amount < limits.amount_min() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
+        if amount < limits.effective_threshold() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
             return;
         }
         let time_s = clock::unix_ms() / 1000;
-        let args = trimmed(spec, args);
+        let args = truncate_and_redact_args(spec, args);
         let (client_addr, client_name) = client();
         let mut inner = self.inner.lock();
         let id = inner.next_id;
@@ -98,12 +98,12 @@ impl CommandLog {
     }
 }
 
-fn trimmed(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>> {
+fn truncate_and_redact_args(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>> {
     let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
     let mut out: Vec<Vec<u8>> = (0..kept)
         .map(|index| {
             let whole = |arg: &[u8]| (arg[..arg.len().min(ARG_LEN_MAX)].to_vec(), arg.len());
-            let (mut bytes, len) = match args.storable(index) {
+            let (mut bytes, len) = match args.long_arg_at(index) {
                 _ if redact::is_secret_arg(spec, args, index) => whole(redact::REPLACEMENT),
                 // Copy only the start of a long value. Joining all of its pieces would copy megabytes.
                 Some(long) => (long.pieces().flatten().take(ARG_LEN_MAX).copied().collect(), long.len()),
@@ -131,7 +131,7 @@ mod tests {
     fn trimmed_text(parts: &[&str]) -> Vec<String> {
         let args = OwnedArgs::from_parts(parts);
         let spec = command::spec(command::lookup(parts[0].as_bytes()).unwrap());
-        trimmed(spec, &args.as_args()).into_iter().map(|arg| String::from_utf8(arg).unwrap()).collect()
+        truncate_and_redact_args(spec, &args.as_args()).into_iter().map(|arg| String::from_utf8(arg).unwrap()).collect()
     }
 
     #[test]

@@ -3,11 +3,11 @@
 use super::stats::Counter;
 
 /// The number of buckets per doubling, as a power of two.
-const SUB_BITS: u32 = 3;
-const SUB: u64 = 1 << SUB_BITS;
+const SUB_BUCKET_BITS: u32 = 3;
+const SUB_BUCKETS: u64 = 1 << SUB_BUCKET_BITS;
 /// Values from 2³⁸ ns (4.6 minutes) on share the last bucket.
 const EXPONENT_MAX: u32 = 38;
-const BUCKETS: usize = ((EXPONENT_MAX - SUB_BITS + 1) as usize) << SUB_BITS;
+const BUCKETS: usize = ((EXPONENT_MAX - SUB_BUCKET_BITS + 1) as usize) << SUB_BUCKET_BITS;
 
 /// A distribution of times in ns. Only one thread may write to it. Others may read it.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl Distribution {
         for (bucket, count) in self.counts.iter().enumerate() {
             seen += count;
             if seen >= rank {
-                return highest_of(bucket) as f64 / 1000.0;
+                return bucket_upper_bound_ns(bucket) as f64 / 1000.0;
             }
         }
         0.0
@@ -86,10 +86,10 @@ impl Distribution {
     /// The number of values between each of the ascending `bounds_us` (µs) and the previous one. The last element is
     /// the number of values above all bounds.
     #[must_use]
-    pub fn counts_up_to_us(&self, bounds_us: &[u64]) -> Vec<u64> {
+    pub fn counts_between_bounds_us(&self, bounds_us: &[u64]) -> Vec<u64> {
         let mut counts = vec![0; bounds_us.len() + 1];
         for (bucket, count) in self.counts.iter().enumerate() {
-            let within = bounds_us.partition_point(|us| *us * 1000 < highest_of(bucket));
+            let within = bounds_us.partition_point(|us| *us * 1000 < bucket_upper_bound_ns(bucket));
             counts[within] += count;
         }
         counts
@@ -98,13 +98,13 @@ impl Distribution {
     /// Pairs of a power of two in µs and the number of values up to it, for `LATENCY HISTOGRAM`. The counts are
     /// cumulative, and run from the first non-empty bucket to the last.
     #[must_use]
-    pub fn powers_of_two_us(&self) -> Vec<(u64, u64)> {
+    pub fn cumulative_counts_by_power_of_two_us(&self) -> Vec<(u64, u64)> {
         let total = self.count();
         let mut pairs: Vec<(u64, u64)> = Vec::new();
         let (mut bucket, mut seen) = (0, 0);
         for exponent in 0..64 {
             let us = 1_u64 << exponent;
-            while bucket < BUCKETS && highest_of(bucket) <= us * 1000 + us * 1000 / SUB {
+            while bucket < BUCKETS && bucket_upper_bound_ns(bucket) <= us * 1000 + us * 1000 / SUB_BUCKETS {
                 seen += self.counts[bucket];
                 bucket += 1;
             }
@@ -121,21 +121,20 @@ impl Distribution {
 
 fn bucket_of(ns: u64) -> usize {
     let ns = ns.min((1 << EXPONENT_MAX) - 1);
-    if ns < SUB {
+    if ns < SUB_BUCKETS {
         return ns as usize;
     }
     let exponent = ns.ilog2();
-    let sub = (ns >> (exponent - SUB_BITS)) & (SUB - 1);
-    (((exponent - SUB_BITS + 1) as usize) << SUB_BITS) + sub as usize
+    let sub = (ns >> (exponent - SUB_BUCKET_BITS)) & (SUB_BUCKETS - 1);
+    (((exponent - SUB_BUCKET_BITS + 1) as usize) << SUB_BUCKET_BITS) + sub as usize
 }
 
-/// The largest value of a bucket.
-fn highest_of(bucket: usize) -> u64 {
-    let (group, sub) = (bucket as u64 >> SUB_BITS, bucket as u64 & (SUB - 1));
+fn bucket_upper_bound_ns(bucket: usize) -> u64 {
+    let (group, sub) = (bucket as u64 >> SUB_BUCKET_BITS, bucket as u64 & (SUB_BUCKETS - 1));
     if group == 0 {
         return sub;
     }
-    ((SUB + sub + 1) << (group - 1)) - 1
+    ((SUB_BUCKETS + sub + 1) << (group - 1)) - 1
 }
 
 #[cfg(test)]
@@ -147,8 +146,8 @@ mod tests {
         for ns in (0..5000).chain((0..38).map(|bit| 1 << bit)).chain([u64::MAX]) {
             let bucket = bucket_of(ns);
             let ns = ns.min((1 << EXPONENT_MAX) - 1);
-            assert!(ns <= highest_of(bucket), "{ns}");
-            assert!(bucket == 0 || ns > highest_of(bucket - 1), "{ns}");
+            assert!(ns <= bucket_upper_bound_ns(bucket), "{ns}");
+            assert!(bucket == 0 || ns > bucket_upper_bound_ns(bucket - 1), "{ns}");
         }
     }
 
@@ -176,7 +175,7 @@ mod tests {
         }
         let mut sum = Distribution::default();
         histogram.add_to(&mut sum);
-        assert_eq!(sum.counts_up_to_us(&[1, 4, 100]), [1, 2, 1, 1]);
+        assert_eq!(sum.counts_between_bounds_us(&[1, 4, 100]), [1, 2, 1, 1]);
     }
 
     #[test]
@@ -186,7 +185,7 @@ mod tests {
         histogram.record(900_000, 1);
         let mut sum = Distribution::default();
         histogram.add_to(&mut sum);
-        assert_eq!(sum.powers_of_two_us(), [(2, 2), (1024, 3)]);
-        assert_eq!(Distribution::default().powers_of_two_us(), []);
+        assert_eq!(sum.cumulative_counts_by_power_of_two_us(), [(2, 2), (1024, 3)]);
+        assert_eq!(Distribution::default().cumulative_counts_by_power_of_two_us(), []);
     }
 }

@@ -18,7 +18,7 @@ pub struct Sample {
 
 /// The events of one kind.
 #[derive(Clone, Debug, Default)]
-pub struct Event {
+pub struct EventHistory {
     /// Oldest first.
     pub samples: VecDeque<Sample>,
     /// The longest duration so far.
@@ -33,7 +33,7 @@ pub struct Event {
 #[derive(Debug, Default)]
 pub struct LatencyMonitor {
     /// Locked only after something was slow.
-    events: Mutex<BTreeMap<&'static str, Event>>,
+    events: Mutex<BTreeMap<&'static str, EventHistory>>,
 }
 
 impl LatencyMonitor {
@@ -57,13 +57,13 @@ impl LatencyMonitor {
 
     /// All kinds with samples.
     #[must_use]
-    pub fn all(&self) -> Vec<(&'static str, Event)> {
+    pub fn all(&self) -> Vec<(&'static str, EventHistory)> {
         self.events.lock().iter().map(|(kind, event)| (*kind, event.clone())).collect()
     }
 
     /// The events of one kind.
     #[must_use]
-    pub fn get(&self, kind: &str) -> Option<Event> {
+    pub fn get(&self, kind: &str) -> Option<EventHistory> {
         self.events.lock().get(kind).cloned()
     }
 

@@ -14,9 +14,9 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 /// The queue's capacity. Lines that do not fit are dropped and counted.
 const QUEUE_BYTES_MAX: usize = 64 * 1024;
 /// How long a logging thread waits for its line to be written.
-const LINE_WAIT: Duration = Duration::from_millis(20);
+const LINE_WRITE_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long the process waits at exit for the remaining lines to be written.
-const LAST_WAIT: Duration = Duration::from_secs(1);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Queue {
     lines: Vec<u8>,
@@ -28,12 +28,12 @@ struct Queue {
 }
 
 static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: Vec::new(), dropped: 0, busy_since: None, writing_since: None });
-static CHANGED: Condvar = Condvar::new();
+static QUEUE_CHANGED: Condvar = Condvar::new();
 
 /// A writer that queues log lines. Each write must be one whole line.
-pub(super) struct Lines;
+pub(super) struct QueueWriter;
 
-impl io::Write for Lines {
+impl io::Write for QueueWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = QUEUE.lock();
         if queue.lines.len() + line.len() > QUEUE_BYTES_MAX {
@@ -41,9 +41,9 @@ impl io::Write for Lines {
         } else {
             queue.lines.extend_from_slice(line);
         }
-        let until = *queue.busy_since.get_or_insert_with(Instant::now) + LINE_WAIT;
-        CHANGED.notify_all();
-        CHANGED.wait_while_until(&mut queue, |queue| queue.busy_since.is_some(), until);
+        let until = *queue.busy_since.get_or_insert_with(Instant::now) + LINE_WRITE_TIMEOUT;
+        QUEUE_CHANGED.notify_all();
+        QUEUE_CHANGED.wait_while_until(&mut queue, |queue| queue.busy_since.is_some(), until);
         Ok(line.len())
     }
 
@@ -53,12 +53,12 @@ impl io::Write for Lines {
 }
 
 /// Returns the closure that the log thread runs.
-pub(super) fn writer(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
+pub(super) fn log_thread_body(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
     QUEUE.lock().lines.reserve_exact(QUEUE_BYTES_MAX);
     move || {
         let (mut lines, mut queue) = (Vec::with_capacity(QUEUE_BYTES_MAX), QUEUE.lock());
         loop {
-            CHANGED.wait_while(&mut queue, |queue| queue.busy_since.is_none());
+            QUEUE_CHANGED.wait_while(&mut queue, |queue| queue.busy_since.is_none());
             std::mem::swap(&mut lines, &mut queue.lines);
             queue.writing_since = Some(Instant::now());
             let dropped = std::mem::take(&mut queue.dropped);
@@ -73,18 +73,18 @@ pub(super) fn writer(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
             queue.writing_since = None;
             if queue.lines.is_empty() {
                 queue.busy_since = None;
-                CHANGED.notify_all();
+                QUEUE_CHANGED.notify_all();
             }
         }
     }
 }
 
 /// How long the current write to the log has been blocked.
-pub fn wait() -> Duration {
+pub fn current_write_duration() -> Duration {
     QUEUE.lock().writing_since.map(|since| since.elapsed()).unwrap_or_default()
 }
 
 /// Waits for the last lines, before the process ends.
 pub fn flush() {
-    CHANGED.wait_while_for(&mut QUEUE.lock(), |queue| queue.busy_since.is_some(), LAST_WAIT);
+    QUEUE_CHANGED.wait_while_for(&mut QUEUE.lock(), |queue| queue.busy_since.is_some(), EXIT_FLUSH_TIMEOUT);
 }

@@ -19,7 +19,7 @@ use tracing_subscriber::{Registry, filter::LevelFilter, layer::SubscriberExt, re
 use super::log_queue;
 
 /// The level in force. Global, because the process has only one subscriber.
-static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
+static LEVEL_RELOAD_HANDLE: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
 /// Writes log lines to `logfile`, or else to a standard stream. The caller must run the returned closure on a new
 /// thread. Only the binary calls this. A service that embeds a node has its own subscriber, which this would not
@@ -36,28 +36,30 @@ pub fn install(settings: &Settings) -> io::Result<impl FnOnce() + Send + use<>> 
         open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
     }
     let is_terminal = !has_file && if uses_stdout { io::stdout().is_terminal() } else { io::stderr().is_terminal() };
-    let writer = log_queue::writer(move |lines| match (has_file, uses_stdout) {
+    let writer = log_queue::log_thread_body(move |lines| match (has_file, uses_stdout) {
         (true, _) => open()?.write_all(lines),
         (false, true) => io::stdout().write_all(lines),
         (false, false) => io::stderr().write_all(lines),
     });
-    let (filter, handle) = reload::Layer::new(filter_of(settings.log_level));
+    let (filter, handle) = reload::Layer::new(level_filter(settings.log_level));
     let registry = tracing_subscriber::registry().with(filter);
-    let lines =
-        tracing_subscriber::fmt::layer().with_writer(|| log_queue::Lines).with_ansi(is_terminal).with_target(false);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(|| log_queue::QueueWriter)
+        .with_ansi(is_terminal)
+        .with_target(false);
     let installed = match settings.log_format {
         LogFormat::Text => registry.with(lines).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
     };
     if installed.is_ok() {
         // Cannot fail, because only the first installation succeeds.
-        let _ = LEVEL.set(handle);
+        let _ = LEVEL_RELOAD_HANDLE.set(handle);
     }
     Ok(writer)
 }
 
 /// Warns that settings have no effect, although a user who knows Redis may rely on them.
-pub fn warn_without_effect(names: &[&str]) {
+pub fn warn_of_ignored_settings(names: &[&str]) {
     if !names.is_empty() {
         tracing::warn!("known for the sake of compatibility, and without effect here: {}", names.join(", "));
     }
@@ -88,15 +90,15 @@ pub fn log_ready(settings: &Settings) {
 
 /// Changes the level. Does nothing if [`install`] was not called.
 pub(crate) fn set_level(level: usize) {
-    if let Some(handle) = LEVEL.get() {
-        let wanted = filter_of(level);
+    if let Some(handle) = LEVEL_RELOAD_HANDLE.get() {
+        let wanted = level_filter(level);
         if handle.with_current(|current| *current != wanted).unwrap_or(false) {
             let _ = handle.reload(wanted);
         }
     }
 }
 
-fn filter_of(level: usize) -> LevelFilter {
+fn level_filter(level: usize) -> LevelFilter {
     match level {
         0 => LevelFilter::TRACE,
         1 => LevelFilter::DEBUG,
@@ -116,14 +118,14 @@ enum Incident {
 
 /// Logs misbehaving clients: each kind of incident at most once a minute per address.
 #[derive(Debug, Default)]
-pub struct Incidents {
+pub struct IncidentLogger {
     quiet: Mutex<LogRateLimiter<Incident>>,
 }
 
-impl Incidents {
+impl IncidentLogger {
     /// Logs that a client has sent a request of another protocol, such as HTTP.
-    pub fn foreign_request(&self, client: SocketAddr) {
-        if self.is_due(client.ip(), Incident::ForeignRequest) {
+    pub fn log_cross_protocol_request(&self, client: SocketAddr) {
+        if self.may_log(client.ip(), Incident::ForeignRequest) {
             tracing::warn!(
                 %client,
                 "possible attack: an HTTP or other foreign request came in on a port for clients, and its connection was \
@@ -133,20 +135,20 @@ impl Incidents {
     }
 
     /// Logs that a client has failed to authenticate.
-    pub(crate) fn wrong_password(&self, client: SocketAddr) {
-        if self.is_due(client.ip(), Incident::WrongPassword) {
+    pub(crate) fn log_wrong_password(&self, client: SocketAddr) {
+        if self.may_log(client.ip(), Incident::WrongPassword) {
             tracing::warn!(%client, "a client gave a wrong user name or password; further attempts are not logged for a minute");
         }
     }
 
     /// Logs that a client's TLS handshake has failed.
-    pub fn failed_handshake(&self, client: SocketAddr, error: &io::Error) {
-        if self.is_due(client.ip(), Incident::FailedHandshake) {
+    pub fn log_failed_tls_handshake(&self, client: SocketAddr, error: &io::Error) {
+        if self.may_log(client.ip(), Incident::FailedHandshake) {
             tracing::info!(%client, "a TLS handshake failed: {error}; further ones are not logged for a minute");
         }
     }
 
-    fn is_due(&self, from: IpAddr, incident: Incident) -> bool {
+    fn may_log(&self, from: IpAddr, incident: Incident) -> bool {
         self.quiet.lock().may_log(from.to_canonical(), incident, clock::boot_ms())
     }
 }
@@ -158,7 +160,7 @@ impl Incidents {
 pub const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of sources and kinds that are remembered. Further ones are not logged.
-pub const SOURCES_MAX: usize = 1024;
+pub const RATE_LIMITED_SOURCES_MAX: usize = 1024;
 
 /// Rate-limits log lines by source address and kind of problem. `K` is the kind of problem. There must be few kinds.
 #[derive(Debug)]
@@ -178,12 +180,12 @@ impl<K: Copy + Eq + Hash> LogRateLimiter<K> {
     pub(crate) fn may_log(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
         let source = (source, kind);
         let silence_ms = LOG_REPEAT_INTERVAL.as_millis() as u64;
-        if self.logged_ms.len() >= SOURCES_MAX {
+        if self.logged_ms.len() >= RATE_LIMITED_SOURCES_MAX {
             self.logged_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < silence_ms);
         }
         let known = self.logged_ms.get(&source).copied();
         let is_due = known.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= silence_ms);
-        let may = is_due && (known.is_some() || self.logged_ms.len() < SOURCES_MAX);
+        let may = is_due && (known.is_some() || self.logged_ms.len() < RATE_LIMITED_SOURCES_MAX);
         if may {
             self.logged_ms.insert(source, now_ms);
         }
@@ -217,7 +219,7 @@ mod tests {
     fn sources_beyond_the_limit_are_not_logged_until_others_expire() {
         let mut quiet = LogRateLimiter::default();
         let source = |index: u32| IpAddr::V4(Ipv4Addr::from_bits(index));
-        for index in 0..SOURCES_MAX as u32 {
+        for index in 0..RATE_LIMITED_SOURCES_MAX as u32 {
             assert!(quiet.may_log(source(index), (), 0));
         }
         assert!(!quiet.may_log(source(5000), (), 1));

@@ -91,7 +91,7 @@ pub struct WorkerStats {
 impl Default for WorkerStats {
     fn default() -> Self {
         Self {
-            commands: (0..table::counters()).map(|_| CommandCounters::default()).collect(),
+            commands: (0..table::command_counter_count()).map(|_| CommandCounters::default()).collect(),
             executed: Counter::default(),
             beats: Counter::default(),
             hits: Counter::default(),
@@ -147,7 +147,7 @@ impl WorkerStats {
 
     /// Counts a script whose reply is an error. `error` is `None` if its code was already counted for the command that
     /// failed inside the script.
-    pub fn count_failed_reply(&self, index: u16, error: Option<&CommandError>) {
+    pub fn count_failed_script(&self, index: u16, error: Option<&CommandError>) {
         if let Some(counters) = self.commands.get(usize::from(index)) {
             counters.failed.add(1);
         }
@@ -167,10 +167,10 @@ impl WorkerStats {
     fn count_error(&self, error: &CommandError) {
         /// The number of distinct error codes, as in Redis. It is limited, because clients could cause any number of
         /// them.
-        const CODES_MAX: usize = 128;
+        const ERROR_CODES_MAX: usize = 128;
         let mut errors = self.errors.lock();
         let code = error.code();
-        if errors.len() < CODES_MAX || errors.contains_key(code.as_ref()) {
+        if errors.len() < ERROR_CODES_MAX || errors.contains_key(code.as_ref()) {
             *errors.entry_ref(code.as_ref()).or_insert(0) += 1;
         }
     }
@@ -196,7 +196,7 @@ impl WorkerStats {
                 times.reset();
             }
         }
-        // `changes` stays, because the next snapshot is due by it.
+        // `changes` is not reset, because it decides when the next snapshot is due.
         let plain = [
             &self.executed,
             &self.hits,
@@ -240,7 +240,7 @@ pub struct Stats {
 
 impl Stats {
     /// Creates the counters of another worker.
-    pub fn register(&self) -> Arc<CachePadded<WorkerStats>> {
+    pub fn register_worker(&self) -> Arc<CachePadded<WorkerStats>> {
         let stats = Arc::new(CachePadded::new(WorkerStats::default()));
         self.workers.lock().push(stats.clone());
         stats
@@ -248,7 +248,7 @@ impl Stats {
 
     /// Counts an event outside of a batch. Any thread may call it.
     pub fn count_outside_batch(&self, count: impl FnOnce(&WorkerStats)) {
-        count(self.background.lock().get_or_insert_with(|| self.register()));
+        count(self.background.lock().get_or_insert_with(|| self.register_worker()));
     }
 
     /// The sum over all workers.
@@ -259,13 +259,13 @@ impl Stats {
     /// The distribution of one command's execution times, over all workers. `slot` is an index into
     /// `WorkerStats::commands`. `None`: no time was recorded.
     #[must_use]
-    pub fn times_of(&self, slot: usize) -> Option<Distribution> {
-        Some(self.times_in(slot..slot + 1)).filter(|sum| sum.count() > 0)
+    pub fn latency_of_command(&self, slot: usize) -> Option<Distribution> {
+        Some(self.latency_of_commands(slot..slot + 1)).filter(|sum| sum.count() > 0)
     }
 
     /// The distribution of execution times for a range of indexes into `WorkerStats::commands`, over all workers.
     #[must_use]
-    pub fn times_in(&self, slots: std::ops::Range<usize>) -> Distribution {
+    pub fn latency_of_commands(&self, slots: std::ops::Range<usize>) -> Distribution {
         let mut sum = Distribution::default();
         for worker in self.workers() {
             let commands = worker.commands.get(slots.clone()).unwrap_or_default();
@@ -274,7 +274,8 @@ impl Stats {
         sum
     }
 
-    /// Resets all counters (`CONFIG RESETSTAT`). Events at the same moment may be lost.
+    /// Resets the counters (`CONFIG RESETSTAT`), except those of changes and of liveness. Events at the same moment may
+    /// be lost.
     pub fn reset(&self) {
         for worker in self.workers() {
             worker.reset();

@@ -7,7 +7,7 @@ pub enum Caller {
     Client(PortKind),
     /// The service that embeds this node. The service routes requests for other nodes' slots by itself.
     Embedding,
-    /// A node on behalf of one client. The client's own session has checked the request, and delivers messages.
+    /// A node that acts for one client. The client's own session checks its requests and delivers its push messages.
     Node,
     /// Another node on behalf of all its clients that have no state here.
     Link,

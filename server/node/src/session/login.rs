@@ -16,7 +16,7 @@ use crate::clients::client::Client;
 impl Session {
     /// The state of a client that has just connected. Its user is the default one, until it logs in.
     #[must_use]
-    pub fn connected(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
+    pub fn for_new_connection(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
         let mut session = Self::new(client, Caller::Client(port));
         session.log_out(users);
         session
@@ -34,10 +34,10 @@ impl Session {
 
     /// A second session for a client that is logged in, with the same permissions.
     #[must_use]
-    pub fn beside(client: Arc<Client>, users: &Users) -> Self {
+    pub fn secondary_for_client(client: Arc<Client>, users: &Users) -> Self {
         let name = client.facts.lock().user.clone();
         let mut session = Self::new(client, Caller::Client(PortKind::Main));
-        session.log_in(&find(users, name.as_deref().unwrap_or(users.default_user().name())), users);
+        session.log_in(&find_user_or_disabled(users, name.as_deref().unwrap_or(users.default_user().name())), users);
         session
     }
 
@@ -46,28 +46,28 @@ impl Session {
         self.login.users_version = users.version();
         self.login.is_authenticated = true;
         self.set_user(user);
-        self.refresh_mode();
+        self.update_is_plain();
     }
 
     /// Logs the client out. It may run commands if the default user needs no password.
     pub fn log_out(&mut self, users: &Users) {
         self.login.users_version = users.version();
-        self.login.is_authenticated = users.default_user().is_open();
+        self.login.is_authenticated = users.default_user().allows_login_without_password();
         self.set_user(users.default_user());
-        self.refresh_mode();
+        self.update_is_plain();
     }
 
     /// Reloads the client's user after an ACL change. Called once per batch. Returns whether this user has changed.
     #[inline]
-    pub fn follow(&mut self, users: &Users) -> bool {
-        self.login.users_version != users.version() && self.look_up_user(users)
+    pub fn reload_user_if_acl_changed(&mut self, users: &Users) -> bool {
+        self.login.users_version != users.version() && self.reload_user(users)
     }
 
     #[cold]
-    fn look_up_user(&mut self, users: &Users) -> bool {
+    fn reload_user(&mut self, users: &Users) -> bool {
         self.login.users_version = users.version();
         let Some(known) = &self.login.user else { return false };
-        let user = find(users, known.name());
+        let user = find_user_or_disabled(users, known.name());
         let has_changed = *known != user;
         self.set_user(&user);
         has_changed
@@ -93,7 +93,7 @@ impl Session {
     }
 }
 
-/// The user with this name. If it was deleted, the connection is about to be closed, and may do nothing until then.
-fn find(users: &Users, name: &str) -> Arc<User> {
+/// Looks up a user. For a deleted user, returns one without permissions, which serves until the connection is closed.
+fn find_user_or_disabled(users: &Users, name: &str) -> Arc<User> {
     users.get(name).cloned().unwrap_or_else(|| Arc::new(User::new(name, false)))
 }

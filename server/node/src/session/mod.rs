@@ -17,13 +17,13 @@ use std::sync::{Arc, atomic::Ordering};
 use rondache_acl::user::User;
 use rondache_config::settings::Settings;
 use rondache_protocol::{
-    bus::forward::{Patience, Preface, RequestOptions},
+    bus::forward::{LoadWaitMode, Preface, RequestOptions},
     resp::{request::RequestLimits, writer::RespVersion},
 };
 use rondache_request::keys::Slots;
 use rondache_store::{
     Store,
-    keyspace::{Written, shielded::ReadingClient},
+    keyspace::{WrittenSlot, shielded::ReadingClient},
     types::hashing::KeyedMap,
     waiters::WatchFlag,
 };
@@ -32,9 +32,9 @@ use self::{caller::Caller, transaction::Transaction, written::WrittenSlots};
 use crate::clients::{
     client::Client,
     hub::{
-        Hub,
-        channels::{Channels, Kind, Subscriptions},
-        tracking::{Options, Tracker, TrackingState, Writer},
+        PushHub,
+        channels::{Channels, SubscriptionKind, Subscriptions},
+        tracking::{GlobalClientId, Options, Tracker, TrackingState},
     },
 };
 
@@ -56,18 +56,18 @@ pub struct Session {
     /// The keys that are watched at this node. `None` if there are none.
     pub watch: Option<Watch>,
     /// The options that the client has chosen.
-    pub modes: Modes,
+    pub modes: ConnectionModes,
     /// Subscriptions and tracking.
-    pub pushes: Pushes,
+    pub pushes: PushState,
     /// The state of the client's remote requests.
     pub remote: RemoteState,
     /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: ReadWait,
-    /// Deduplicates reports of commands that a cluster refuses: the second of the last report, and the hashes of the
-    /// reports in that second.
+    /// Deduplicates this client's reports of commands that cannot run in a cluster: the time of the last report in
+    /// seconds, and the hashes of all reports in that second.
     pub(crate) obstacles: (u64, Vec<u64>),
     /// Whether commands can skip the special checks: the client is logged in, gets all replies, is not at the sentinel
-    /// port, and has no transaction, subscriptions or tracking. [`Session::refresh_mode`] updates it.
+    /// port, and has no transaction, subscriptions or tracking. [`Session::update_is_plain`] updates it.
     pub is_plain: bool,
 }
 
@@ -88,7 +88,7 @@ pub struct Login {
 
 /// The connection options that the client has set.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Modes {
+pub struct ConnectionModes {
     /// Which replies are sent.
     pub reply_mode: ReplyMode,
     /// CLIENT NO-TOUCH
@@ -103,13 +103,13 @@ pub struct Modes {
 
 /// The messages that the client gets apart from replies.
 #[derive(Debug, Default)]
-pub struct Pushes {
+pub struct PushState {
     /// The subscriptions. `None` if there are none.
     pub subscriptions: Option<Box<Subscriptions>>,
     /// CLIENT TRACKING
     pub tracking: Option<Box<TrackingState>>,
-    /// The client of a remote request, if its entry node must learn which keys the request reads.
-    pub tracked_by: Option<Writer>,
+    /// For a remote request with CLIENT TRACKING: the client whose entry node must learn which keys the request reads.
+    pub tracked_by: Option<GlobalClientId>,
 }
 
 /// The client's state at other nodes.
@@ -128,8 +128,8 @@ pub struct RemoteState {
     pub preface: Option<Arc<Preface>>,
 }
 
-/// The shared wait of a pipeline's last reads, or of an MGET's keys, for other clients' loads. The reads wait together,
-/// and only once.
+/// The state of a wait for other clients to load missing keys from the origin. All keys of an MGET, or all reads at the
+/// end of a pipeline, share one such wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadWait {
     /// When the first read began to wait (Unix time in ms).
@@ -175,24 +175,24 @@ pub enum ReplyMode {
 
 impl Session {
     /// Ends the connection's subscriptions, tracking and MONITOR. Called at its end and for RESET.
-    pub fn unregister(&mut self, hub: &Hub) {
+    pub fn unregister(&mut self, hub: &PushHub) {
         if let Some(subscriptions) = self.pushes.subscriptions.take() {
-            self.channels(hub).forget(self.client.id, &subscriptions);
+            self.channels(hub).unsubscribe_all(self.client.id, &subscriptions);
         }
         self.stop_tracking(hub);
         hub.monitors.remove(&self.client);
-        self.note_subscriptions();
+        self.on_subscriptions_changed();
     }
 
     /// The channels to which the client can subscribe.
-    pub fn channels<'h>(&self, hub: &'h Hub) -> &'h Channels {
+    pub fn channels<'h>(&self, hub: &'h PushHub) -> &'h Channels {
         if self.caller.is_on_sentinel_port() { &hub.sentinel_channels } else { &hub.channels }
     }
 
     /// Starts tracking, or changes its options. `prefixes` are added to the existing ones.
-    pub fn track<'a>(
+    pub fn start_tracking<'a>(
         &mut self,
-        hub: &Hub,
+        hub: &PushHub,
         options: Options,
         redirect: Option<Arc<Client>>,
         prefixes: impl Iterator<Item = &'a [u8]>,
@@ -200,18 +200,18 @@ impl Session {
         let gets_local_changes_only = options.broadcast && self.caller.is_redirected();
         let tracker = Tracker { client: self.client.clone(), redirect, options, gets_local_changes_only };
         self.pushes.tracking = Some(hub.tracking.enable(tracker, self.pushes.tracking.take(), prefixes));
-        self.refresh_mode();
+        self.update_is_plain();
     }
 
     /// Ends tracking, if it is on.
-    pub fn stop_tracking(&mut self, hub: &Hub) {
+    pub fn stop_tracking(&mut self, hub: &PushHub) {
         if let Some(state) = self.pushes.tracking.take() {
             hub.tracking.disable(&state);
-            self.refresh_mode();
+            self.update_is_plain();
         }
     }
 
-    /// A new session. A client's session needs a user, too: see [`Session::connected`].
+    /// A new session. A client's session needs a user, too: see [`Session::for_new_connection`].
     #[must_use]
     pub fn new(client: Arc<Client>, caller: Caller) -> Self {
         let is_authenticated = !matches!(caller, Caller::Client(_));
@@ -223,8 +223,8 @@ impl Session {
             login: Login { is_authenticated, ..Login::default() },
             transaction: None,
             watch: None,
-            modes: Modes::default(),
-            pushes: Pushes::default(),
+            modes: ConnectionModes::default(),
+            pushes: PushState::default(),
             remote: RemoteState::default(),
             read_wait: ReadWait::default(),
             obstacles: Default::default(),
@@ -249,12 +249,12 @@ impl Session {
     }
 
     /// The database of the next command, after a SELECT that the open transaction may have queued.
-    pub fn queueing_db(&self) -> usize {
+    pub fn db_for_next_command(&self) -> usize {
         self.transaction.as_ref().and_then(|transaction| transaction.selected_db()).unwrap_or(self.db)
     }
 
     /// Updates `is_plain`. Must be called after every change of the fields that it depends on.
-    pub fn refresh_mode(&mut self) {
+    pub fn update_is_plain(&mut self) {
         let is_plain = self.login.is_authenticated
             && !self.caller.is_on_sentinel_port()
             && self.modes.reply_mode == ReplyMode::On
@@ -272,12 +272,12 @@ impl Session {
     pub fn client_addr_and_name(&self) -> (String, String) {
         match self.remote.preface.as_ref().and_then(|preface| preface.client.as_ref()) {
             Some((addr, name)) => (addr.to_string(), name.clone()),
-            None => (self.client.shown_addrs().0, self.client.facts.lock().name.clone()),
+            None => (self.client.display_addrs().0, self.client.facts.lock().name.clone()),
         }
     }
 
     /// The running command's position among blocked clients at the slot's previous owner. 0: none.
-    pub fn earlier_turn(&self) -> u64 {
+    pub fn previous_queue_position(&self) -> u64 {
         self.remote.preface.as_ref().map_or(0, |preface| preface.turn)
     }
 
@@ -290,20 +290,20 @@ impl Session {
     }
 
     /// The client as the shield sees it. `patience` says how its next request may wait for a load.
-    pub fn reader(&self, patience: Patience, now_ms: u64) -> ReadingClient {
+    pub fn shield_reader(&self, patience: LoadWaitMode, now_ms: u64) -> ReadingClient {
         let wait = self.read_wait;
         ReadingClient {
             id: self.client.id,
-            patience: if wait.is_over || self.modes.is_shared { Patience::None } else { patience },
+            patience: if wait.is_over || self.modes.is_shared { LoadWaitMode::None } else { patience },
             waited_ms: wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(1) as u32),
         }
     }
 
     /// Remembers the slots that the connection has written to.
     #[inline]
-    pub fn note_written(&mut self, written: &[Written]) {
-        for Written { slot, at } in written {
-            self.remote.written.get_or_insert_default().note(*slot, *at);
+    pub fn note_written(&mut self, written: &[WrittenSlot]) {
+        for WrittenSlot { slot, at } in written {
+            self.remote.written.get_or_insert_default().record_write(*slot, *at);
         }
     }
 
@@ -316,17 +316,17 @@ impl Session {
 
     /// Publishes the numbers of subscriptions to other threads, and updates `is_plain`. Must be called after every
     /// change of the subscriptions.
-    pub fn note_subscriptions(&mut self) {
+    pub fn on_subscriptions_changed(&mut self) {
         self.pushes.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
         let len_of = |kind| self.pushes.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
         {
             let mut facts = self.client.facts.lock();
-            facts.channels = len_of(Kind::Channel);
-            facts.patterns = len_of(Kind::Pattern);
-            facts.shard_channels = len_of(Kind::Shard);
+            facts.channels = len_of(SubscriptionKind::Channel);
+            facts.patterns = len_of(SubscriptionKind::Pattern);
+            facts.shard_channels = len_of(SubscriptionKind::Shard);
         }
         self.client.is_subscribed.store(self.pushes.subscriptions.is_some(), Ordering::Relaxed);
-        self.refresh_mode();
+        self.update_is_plain();
     }
 
     /// Adopts the connection state (database, protocol, modes) that came with a remote request. `origin` identifies the
@@ -336,7 +336,7 @@ impl Session {
         self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
         self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         self.modes.no_touch = manner.no_touch;
-        self.refresh_mode();
+        self.update_is_plain();
     }
 
     /// Sets the protocol version for further replies.
@@ -358,6 +358,6 @@ pub fn take_reply_suppression(session: &mut Session) -> bool {
         ReplyMode::Skipping => (true, ReplyMode::On),
     };
     session.modes.reply_mode = next;
-    session.refresh_mode();
+    session.update_is_plain();
     is_silent
 }

@@ -54,7 +54,7 @@ impl Transaction {
 
     /// Whether one of the commands has any of these flags.
     #[must_use]
-    pub fn has_any(&self, flags: Flags) -> bool {
+    pub fn has_command_with_any_flag(&self, flags: Flags) -> bool {
         self.specs().any(|(spec, _)| spec.flags.intersects(flags))
     }
 
@@ -92,26 +92,26 @@ pub fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
 /// Opens a transaction.
 pub fn begin(session: &mut Session) {
     session.transaction = Some(Box::new(Transaction::new(session.login.users_version)));
-    session.refresh_mode();
+    session.update_is_plain();
     session.client.facts.lock().queued = Some(0);
 }
 
 /// Discards the open transaction, and ends the watch.
 pub fn end(session: &mut Session, ks: &mut Keyspace<'_>) {
-    end_queue(session);
+    discard_queue(session);
     forget_watch(session, ks);
 }
 
 /// Discards the open transaction.
-pub fn end_queue(session: &mut Session) {
+pub fn discard_queue(session: &mut Session) {
     session.transaction = None;
-    session.refresh_mode();
+    session.update_is_plain();
     let mut facts = session.client.facts.lock();
     (facts.queued, facts.queued_bytes) = (None, 0);
 }
 
 impl Transaction {
-    /// An empty queue, whose commands are checked by this version of the users.
+    /// An empty transaction. Its commands are checked against version `users_version` of the ACL users.
     pub(crate) fn new(users_version: u64) -> Self {
         Self { users_version, ..Self::default() }
     }

@@ -14,7 +14,7 @@ const POSITIONS_MAX: usize = 1024;
 pub struct WrittenSlots {
     positions: HashMap<u16, SlotPosition>,
     /// All slots, if there are too many for positions.
-    slots: Option<Box<Bits>>,
+    slots: Option<Box<SlotBitmap>>,
 }
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -22,15 +22,15 @@ const WORD_BITS: usize = u64::BITS as usize;
 /// One bit per slot. Every write of a busy connection sets a bit, without checking it first, so that the processor does
 /// not wait for memory.
 #[derive(Debug)]
-struct Bits([u64; SLOTS as usize / WORD_BITS]);
+struct SlotBitmap([u64; SLOTS as usize / WORD_BITS]);
 
-impl Default for Bits {
+impl Default for SlotBitmap {
     fn default() -> Self {
         Self([0; SLOTS as usize / WORD_BITS])
     }
 }
 
-impl Bits {
+impl SlotBitmap {
     #[inline]
     fn insert(&mut self, slot: u16) {
         let slot = usize::from(slot % SLOTS);
@@ -45,16 +45,16 @@ impl Bits {
 impl WrittenSlots {
     /// Records a write to a slot, and the slot's new position.
     #[inline]
-    pub(crate) fn note(&mut self, slot: u16, at: SlotPosition) {
+    pub(crate) fn record_write(&mut self, slot: u16, at: SlotPosition) {
         match &mut self.slots {
             Some(slots) => slots.insert(slot),
             None if self.positions.len() < POSITIONS_MAX => _ = self.positions.insert(slot, at),
-            None => self.note_beyond(slot, at),
+            None => self.record_write_at_capacity(slot, at),
         }
     }
 
     #[cold]
-    fn note_beyond(&mut self, slot: u16, at: SlotPosition) {
+    fn record_write_at_capacity(&mut self, slot: u16, at: SlotPosition) {
         match self.positions.get_mut(&slot) {
             Some(known) => *known = at,
             None => {
@@ -66,7 +66,7 @@ impl WrittenSlots {
     }
 
     /// Records a write to every slot.
-    pub fn note_all(&mut self) {
+    pub fn record_write_to_all_slots(&mut self) {
         self.positions.clear();
         self.slots.get_or_insert_default().0.fill(u64::MAX);
     }
@@ -79,9 +79,9 @@ impl WrittenSlots {
 }
 
 /// Encodes slots in the format that [`parse`] reads.
-pub fn describe(slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> String {
+pub fn encode_slot_positions(slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> String {
     use std::fmt::Write;
-    let mut words = COUNTED_SLOTS.to_owned();
+    let mut words = WAIT_SLOTS_PREFIX.to_owned();
     for (slot, at) in slots {
         // Writing to a string can't fail.
         let _ = match at {
@@ -92,7 +92,7 @@ pub fn describe(slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> Str
     words
 }
 
-/// Decodes what follows [`COUNTED_SLOTS`]. `None` if it has another format.
+/// Decodes what follows [`WAIT_SLOTS_PREFIX`]. `None` if it has another format.
 pub fn parse(words: &[u8]) -> Option<Vec<(u16, Option<SlotPosition>)>> {
     let words = std::str::from_utf8(words).ok()?;
     let entry = |word: &str| {
@@ -104,34 +104,34 @@ pub fn parse(words: &[u8]) -> Option<Vec<(u16, Option<SlotPosition>)>> {
 }
 
 /// The prefix of the argument that replaces WAIT's timeout in a remote request. The slots whose replicas are counted
-/// follow, in the format of [`describe`].
-pub const COUNTED_SLOTS: &str = "slots:";
+/// follow, in the format of [`encode_slot_positions`].
+pub const WAIT_SLOTS_PREFIX: &str = "slots:";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const fn at(seq: u64) -> SlotPosition {
+    const fn position_at(seq: u64) -> SlotPosition {
         SlotPosition { epoch: 1, seq }
     }
 
     #[test]
     fn the_last_position_of_each_slot_is_remembered() {
         let mut written = WrittenSlots::default();
-        [(1, 5), (2, 6), (1, 7)].into_iter().for_each(|(slot, seq)| written.note(slot, at(seq)));
+        [(1, 5), (2, 6), (1, 7)].into_iter().for_each(|(slot, seq)| written.record_write(slot, position_at(seq)));
         let mut all: Vec<_> = written.iter().collect();
         all.sort_unstable_by_key(|(slot, _)| *slot);
-        assert_eq!(all, [(1, Some(at(7))), (2, Some(at(6)))]);
-        assert_eq!(parse(&describe(all.iter().copied()).as_bytes()[COUNTED_SLOTS.len()..]), Some(all));
+        assert_eq!(all, [(1, Some(position_at(7))), (2, Some(position_at(6)))]);
+        assert_eq!(parse(&encode_slot_positions(all.iter().copied()).as_bytes()[WAIT_SLOTS_PREFIX.len()..]), Some(all));
     }
 
     #[test]
     fn positions_are_dropped_if_there_are_too_many_slots() {
         let mut written = WrittenSlots::default();
-        (0..POSITIONS_MAX as u16).for_each(|slot| written.note(slot, at(1)));
-        written.note(3, at(2));
+        (0..POSITIONS_MAX as u16).for_each(|slot| written.record_write(slot, position_at(1)));
+        written.record_write(3, position_at(2));
         assert!(written.iter().all(|(_, at)| at.is_some()));
-        written.note(9_999, at(1));
+        written.record_write(9_999, position_at(1));
         assert_eq!(written.iter().filter(|(_, at)| at.is_none()).count(), POSITIONS_MAX + 1);
         assert!(written.positions.is_empty());
     }

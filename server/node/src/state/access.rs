@@ -16,13 +16,13 @@ use rondache_system::clock;
 
 use super::Node;
 use crate::{
-    clients::client::{Client, describe},
+    clients::client::{Client, write_client_list_line},
     report::{audit, audit::Audit},
     session::Session,
 };
 
 /// The longest name of a failed login that is recorded, in bytes.
-const NAME_LEN_MAX: usize = 128;
+const LOGGED_USER_NAME_LEN_MAX: usize = 128;
 
 impl Node {
     /// Records a denied call, and returns the error for the client.
@@ -35,7 +35,7 @@ impl Node {
         denial: Denial,
         context: Context,
     ) -> CommandError {
-        self.note_denial(client, user, call, denial, context, call.shown());
+        self.note_denial(client, user, call, denial, context, call.to_last_command());
         CommandError::Other(format!("NOPERM {}", denial.reason(user.name(), call)).into())
     }
 
@@ -51,7 +51,7 @@ impl Node {
         context: Context,
         running: LastCommand,
     ) {
-        let (reason, object) = (Reason::from(denial), denial.object(call));
+        let (reason, object) = (Reason::from(denial), denial.denied_name(call));
         let audit = &self.records.audit;
         if audit.is_on() {
             audit.add(&audit::Event::Denied {
@@ -59,10 +59,10 @@ impl Node {
                 client: client.addr.to_string(),
                 command: &call.name(),
                 reason: reason.name(),
-                object: audit.object(&object),
+                object: audit.denied_object_if_enabled(&object),
             });
         }
-        self.log_access(client, Some(running), Event { reason, context, object, user: user.name().to_string() });
+        self.add_acl_log_entry(client, Some(running), Event { reason, context, object, user: user.name().to_string() });
     }
 
     /// Records a login.
@@ -79,16 +79,17 @@ impl Node {
 
     /// Logs a client in as the first enabled user that its certificate names. If no name matches, records a failed
     /// login and leaves the session unchanged.
-    pub fn log_in_certified(&self, session: &mut Session, names: &[String]) {
+    pub fn log_in_by_certificate(&self, session: &mut Session, names: &[String]) {
         let users = self.settings.load().users.clone();
         if let Some(user) = names.iter().filter_map(|name| users.get(name)).find(|user| user.is_on()) {
             session.log_in(user, &users);
             self.note_login(&session.client, user);
         } else if let Some(name) = names.first() {
-            let (client, user) = (&session.client, name[..name.floor_char_boundary(NAME_LEN_MAX)].to_owned());
+            let (client, user) =
+                (&session.client, name[..name.floor_char_boundary(LOGGED_USER_NAME_LEN_MAX)].to_owned());
             self.records.audit.add(&audit::Event::LoginFailed { user: &user, client: client.addr.to_string() });
             let event = Event { reason: Reason::Certificate, context: Context::TopLevel, object: String::new(), user };
-            self.log_access(client, None, event);
+            self.add_acl_log_entry(client, None, event);
         }
     }
 
@@ -98,7 +99,7 @@ impl Node {
         let (user, delay_ms) = self.note_wrong_password(client.addr, name);
         let object = String::from_utf8_lossy(args.get(0)).into_owned();
         let running = LastCommand::of(lookup(args.get(0)).unwrap_or_default(), args);
-        self.log_access(
+        self.add_acl_log_entry(
             client,
             Some(running),
             Event { reason: Reason::Auth, context: Context::TopLevel, object, user },
@@ -117,19 +118,19 @@ impl Node {
     /// Records a failed login in the log, the audit log and the count for its address. Returns the truncated user name,
     /// and the delay of the error in ms.
     fn note_wrong_password(&self, addr: SocketAddr, name: &[u8]) -> (String, u64) {
-        self.incidents.wrong_password(addr);
-        let name = String::from_utf8_lossy(&name[..name.len().min(NAME_LEN_MAX)]).into_owned();
+        self.incidents.log_wrong_password(addr);
+        let name = String::from_utf8_lossy(&name[..name.len().min(LOGGED_USER_NAME_LEN_MAX)]).into_owned();
         if self.records.audit.is_on() {
             self.records.audit.add(&audit::Event::LoginFailed { user: &name, client: addr.to_string() });
         }
-        (name, self.records.failed_logins.lock().note(addr.ip(), clock::boot_ms()))
+        (name, self.records.failed_logins.lock().record_and_get_delay_ms(addr.ip(), clock::boot_ms()))
     }
 
-    fn log_access(&self, client: &Client, running: Option<LastCommand>, event: Event) {
+    fn add_acl_log_entry(&self, client: &Client, running: Option<LastCommand>, event: Event) {
         let now_ms = clock::unix_ms();
         let shown = || {
             let mut text = String::new();
-            describe(&mut text, client, now_ms, running);
+            write_client_list_line(&mut text, client, now_ms, running);
             text
         };
         self.records.log.push(event, shown, now_ms, self.settings.load().acl_log_len_max);

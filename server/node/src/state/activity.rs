@@ -28,22 +28,22 @@ use tokio::{
 use super::Node;
 
 /// The time between two rounds. With exactly a second, work that is due after a second would often miss its round.
-pub const ROUND_MS: u64 = 1_020;
+pub const IDLE_ROUND_MS: u64 = 1_020;
 
-/// A node becomes idle with this round after its last activity. The coordinator and the mover have visited each slot by
-/// then.
-const IDLE_FROM_ROUND: u8 = 7;
+/// A node becomes idle after this many rounds without activity. By then the coordinator and the mover have visited each
+/// slot.
+const QUIET_ROUNDS_UNTIL_IDLE: u8 = 7;
 
-const _: () = assert!(rondache_store::expire::SOON_MS > 2 * ROUND_MS, "a round may skip a locked shard");
+const _: () = assert!(rondache_store::expire::EXPIRES_SOON_MS > 2 * IDLE_ROUND_MS, "a round may skip a locked shard");
 
 /// Whether a node is idle.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The rounds since the last activity, up to [`IDLE_FROM_ROUND`]. Requests write it once in a round.
+    /// The rounds since the last activity, up to [`QUIET_ROUNDS_UNTIL_IDLE`]. Requests write it once in a round.
     quiet_rounds: AtomicU8,
     /// When the node last ceased to be idle, by the boot clock.
     woken_ms: AtomicU64,
-    /// A request wakes only [`Node::run_rounds`], and leaves the other threads to that task.
+    /// A request wakes only [`Node::run_idle_timer`], and leaves the other threads to that task.
     woken: Notify,
     rounds: watch::Sender<()>,
     /// Bound: one entry for each thread.
@@ -51,20 +51,20 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Whether ticks follow the rounds.
+    /// Whether the node is idle, so that its background timers tick only once per round.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.quiet_rounds.load(Acquire) == IDLE_FROM_ROUND
+        self.quiet_rounds.load(Acquire) == QUIET_ROUNDS_UNTIL_IDLE
     }
 
     /// Whether there was no activity in the present round.
     #[inline]
     #[must_use]
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_quiet_this_round(&self) -> bool {
         self.quiet_rounds.load(Acquire) > 0
     }
 
-    /// For how long ticks have had their own pace.
+    /// The time since the node last woke up, in ms. 0 while it is idle.
     #[must_use]
     pub fn awake_ms(&self, now_boot_ms: u64) -> u64 {
         if self.is_idle() { 0 } else { now_boot_ms.saturating_sub(self.woken_ms.load(Relaxed)) }
@@ -72,10 +72,10 @@ impl Activity {
 
     /// A timer with this period while the node is awake.
     #[must_use]
-    pub fn ticks(&self, period: Duration) -> Ticks<'_> {
+    pub fn ticks(&self, period: Duration) -> IdleAwareInterval<'_> {
         let mut interval = interval(period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ticks { activity: self, rounds: self.rounds.subscribe(), interval }
+        IdleAwareInterval { activity: self, rounds: self.rounds.subscribe(), interval }
     }
 
     /// If the node is idle, parks the thread until the next round or activity, and returns `true`.
@@ -91,9 +91,9 @@ impl Activity {
         true
     }
 
-    /// Must be called every [`ROUND_MS`].
+    /// Must be called every [`IDLE_ROUND_MS`].
     pub fn begin_round(&self) {
-        let count = |rounds: u8| (rounds < IDLE_FROM_ROUND).then_some(rounds + 1);
+        let count = |rounds: u8| (rounds < QUIET_ROUNDS_UNTIL_IDLE).then_some(rounds + 1);
         if self.quiet_rounds.fetch_update(AcqRel, Acquire, count).is_err() {
             self.wake_all();
         }
@@ -107,22 +107,22 @@ impl Activity {
 
 /// See [`Activity::ticks`].
 #[derive(Debug)]
-pub struct Ticks<'a> {
+pub struct IdleAwareInterval<'a> {
     activity: &'a Activity,
     rounds: watch::Receiver<()>,
     interval: Interval,
 }
 
-impl Ticks<'_> {
+impl IdleAwareInterval<'_> {
     /// Waits for the next tick. Cancelling it loses none.
     pub async fn tick(&mut self) {
         if !self.activity.is_idle() {
             self.interval.tick().await;
             return;
         }
-        // The sender is borrowed, so it still exists.
+        // Cannot fail: the sender belongs to `activity`, which outlives `self`.
         let _ = self.rounds.changed().await;
-        // An unused timer would wake the thread, too.
+        // Restart the interval only if the node is awake. An armed timer would wake an idle thread for nothing.
         if !self.activity.is_idle() {
             self.interval.reset();
         }
@@ -133,13 +133,13 @@ impl Node {
     /// Records activity. Call it before a key is changed.
     #[inline]
     pub fn stay_awake(&self) {
-        if self.activity.is_quiet() {
-            self.end_quiet();
+        if self.activity.is_quiet_this_round() {
+            self.mark_active();
         }
     }
 
     #[cold]
-    fn end_quiet(&self) {
+    fn mark_active(&self) {
         let activity = &self.activity;
         if activity.is_idle() {
             // Changes get the time of the coordinator's last tick. It must be current before any thread sees the node
@@ -148,27 +148,27 @@ impl Node {
             self.store.changes().tick(now_ms, 0);
             activity.woken_ms.store(now_ms, Relaxed);
         }
-        if activity.quiet_rounds.swap(0, AcqRel) == IDLE_FROM_ROUND {
+        if activity.quiet_rounds.swap(0, AcqRel) == QUIET_ROUNDS_UNTIL_IDLE {
             activity.woken.notify_one();
         }
     }
 
     /// Records a heartbeat for the frozen-node guard. After a freeze, requests wait for the coordinator's ticks.
-    pub fn beat_guard(&self) {
+    pub fn record_freeze_guard_heartbeat(&self) {
         let now_ms = clock::boot_ms();
-        self.cluster.guard.beat(now_ms);
-        if !self.cluster.guard.may_run(now_ms) {
+        self.cluster.guard.record_heartbeat(now_ms);
+        if !self.cluster.guard.may_run_requests(now_ms) {
             self.stay_awake();
         }
     }
 
     /// Begins rounds until the node shuts down, and leaves the node awake. Its thread must never wait for a shard.
-    pub async fn run_rounds(&self) {
+    pub async fn run_idle_timer(&self) {
         loop {
             tokio::select! {
                 () = self.shutdown.cancelled() => break,
                 () = self.activity.woken.notified() => self.activity.wake_all(),
-                () = sleep(Duration::from_millis(ROUND_MS)) => self.activity.begin_round(),
+                () = sleep(Duration::from_millis(IDLE_ROUND_MS)) => self.activity.begin_round(),
             }
         }
         self.stay_awake();

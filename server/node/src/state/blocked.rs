@@ -22,8 +22,8 @@ use rondache_request::{
     timeout::TimeoutReply,
 };
 use rondache_store::{
-    keyspace::{CommandContext, Keyspace, Written},
-    shield::tally::Wait,
+    keyspace::{CommandContext, Keyspace, WrittenSlot},
+    shield::tally::WaitGuard,
     waiters::{Ticket, Waiter},
 };
 use tokio::{
@@ -34,12 +34,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Node, unacked::UnackedWrite};
 use crate::{
-    clients::{client::Client, hub::tracking::Writer},
+    clients::{client::Client, hub::tracking::GlobalClientId},
     report::stats::Stats,
 };
 
 /// The reply after CLIENT UNBLOCK … ERROR.
-pub const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+pub const UNBLOCKED_ERROR: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 /// A blocked command.
 #[derive(Debug)]
@@ -48,12 +48,12 @@ pub struct BlockedCommand {
     pub client: Arc<Client>,
     /// The context of the command's first attempt. A retry of a remote request finds the reply by the write id in it.
     pub circumstances: CommandContext,
-    /// The command's position among blocked clients: see [`BlockedCommands::take_turn`].
+    /// The command's position among blocked clients: see [`BlockedCommands::assign_queue_position`].
     pub turn: u64,
     /// The protocol version of its reply.
     pub resp: RespVersion,
     /// The client, if it caches what the command reads.
-    pub tracked_by: Option<Writer>,
+    pub tracked_by: Option<GlobalClientId>,
     /// The command's index in the table.
     pub command: u16,
     /// The request, which runs again when a key changes.
@@ -67,18 +67,18 @@ pub struct BlockedCommand {
     /// The reply if no key is ready in time.
     pub on_timeout: TimeoutReply,
     /// Set if the command waits for another client's load.
-    pub load: Option<Wait>,
+    pub load: Option<WaitGuard>,
     /// Cancelling this token ends the wait as if it had timed out. It has no effect on a wait without a timeout.
     pub until: Option<CancellationToken>,
     /// Set when a retry has replaced this command, because the link that carried it broke.
     pub is_replaced: AtomicBool,
     /// Taken by the thread that sends the reply. Lock order: before any shard, never while one is locked.
-    pub answer: Mutex<Option<oneshot::Sender<Answer>>>,
+    pub answer: Mutex<Option<oneshot::Sender<BlockedReply>>>,
 }
 
 impl BlockedCommand {
     fn write_timeout(&self, reply: &mut ReplyWriter<'_>) {
-        self.load.iter().filter(|_| self.on_timeout == TimeoutReply::Null).for_each(Wait::count_nil);
+        self.load.iter().filter(|_| self.on_timeout == TimeoutReply::Null).for_each(WaitGuard::count_nil);
         self.on_timeout.write(reply);
     }
 }
@@ -97,26 +97,26 @@ pub struct BlockedCommands {
 
 /// The result for a blocked client.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct BlockedReply {
     /// The encoded reply.
     pub reply: Vec<u8>,
     /// The command's writes that replicas must acknowledge before the reply is sent.
     pub unacked: Vec<UnackedWrite>,
     /// The command's writes, for WAIT.
-    pub written: Vec<Written>,
+    pub written: Vec<WrittenSlot>,
     /// The mailbox's message count when the command ran. These messages must be sent before the reply.
     pub messages_before: u64,
 }
 
 /// The connection's handle of its blocked command.
 #[derive(Debug)]
-pub struct Blocked {
+pub struct BlockedHandle {
     ticket: Ticket,
     waiting: Arc<BlockedCommand>,
     /// Whether the client wants no reply (CLIENT REPLY).
     pub is_silent: bool,
     /// Resolves to the reply.
-    pub reply: oneshot::Receiver<Answer>,
+    pub reply: oneshot::Receiver<BlockedReply>,
     /// The time to wait in ms. `None`: for ever.
     pub timeout_ms: Option<u64>,
 }
@@ -125,7 +125,7 @@ impl BlockedCommands {
     /// Returns the queue position for a command that blocks: `earlier` if a previous owner has assigned one, or else
     /// the end of the queue. Positions are timestamps, so new commands also rank behind commands still in transit from
     /// a previous owner.
-    pub fn take_turn(&self, earlier: u64) -> u64 {
+    pub fn assign_queue_position(&self, earlier: u64) -> u64 {
         self.last_turn.fetch_max(earlier.max(rondache_system::clock::unix_us()), Ordering::Relaxed);
         let next = self.last_turn.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         if earlier == 0 { next } else { earlier }
@@ -138,7 +138,7 @@ impl BlockedCommands {
         waiting: BlockedCommand,
         is_silent: bool,
         timeout_ms: Option<u64>,
-    ) -> Blocked {
+    ) -> BlockedHandle {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         let waiting = Arc::new(BlockedCommand { answer: Mutex::new(Some(sender)), ..waiting });
@@ -149,22 +149,23 @@ impl BlockedCommands {
         self.by_client.insert(waiting.client.id, ticket);
         for bytes in &waiting.keys {
             let shard = ks.key(bytes).shard();
-            ks.shard_mut(shard).waiters.get_or_insert_default().join(
+            ks.shard_mut(shard).waiters.get_or_insert_default().enqueue(
                 waiting.circumstances.db,
                 bytes,
                 Waiter { ticket, turn: waiting.turn, takes },
             );
         }
-        Blocked { ticket, waiting, is_silent, reply, timeout_ms }
+        BlockedHandle { ticket, waiting, is_silent, reply, timeout_ms }
     }
 
     /// Marks earlier attempts of `retry` as replaced, so that they pop no element. The shards of its keys must be
     /// locked.
-    pub fn replace(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
+    pub fn supersede_earlier_attempts(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
         let Some(key) = retry.keys.first() else { return };
         let shard = ks.key(key).shard();
-        let line = ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.line(retry.circumstances.db, key));
-        let earlier = line.into_iter().flatten().filter_map(|ticket| self.waiting(ticket));
+        let line =
+            ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.queued_tickets(retry.circumstances.db, key));
+        let earlier = line.into_iter().flatten().filter_map(|ticket| self.find_by_ticket(ticket));
         earlier
             .filter(|first| first.circumstances.write_id == retry.circumstances.write_id)
             .for_each(|first| first.is_replaced.store(true, Ordering::Relaxed));
@@ -200,10 +201,10 @@ impl BlockedCommands {
     /// is not blocked, or is being served at this moment.
     pub fn unblock(&self, stats: &Stats, client_id: u64, with_error: bool) -> bool {
         let Some((ticket, waiting)) = self.of_client(client_id) else { return false };
-        self.end(ticket, &waiting, |reply| {
+        self.try_unblock_with_reply(ticket, &waiting, |reply| {
             stats.count_outside_batch(|stats| stats.count_call(waiting.command));
             if with_error {
-                reply.raw(UNBLOCKED);
+                reply.raw(UNBLOCKED_ERROR);
             } else {
                 waiting.write_timeout(reply);
             }
@@ -221,7 +222,7 @@ impl BlockedCommands {
         if let Some((ticket, waiting)) = self.of_client(client_id)
             && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.circumstances.db)
         {
-            self.end(ticket, &waiting, |reply| {
+            self.try_unblock_with_reply(ticket, &waiting, |reply| {
                 stats.count_outside_batch(|stats| stats.count_rejection(Some(waiting.command), &error));
                 reply.error(error.to_string());
             });
@@ -230,30 +231,35 @@ impl BlockedCommands {
 
     fn of_client(&self, client_id: u64) -> Option<(Ticket, Arc<BlockedCommand>)> {
         let ticket = self.by_client.get(&client_id).map(|entry| *entry.value())?;
-        Some((ticket, self.waiting(ticket)?))
+        Some((ticket, self.find_by_ticket(ticket)?))
     }
 
     /// Ends a wait with a reply. Returns `false` if the client is being served at this moment.
-    fn end(&self, ticket: Ticket, waiting: &BlockedCommand, write: impl FnOnce(&mut ReplyWriter<'_>)) -> bool {
+    fn try_unblock_with_reply(
+        &self,
+        ticket: Ticket,
+        waiting: &BlockedCommand,
+        write: impl FnOnce(&mut ReplyWriter<'_>),
+    ) -> bool {
         // The caller may be in a transaction and hold shards that the serving thread waits for. So never wait here.
         let Some(sender) = waiting.answer.try_lock().and_then(|mut answer| answer.take()) else { return false };
-        self.answer(ticket, waiting, sender, Answer::default(), write);
+        self.unregister_and_reply(ticket, waiting, sender, BlockedReply::default(), write);
         true
     }
 
     /// The command with this ticket, if it still waits.
-    pub fn waiting(&self, ticket: Ticket) -> Option<Arc<BlockedCommand>> {
+    pub fn find_by_ticket(&self, ticket: Ticket) -> Option<Arc<BlockedCommand>> {
         self.by_ticket.get(&ticket).map(|entry| entry.value().clone())
     }
 
     /// Unregisters a blocked command, and sends its client `answer` with what `write` appends. The caller has taken its
     /// `sender`.
-    pub fn answer(
+    pub fn unregister_and_reply(
         &self,
         ticket: Ticket,
         waiting: &BlockedCommand,
-        sender: oneshot::Sender<Answer>,
-        mut answer: Answer,
+        sender: oneshot::Sender<BlockedReply>,
+        mut answer: BlockedReply,
         write: impl FnOnce(&mut ReplyWriter<'_>),
     ) {
         // The client may block again as soon as it has the reply, so remove everything before.
@@ -270,27 +276,27 @@ impl BlockedCommands {
 #[derive(Debug)]
 pub enum Unblocked {
     /// The command has a reply, possibly the timeout reply.
-    Answered(Answer),
+    Answered(BlockedReply),
     /// The slot of one of its keys has moved. The command must be sent to the new owner.
     Moved,
     /// The thread that ran the command has panicked.
     Lost,
 }
 
-impl Blocked {
+impl BlockedHandle {
     /// Waits for the end of a wait that started at `began`. The future may be dropped, and be created again.
     pub async fn wait(&mut self, node: &Node, began: Instant) -> Unblocked {
         let mut deadline = self.timeout_ms.and_then(|timeout_ms| began.checked_add(Duration::from_millis(timeout_ms)));
         let until = self.waiting.until.clone().unwrap_or_default();
         loop {
-            let seen = node.cluster.routing.changes();
-            if !self.is_here(node) && self.withdraw(node) {
+            let seen = node.cluster.routing.change_count();
+            if !self.are_keys_local(node) && self.withdraw(node) {
                 return Unblocked::Moved;
             }
             tokio::select! {
                 biased;
                 answer = &mut self.reply => {
-                    self.leave(node);
+                    self.leave_wait_queues(node);
                     return answer.map_or(Unblocked::Lost, Unblocked::Answered);
                 }
                 _ = until.run_until_cancelled(sleep_until(deadline.unwrap_or(began))), if deadline.is_some() => {
@@ -311,7 +317,7 @@ impl Blocked {
 
     /// Ends the wait with the timeout's reply, unless another reply is on its way.
     pub fn time_out(&self, node: &Node) {
-        self.end(node, |reply| {
+        self.unblock_with_reply(node, |reply| {
             node.stats.count_outside_batch(|stats| stats.count_call(self.waiting.command));
             self.waiting.write_timeout(reply);
         });
@@ -319,14 +325,14 @@ impl Blocked {
 
     /// Ends the wait because the connection has ended.
     pub fn abandon(&self, node: &Node) {
-        self.end(node, |_| {});
-        self.leave(node);
+        self.unblock_with_reply(node, |_| {});
+        self.leave_wait_queues(node);
     }
 
-    fn end(&self, node: &Node, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+    fn unblock_with_reply(&self, node: &Node, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         let sender = self.waiting.answer.lock().take();
         if let Some(sender) = sender {
-            node.blocked.answer(self.ticket, &self.waiting, sender, Answer::default(), write);
+            node.blocked.unregister_and_reply(self.ticket, &self.waiting, sender, BlockedReply::default(), write);
         }
     }
 
@@ -338,7 +344,7 @@ impl Blocked {
 
     /// The command's position among blocked clients. It is passed to the next owner if the slot moves.
     #[must_use]
-    pub fn turn(&self) -> u64 {
+    pub fn queue_position(&self) -> u64 {
         self.waiting.turn
     }
 
@@ -350,7 +356,7 @@ impl Blocked {
 
     /// Whether this node owns the slots of all keys that the command waits for.
     #[must_use]
-    pub fn is_here(&self, node: &Node) -> bool {
+    pub fn are_keys_local(&self, node: &Node) -> bool {
         let routing = &node.cluster.routing;
         let db = node.store.database(self.waiting.circumstances.db);
         !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(db.slot_of(key)))
@@ -366,11 +372,12 @@ impl Blocked {
         node.blocked.by_ticket.remove(&self.ticket);
         node.blocked.by_client.remove(&self.waiting.client.id);
         self.waiting.client.facts.lock().is_blocked = false;
-        self.leave(node);
+        self.leave_wait_queues(node);
         true
     }
 
-    /// Whether another node must get the command as [`Blocked::request`] encodes it, and not as the client has sent it.
+    /// Whether another node must get the command as [`BlockedHandle::encode_request`] encodes it, and not as the client
+    /// has sent it.
     #[must_use]
     pub fn has_rewritten_args(&self) -> bool {
         self.waiting.has_rewritten_args
@@ -379,7 +386,7 @@ impl Blocked {
     /// Encodes the command as a request with `rest_ms` as its timeout. A read that waits for a load is encoded
     /// unchanged.
     #[must_use]
-    pub fn request(&self, rest_ms: Option<u64>) -> Vec<u8> {
+    pub fn encode_request(&self, rest_ms: Option<u64>) -> Vec<u8> {
         if self.ends_on_client_input() {
             let mut request = Vec::new();
             rondache_request::encode::write_request(self.waiting.args.as_args().from(0), &mut request);
@@ -389,11 +396,11 @@ impl Blocked {
     }
 
     /// Leaves the queues of the keys. Called after the reply.
-    pub fn leave(&self, node: &Node) {
+    pub fn leave_wait_queues(&self, node: &Node) {
         for bytes in &self.waiting.keys {
             let mut shard = node.store.lock(node.store.key(self.waiting.circumstances.db, bytes).shard());
             if let Some(waiters) = &mut shard.waiters {
-                waiters.leave(self.waiting.circumstances.db, bytes, self.ticket);
+                waiters.remove_waiter(self.waiting.circumstances.db, bytes, self.ticket);
                 if waiters.is_empty() {
                     shard.waiters = None;
                 }

@@ -14,7 +14,7 @@ use crate::peers::{
     catalog::Catalog,
     problems::{Problem, problem},
     status,
-    status::{ClusterStatus, MemberState, Reads},
+    status::{ClusterStatus, HitsAndMisses, MemberState},
 };
 
 /// How long the count of keys waits for shards that commands have locked.
@@ -33,18 +33,18 @@ impl Node {
     /// The cluster's status as this node knows it.
     #[must_use]
     pub fn cluster_status(&self) -> Arc<ClusterStatus> {
-        status::live(self.cluster.status(&self.settings.load()), &self.cluster.routing)
+        status::with_current_owners(self.cluster.status(&self.settings.load()), &self.cluster.routing)
     }
 
     /// The cluster's status, with this node's current reads, memory, problems and hints. `keys` is the number of keys
     /// in slots that it owns.
     #[must_use]
-    pub fn cluster_status_with(&self, keys: u64) -> ClusterStatus {
+    pub fn cluster_status_with_own_stats(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
-        let present = self.cluster.alone(&self.settings.load());
+        let present = self.cluster.standalone_status(&self.settings.load());
         (status.problems, status.obstacles) = (present.problems, present.obstacles);
-        status.hints.extend(self.settings.load().shield.iter().filter_map(wait_hint));
-        if self.store.has_evicted_data() && self.settings.load().keep.is_empty() {
+        status.hints.extend(self.settings.load().shield.iter().filter_map(longer_wait_hint));
+        if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(
                 "lists, streams or keys without a TTL have been evicted".to_owned(),
                 "if they are jobs or sessions, name their databases or prefixes in 'keep': CONFIG SET keep '8 session:'",
@@ -53,7 +53,7 @@ impl Node {
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
         if let Some(me) = status.members.get_mut(myself) {
             me.keys = Some(keys);
-            me.reads = Some(self.reads());
+            me.reads = Some(self.hits_and_misses());
             me.memory_bytes = Some(self.memory.used_bytes());
             me.memory_bytes_max = Some(self.settings.load().maxmemory_bytes);
             me.saved_bytes = Some(self.store.savings().saved_bytes());
@@ -66,8 +66,11 @@ impl Node {
 
     /// This node's lookups of keys.
     #[must_use]
-    pub fn reads(&self) -> Reads {
-        Reads { hits: self.stats.sum(|worker| worker.hits.get()), misses: self.stats.sum(|worker| worker.misses.get()) }
+    pub fn hits_and_misses(&self) -> HitsAndMisses {
+        HitsAndMisses {
+            hits: self.stats.sum(|worker| worker.hits.get()),
+            misses: self.stats.sum(|worker| worker.misses.get()),
+        }
     }
 
     /// The number of keys on this node, in all databases. Locks one shard after the other, so the caller must not have
@@ -86,7 +89,7 @@ impl Node {
         for shard in 0..SHARDS {
             let shard = self.store.lock_until(shard, deadline)?;
             for db in (0..shard.db_count()).filter_map(|db| shard.db(db)) {
-                let owned = db.len_of(shard.served_slots());
+                let owned = db.len_in_slots(shard.served_slots());
                 counts.owned += owned as u64;
                 counts.copied += (db.table.len() - owned) as u64;
             }
@@ -99,10 +102,10 @@ impl Node {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.shutdown.is_cancelled()
-            && self.progress.stalled().is_none()
+            && self.progress.stall_duration().is_none()
             && !self.cluster.control.is_leaving()
             && self.cluster.may_write()
-            && self.cluster.catalog.read(Catalog::is_known)
+            && self.cluster.catalog.read(Catalog::is_initialized)
             && !self.snapshots.is_loading()
             // Report ready while waiting for members: an orchestrator may start them only after this node is ready.
             && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
@@ -110,7 +113,7 @@ impl Node {
 }
 
 /// Returns a hint if a longer `WAIT` in the shield rule would avoid duplicate loads.
-fn wait_hint(rule: &Rule) -> Option<Problem> {
+fn longer_wait_hint(rule: &Rule) -> Option<Problem> {
     let (wait_ms, prefix) = (rule.advised_wait_ms(clock::unix_ms())?, show_prefix(&rule.prefix));
     Some(Problem {
         what: format!("loads of '{prefix}' take longer than clients wait by default, so several clients load one key"),

@@ -31,7 +31,7 @@ use rondache_request::{
 use rondache_script::Scripts;
 use rondache_store::{
     Store,
-    keyspace::{CommandContext, Keyspace, invalidation::Invalidation},
+    keyspace::{CommandContext, Keyspace, invalidation::PrefixInvalidation},
     types::hashing::{self, HashKeys},
 };
 use rondache_system::{clock, secret::secret_u64};
@@ -42,7 +42,7 @@ use self::{access::AccessRecords, blocked::BlockedCommands};
 use crate::{
     clients::{client::Clients, hub, pause},
     memory,
-    peers::{Cluster, obstacles::Cause},
+    peers::{Cluster, obstacles::ObstacleCause},
     report::{command_log, latency, logging, redact, stats},
     session::Session,
     tls::current::CurrentTls,
@@ -50,9 +50,9 @@ use crate::{
 
 /// How far one transaction or script may take the node beyond `maxmemory`, and how much it may write to a slot of a
 /// cluster.
-const UNIT_BYTES_MAX: usize = 256 * 1024 * 1024;
+const TRANSACTION_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-const UNIT_TOO_LARGE: CommandError =
+const TRANSACTION_TOO_LARGE: CommandError =
     CommandError::coded("OOM command not allowed: this transaction or script has already written too much");
 
 /// The state that all connections of a node share.
@@ -72,9 +72,9 @@ pub struct Node {
     /// The running INVALIDATEs by their requests, each with the time of its last step.
     ///
     /// Bound: one for each connection of the cluster, plus the INVALIDATEs that were abandoned in the last minute.
-    pub invalidations: DashMap<(u64, u64), (Invalidation, u64)>,
+    pub invalidations: DashMap<(u64, u64), (PrefixInvalidation, u64)>,
     /// Pub/sub, keyspace events and invalidations.
-    pub hub: hub::Hub,
+    pub hub: hub::PushHub,
     /// CLIENT PAUSE
     pub pause: pause::Pause,
     /// Counters.
@@ -86,9 +86,9 @@ pub struct Node {
     /// Whether the node is idle.
     pub activity: CachePadded<activity::Activity>,
     /// Background work.
-    pub housekeeping: Housekeeping,
+    pub housekeeping: ExpirySweepState,
     /// Whether the workers make progress.
-    pub progress: progress::Progress,
+    pub progress: progress::WorkerProgress,
     /// The result of the last count of keys.
     key_counts: Mutex<cluster_status::KeyCounts>,
     /// Scripts and functions.
@@ -102,7 +102,7 @@ pub struct Node {
     /// Slow events.
     pub latency: latency::LatencyMonitor,
     /// Rate-limited log lines about misbehaving clients.
-    pub incidents: logging::Incidents,
+    pub incidents: logging::IncidentLogger,
     /// ACL LOG, and the audit log.
     pub records: AccessRecords,
     /// Notified after every change of the settings, for effects that cannot be applied where the change was made.
@@ -120,18 +120,19 @@ pub struct Node {
 impl Node {
     /// Access to the keys for the node's own work.
     pub fn keyspace(&self) -> Keyspace<'_> {
-        Keyspace::new(&self.store, &self.hub, CommandContext::at(clock::unix_ms()))
+        Keyspace::new(&self.store, &self.hub, CommandContext::background_at(clock::unix_ms()))
     }
 
     /// A node with an empty store, and without threads and sockets.
     #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {
         let memory = Arc::new(memory::Memory::default());
-        let _visit = memory.visit();
+        let _visit = memory.meter_current_thread();
         let settings = SettingsCell::new(settings);
-        let hub = hub::Hub::new(&settings, memory.clone());
-        // Has no effect if the process already runs another node: its collections use the existing keys.
-        let _ = hashing::set_keys(HashKeys { fast: secret_u64(), strong: [secret_u64(), secret_u64()] });
+        let hub = hub::PushHub::new(&settings, memory.clone());
+        // Fails harmlessly if another node in this process has already set the hash keys. They must not change while
+        // its collections exist.
+        let _ = hashing::init_hash_keys(HashKeys { fast: secret_u64(), strong: [secret_u64(), secret_u64()] });
         let started_ms = clock::unix_ms();
         let records = AccessRecords::new(&settings);
         let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
@@ -156,15 +157,15 @@ impl Node {
             memory: memory.clone(),
             snapshots: snapshots::Snapshots::default(),
             activity: CachePadded::default(),
-            housekeeping: Housekeeping::default(),
-            progress: progress::Progress::default(),
+            housekeeping: ExpirySweepState::default(),
+            progress: progress::WorkerProgress::default(),
             key_counts: Mutex::default(),
             scripts: Scripts::default(),
             rates: stats::Rates::default(),
             command_logs: command_log::CommandLogs::default(),
             survey: survey::Survey::default(),
             latency: latency::LatencyMonitor::default(),
-            incidents: logging::Incidents::default(),
+            incidents: logging::IncidentLogger::default(),
             records,
             settings_changed: Notify::new(),
             shutdown: CancellationToken::new(),
@@ -178,7 +179,7 @@ impl Node {
     pub fn apply_settings(&self) {
         self.stay_awake();
         let settings = self.settings.load();
-        self.memory.apply(&self.store, &settings);
+        self.memory.apply_settings(&self.store, &settings);
         logging::set_level(settings.log_level);
     }
 
@@ -186,26 +187,26 @@ impl Node {
     /// transaction or script ends, so its memory needs a bound of its own.
     ///
     /// # Errors
-    /// The command would write, and the earlier ones have used up `UNIT_BYTES_MAX`.
+    /// The command would write, and the earlier ones have used up `TRANSACTION_BYTES_MAX`.
     #[inline]
-    pub fn check_growth(&self, ks: &Keyspace<'_>, flags: Flags) -> CommandResult {
-        let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_bytes() > UNIT_BYTES_MAX
-            || flags.contains(Flags::DENYOOM) && self.memory.is_exceeded_by_batch(UNIT_BYTES_MAX as u64);
-        if is_exceeded { Err(UNIT_TOO_LARGE) } else { Ok(()) }
+    pub fn check_transaction_memory(&self, ks: &Keyspace<'_>, flags: Flags) -> CommandResult {
+        let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_effect_bytes() > TRANSACTION_BYTES_MAX
+            || flags.contains(Flags::DENYOOM) && self.memory.is_exceeded_by_batch(TRANSACTION_BYTES_MAX as u64);
+        if is_exceeded { Err(TRANSACTION_TOO_LARGE) } else { Ok(()) }
     }
 
     /// Records that a cluster refuses a client's command in a database, or would refuse it.
     #[cold]
-    pub fn note_obstacle(&self, session: &mut Session, db: usize, name: &str, cause: Cause) {
+    pub fn record_cluster_incompatibility(&self, session: &mut Session, db: usize, name: &str, cause: ObstacleCause) {
         /// The maximum number of distinct obstacles recorded per client and second. Duplicates and further ones are
         /// skipped, to avoid a shared lock.
-        const PER_SECOND_MAX: usize = 32;
+        const REPORTS_PER_SECOND_MAX: usize = 32;
         let ((second, noted), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
         if std::mem::replace(second, now_s) != now_s {
             noted.clear();
         }
         let hash = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), (db << 8 | cause as usize) as u64);
-        if noted.contains(&hash) || noted.len() == PER_SECOND_MAX {
+        if noted.contains(&hash) || noted.len() == REPORTS_PER_SECOND_MAX {
             return;
         }
         noted.push(hash);
@@ -213,10 +214,10 @@ impl Node {
         let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
         let client = if client.is_empty() { session.client.facts.lock().lib_name.clone() } else { client };
         let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
-        let cause = if self.store.database(db).whole_slot().is_some() { Cause::NeedsOneNode } else { cause };
+        let cause = if self.store.database(db).whole_slot().is_some() { ObstacleCause::NeedsOneNode } else { cause };
         // Upper-case command names only. A script's name is recognised by the space in it.
         let name = if name.contains(' ') { name.to_owned() } else { name.to_ascii_uppercase() };
-        self.cluster.problems.obstacles.note(db, (&name, cause), &client, self.cluster.routing.is_clustered());
+        self.cluster.problems.obstacles.record(db, (&name, cause), &client, self.cluster.routing.is_clustered());
     }
 
     /// Stops the node. In a cluster it first hands its slots to the other members.
@@ -232,7 +233,10 @@ impl Node {
     /// while a snapshot is loaded.
     #[inline]
     pub fn needs_command_checks(&self) -> bool {
-        self.hub.has_monitors() || self.pause.is_set() || self.scripts.busy.is_busy() || self.snapshots.is_loading()
+        self.hub.has_monitors()
+            || self.pause.may_be_active()
+            || self.scripts.busy.is_busy()
+            || self.snapshots.is_loading()
     }
 
     /// Sends a command to MONITOR before it runs, unless it is an admin command or flagged to be skipped. RESET first
@@ -247,24 +251,30 @@ impl Node {
         if !self.hub.has_monitors() || flags.intersects(Flags::SKIP_MONITOR | Flags::ADMIN) {
             return;
         }
-        self.show(session, &session.client.shown_addrs().0, spec, args);
+        self.send_to_monitors(session, &session.client.display_addrs().0, spec, args);
     }
 
     /// Sends to MONITOR a command that a script calls, or the command that starts a script.
     #[cold]
     pub fn monitor_script_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
         match spec.flags.contains(Flags::RUNS_COMMANDS) {
-            true => self.show(session, &session.client.shown_addrs().0, spec, args),
-            false => self.show(session, &"lua", spec, args),
+            true => self.send_to_monitors(session, &session.client.display_addrs().0, spec, args),
+            false => self.send_to_monitors(session, &"lua", spec, args),
         }
     }
 
-    fn show(&self, session: &Session, source: &dyn std::fmt::Display, spec: &'static CommandSpec, args: &Args<'_>) {
+    fn send_to_monitors(
+        &self,
+        session: &Session,
+        source: &dyn std::fmt::Display,
+        spec: &'static CommandSpec,
+        args: &Args<'_>,
+    ) {
         let words = args.from(0).enumerate().map(|(index, arg)| {
             // Do not show users' names and passwords.
             if redact::is_secret_arg(spec, args, index) { redact::REPLACEMENT } else { arg }
         });
-        self.hub.monitors.show(clock::unix_us(), session.db, source, words);
+        self.hub.monitors.feed_command(clock::unix_us(), session.db, source, words);
     }
 
     /// Refuses a save while the node restarts or leaves, because an incomplete snapshot would replace a good one.
@@ -280,20 +290,20 @@ impl Node {
     }
 
     /// The number of changes to keys by commands.
-    pub fn changes(&self) -> u64 {
+    pub fn key_change_count(&self) -> u64 {
         self.stats.sum(|worker| worker.changes.get())
     }
 
     /// The number of clients that are blocked, or delayed by CLIENT PAUSE.
     #[must_use]
     pub fn blocked_clients(&self) -> usize {
-        self.blocked.len() + self.pause.waiting()
+        self.blocked.len() + self.pause.paused_client_count()
     }
 }
 
 /// Switches and statistics of the background sweep for expired keys.
 #[derive(Debug)]
-pub struct Housekeeping {
+pub struct ExpirySweepState {
     /// Whether the sweep deletes expired keys, without waiting for an access (DEBUG SET-ACTIVE-EXPIRE).
     pub expires_actively: AtomicBool,
     /// Whether the sweep is suspended (DEBUG PAUSE-CRON).
@@ -306,7 +316,7 @@ pub struct Housekeeping {
     pub stale_permille: AtomicU64,
 }
 
-impl Default for Housekeeping {
+impl Default for ExpirySweepState {
     fn default() -> Self {
         Self {
             expires_actively: AtomicBool::new(true),

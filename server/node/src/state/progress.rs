@@ -21,7 +21,7 @@ use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 
 use super::Node;
-use crate::{peers::routing::guard::BEAT_INTERVAL_MS, report::stats::WorkerStats};
+use crate::{peers::routing::guard::HEARTBEAT_INTERVAL_MS, report::stats::WorkerStats};
 
 /// A worker is stalled after this many times `suspicion-timeout` without progress, which is 3.6 s by default. It is not
 /// shorter, because a command on a big key may take seconds, and a failover costs more than that: all slots have to be
@@ -30,16 +30,16 @@ const STALL_TIMEOUT_FACTOR: u64 = 3;
 
 /// The progress of all workers.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct WorkerProgress {
     /// Each worker's counters.
     workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
     /// For how long a worker has been stalled, in ms. 0: no worker is stalled.
     stalled_ms: AtomicU64,
-    /// Heartbeats of long-running scripts: see [`Progress::note_killable_script`].
+    /// Heartbeats of long-running scripts: see [`WorkerProgress::note_killable_script`].
     script_beats: AtomicU64,
 }
 
-impl Progress {
+impl WorkerProgress {
     /// Records that a long script still runs, and that operators will be able to kill it. It counts as progress of all
     /// workers, because any of them may wait for its shards.
     pub fn note_killable_script(&self) {
@@ -48,16 +48,16 @@ impl Progress {
 
     /// For how long a worker has been stalled. `None`: all make progress.
     #[must_use]
-    pub fn stalled(&self) -> Option<Duration> {
+    pub fn stall_duration(&self) -> Option<Duration> {
         Some(self.stalled_ms.load(Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 }
 
 /// Increments a heartbeat counter, which shows that a worker's runtime executes its tasks. Runs on that worker until it
 /// ends.
-pub async fn beat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
+pub async fn run_worker_heartbeat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
     node.progress.workers.lock().push(stats.clone());
-    let mut ticks = node.activity.ticks(Duration::from_millis(BEAT_INTERVAL_MS));
+    let mut ticks = node.activity.ticks(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
     loop {
         ticks.tick().await;
         stats.beats.add(1);
@@ -76,8 +76,8 @@ pub struct StallWatch {
 }
 
 impl StallWatch {
-    /// Checks all workers. Must be called every [`BEAT_INTERVAL_MS`]. Returns whether one is stalled.
-    fn look(&mut self, progress: &Progress, evictions: u64, suspicion_ms: u64) -> bool {
+    /// Checks all workers. Must be called every [`HEARTBEAT_INTERVAL_MS`]. Returns whether one is stalled.
+    fn check_for_stall(&mut self, progress: &WorkerProgress, evictions: u64, suspicion_ms: u64) -> bool {
         let workers = progress.workers.lock();
         self.seen.resize(workers.len(), ([0; 2], 0));
         let mut looks_max = 0;
@@ -88,7 +88,7 @@ impl StallWatch {
             *seen = now;
             looks_max = looks_max.max(*looks);
         }
-        let still_ms = looks_max * BEAT_INTERVAL_MS;
+        let still_ms = looks_max * HEARTBEAT_INTERVAL_MS;
         let is_stalled = still_ms > STALL_TIMEOUT_FACTOR * suspicion_ms;
         progress.stalled_ms.store(if is_stalled { still_ms } else { 0 }, Relaxed);
         is_stalled
@@ -96,7 +96,8 @@ impl StallWatch {
 
     /// Checks the workers. While one is stalled, blocks the calling thread and all its tasks, unless `replicas` is 0.
     pub fn block_while_stalled(&mut self, node: &Node) {
-        // Idle workers beat only once in a round. One that misses its beat wakes the node.
+        // Skip the check while the node is idle: workers then send only one heartbeat per round, and a missed one wakes
+        // the node.
         if node.activity.is_idle() {
             return self.seen.clear();
         }
@@ -105,7 +106,7 @@ impl StallWatch {
         // During shutdown the workers stop their heartbeats, which is not a stall.
         let mut is_stalled = || {
             !node.shutdown.is_cancelled()
-                && self.look(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)
+                && self.check_for_stall(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)
         };
         // Without replicas a failover would lose the node's keys, which is worse than a slow command.
         if !is_stalled() || settings.cluster.replicas == 0 {
@@ -117,7 +118,7 @@ impl StallWatch {
             STALL_TIMEOUT_FACTOR * suspicion_ms
         );
         while is_stalled() {
-            thread::sleep(Duration::from_millis(BEAT_INTERVAL_MS));
+            thread::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
         }
         tracing::warn!("the worker makes progress again, and the node continues");
     }
@@ -128,26 +129,29 @@ mod tests {
     use super::*;
 
     const SUSPICION_MS: u64 = 1000;
-    const LOOKS_MAX: u64 = STALL_TIMEOUT_FACTOR * SUSPICION_MS / BEAT_INTERVAL_MS;
+    const CHECKS_BEFORE_STALL: u64 = STALL_TIMEOUT_FACTOR * SUSPICION_MS / HEARTBEAT_INTERVAL_MS;
 
     #[test]
     fn stalled_worker_is_detected_until_it_continues() {
         let workers: [Arc<CachePadded<WorkerStats>>; 2] = Default::default();
-        let progress = Progress { workers: Mutex::new(workers.to_vec()), ..Progress::default() };
+        let progress = WorkerProgress { workers: Mutex::new(workers.to_vec()), ..WorkerProgress::default() };
         let mut watch = StallWatch::default();
         let mut look = |beating: &[usize]| {
             beating.iter().for_each(|worker| workers[*worker].beats.add(1));
-            watch.look(&progress, 0, SUSPICION_MS)
+            watch.check_for_stall(&progress, 0, SUSPICION_MS)
         };
         assert!(!look(&[0, 1]));
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..CHECKS_BEFORE_STALL {
             assert!(!look(&[0]));
-            assert_eq!(progress.stalled(), None);
+            assert_eq!(progress.stall_duration(), None);
         }
         assert!(look(&[0]));
-        assert_eq!(progress.stalled(), Some(Duration::from_millis((LOOKS_MAX + 1) * BEAT_INTERVAL_MS)));
+        assert_eq!(
+            progress.stall_duration(),
+            Some(Duration::from_millis((CHECKS_BEFORE_STALL + 1) * HEARTBEAT_INTERVAL_MS))
+        );
         workers[1].executed.add(1);
         assert!(!look(&[0]), "a command ran");
-        assert_eq!(progress.stalled(), None);
+        assert_eq!(progress.stall_duration(), None);
     }
 }

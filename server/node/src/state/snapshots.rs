@@ -7,12 +7,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_cluster::restart::Run;
+use rondache_cluster::restart::NodeRun;
 use rondache_protocol::bus::replicate::SlotPosition;
 use tokio::sync::Notify;
 
 /// A client that has not polled for the result of its SAVE for this long is assumed to be gone.
-const ABANDONED_AFTER: Duration = Duration::from_secs(2);
+const SAVE_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The shared state of saving and loading snapshots.
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ pub struct State {
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
     /// The run that the `.run` file recorded at startup. The file still has this run if it cannot be written.
-    pub run_at_start: Option<Run>,
+    pub run_at_start: Option<NodeRun>,
     /// `Some(true)` after SHUTDOWN SAVE, `Some(false)` after SHUTDOWN NOSAVE, and `None` if neither was given.
     pub saves_at_end: Option<bool>,
     /// How the node has left its cluster.
@@ -81,7 +81,7 @@ pub struct State {
 #[derive(Debug)]
 pub enum ClusterExit {
     /// The node has left, and these members keep running.
-    Left(Vec<Run>),
+    Left(Vec<NodeRun>),
     /// The whole cluster has stopped.
     Stopped(Stopped),
 }
@@ -90,9 +90,9 @@ pub enum ClusterExit {
 #[derive(Debug, Default)]
 pub struct Stopped {
     /// The members that have stopped together, including this node.
-    pub members: Vec<Run>,
-    /// See [`Header::absent`](rondache_cluster::restart::Header::absent).
-    pub absent: Vec<Run>,
+    pub members: Vec<NodeRun>,
+    /// See [`Header::absent`](rondache_cluster::restart::SnapshotHeader::absent).
+    pub absent: Vec<NodeRun>,
     /// Whether the members that stopped lacked a quorum.
     pub is_minority: bool,
     /// The final replication positions of the slots that other members own.
@@ -113,7 +113,7 @@ impl State {
 
 impl Snapshots {
     /// Asks for a save that begins after this call. Returns its number.
-    pub fn request(&self, state: &mut State) -> u64 {
+    pub fn request_save(&self, state: &mut State) -> u64 {
         state.wanted = state.begun + 1;
         self.is_wanted.notify_one();
         state.wanted
@@ -121,20 +121,20 @@ impl Snapshots {
 
     /// Requests a save on a client's first call. Returns `None` until that save has ended, and then the result of the
     /// latest save.
-    pub fn poll(&self, client: u64) -> Option<Result<(), String>> {
-        self.poll_until(client, |state| state.ended)
+    pub fn poll_save_finished(&self, client: u64) -> Option<Result<(), String>> {
+        self.poll_save_until(client, |state| state.ended)
     }
 
     /// Requests a save on a client's first call. Returns `None` until the snapshot's point in time is fixed, or the
     /// save has ended.
-    pub fn poll_begin(&self, client: u64) -> Option<()> {
-        self.poll_until(client, |state| state.fixed.max(state.ended)).map(drop)
+    pub fn poll_save_started(&self, client: u64) -> Option<()> {
+        self.poll_save_until(client, |state| state.fixed.max(state.ended)).map(drop)
     }
 
-    fn poll_until(&self, client: u64, reached: fn(&State) -> u64) -> Option<Result<(), String>> {
+    fn poll_save_until(&self, client: u64, reached: fn(&State) -> u64) -> Option<Result<(), String>> {
         let state = &mut *self.state.lock();
-        state.waiting.retain(|_, (_, asked)| asked.elapsed() < ABANDONED_AFTER);
-        let number = state.waiting.remove(&client).map_or_else(|| self.request(state), |(number, _)| number);
+        state.waiting.retain(|_, (_, asked)| asked.elapsed() < SAVE_POLL_TIMEOUT);
+        let number = state.waiting.remove(&client).map_or_else(|| self.request_save(state), |(number, _)| number);
         if reached(state) < number {
             state.waiting.insert(client, (number, Instant::now()));
             return None;

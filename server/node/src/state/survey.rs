@@ -27,7 +27,7 @@ use crate::{
     peers::{
         bus::{control::Control, links::ControlLinks},
         routing::Route,
-        survey::{Details, KeyFacts, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage},
+        survey::{KeyFacts, MemberDetails, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage},
     },
     report::command_log::LoggedCommand,
 };
@@ -35,31 +35,31 @@ use crate::{
 /// How long the members' answers are cached, counted from the query.
 const DETAILS_CACHED_FOR: Duration = Duration::from_millis(1500);
 /// How long to wait for the members' answers.
-const PATIENCE: Duration = Duration::from_millis(700);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// A lookup waits this long for its key's shard. The shard of a hot key is often locked.
 const SHARD_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The statistics for the advice cover the current period and the one before. The first periods are short, so that the
 /// misses of a cold start soon stop counting.
-const PERIOD_MIN: Duration = Duration::from_mins(5);
-const PERIOD_MAX: Duration = Duration::from_mins(30);
+const STATS_PERIOD_MIN: Duration = Duration::from_mins(5);
+const STATS_PERIOD_MAX: Duration = Duration::from_mins(30);
 /// The messages that may wait for the admin thread. Further ones are dropped.
 const INBOX_LEN_MAX: usize = 1024;
 /// The largest number of a member's slow commands that are shown.
-const SLOW_LEN_MAX: usize = 20;
+const SLOW_COMMANDS_SHOWN_MAX: usize = 20;
 
 /// A message of another member.
-pub(crate) type Received = (Identity, SurveyMessage);
+pub(crate) type ReceivedSurveyMessage = (Identity, SurveyMessage);
 
-type Answers = HashMap<Identity, Arc<Details>>;
+type DetailsByMember = HashMap<Identity, Arc<MemberDetails>>;
 
 /// The state of collecting the members' details. No other lock is taken while one of these locks is held, except the
 /// sampler's lock after `periods`.
 #[derive(Debug, Default)]
 pub struct Survey {
     links: OnceLock<ControlLinks>,
-    inbox: OnceLock<mpsc::Sender<Received>>,
+    inbox: OnceLock<mpsc::Sender<ReceivedSurveyMessage>>,
     /// When the members were last asked, and their answers. Bound: one for each member.
-    round: Mutex<Option<(Instant, Answers)>>,
+    round: Mutex<Option<(Instant, DetailsByMember)>>,
     /// Key lookups that wait for their owner's reply. Bound: one for each connection of the admin port.
     lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
     /// The beginnings of the current period, of the one before, and of the first.
@@ -75,7 +75,7 @@ struct CountersAt(Instant, [u64; 3]);
 /// The details of all members that have answered, this node's first.
 pub struct GatheredDetails {
     /// The reports of the members that have replied.
-    pub members: Vec<Arc<Details>>,
+    pub members: Vec<Arc<MemberDetails>>,
     /// The names of the members that have not replied.
     pub silent: Vec<String>,
 }
@@ -87,7 +87,7 @@ impl Survey {
     }
 
     /// The messages for [`Node::on_survey`]. Only the first caller gets any.
-    pub fn open_inbox(&self) -> mpsc::Receiver<Received> {
+    pub fn open_inbox(&self) -> mpsc::Receiver<ReceivedSurveyMessage> {
         let (sender, receiver) = mpsc::channel(INBOX_LEN_MAX);
         self.inbox.get_or_init(|| sender);
         receiver
@@ -108,7 +108,7 @@ impl Survey {
     }
 
     /// Frees answers that are too old.
-    pub fn end_round(&self) {
+    pub fn drop_expired_details(&self) {
         self.round.lock().take_if(|(began, _)| began.elapsed() > DETAILS_CACHED_FOR);
     }
 }
@@ -133,26 +133,26 @@ fn slow_command(LoggedCommand { time_s, amount, args, .. }: LoggedCommand) -> Op
 }
 
 impl Node {
-    fn mark(&self) -> CountersAt {
-        let reads = self.reads();
+    fn current_counters(&self) -> CountersAt {
+        let reads = self.hits_and_misses();
         CountersAt(Instant::now(), [reads.hits, reads.misses, self.stats.sum(|worker| worker.evicted.get())])
     }
 
     /// Resets the statistics for the advice. Called when the cluster's size has changed, or the node's counters were
     /// reset.
-    pub fn restart_observation(&self) {
-        let mark = self.mark();
+    pub fn reset_advice_stats(&self) {
+        let mark = self.current_counters();
         let mut periods = self.survey.periods.lock();
         (0..2).for_each(|_| self.store.sampler().begin_period());
         *periods = Some([mark; 3]);
     }
 
     /// Returns this node's statistics for the advice. Begins a new period if one is due.
-    pub fn observe(&self) -> NodeObservation {
-        let (now, settings) = (self.mark(), self.settings.load());
+    pub fn collect_advice_stats(&self) -> NodeObservation {
+        let (now, settings) = (self.current_counters(), self.settings.load());
         let mut periods = self.survey.periods.lock();
         let periods = periods.get_or_insert([now; 3]);
-        if periods[0].0.elapsed() > (periods[0].0 - periods[2].0).clamp(PERIOD_MIN, PERIOD_MAX) {
+        if periods[0].0.elapsed() > (periods[0].0 - periods[2].0).clamp(STATS_PERIOD_MIN, STATS_PERIOD_MAX) {
             self.store.sampler().begin_period();
             *periods = [now, periods[0], periods[2]];
         }
@@ -163,23 +163,23 @@ impl Node {
             hits,
             misses,
             evicted,
-            simulated: self.store.sampler().simulated(),
+            simulated: self.store.sampler().simulated_misses(),
             used_bytes: self.memory.used_bytes(),
             limit_bytes: settings.maxmemory_bytes,
             evicts: settings.maxmemory_policy != EvictionPolicy::NoEviction,
-            evicts_all: settings.maxmemory_policy.evicts_all(),
+            evicts_all: settings.maxmemory_policy.is_allkeys(),
         }
     }
 
     /// The number of live members that hold keys, and `replicas`.
-    pub fn shape(&self) -> ClusterShape {
+    pub fn cluster_shape(&self) -> ClusterShape {
         let settings = self.settings.load();
         let status = self.cluster.status(&settings);
         let nodes = status.members.iter().filter(|member| !member.state.is_gone() && member.weight > 0).count();
         ClusterShape { nodes: nodes.max(1), replicas: settings.cluster.replicas }
     }
 
-    fn details(&self) -> Details {
+    fn own_survey_details(&self) -> MemberDetails {
         let (settings, now_ms) = (self.settings.load(), clock::unix_ms());
         let counts = |rule: &Rule| {
             let report = rule.report(now_ms);
@@ -193,28 +193,28 @@ impl Node {
                 load_p50_ms: report.load_p50_ms,
             }
         };
-        Details {
+        MemberDetails {
             name: settings.node_name(),
-            observed: self.observe(),
+            observed: self.collect_advice_stats(),
             families: self.store.sampler().families(),
             hot_keys: self.store.sampler().hot_keys(),
             rules: settings.shield.iter().map(counts).collect(),
-            slow: self.command_logs.slow.newest(SLOW_LEN_MAX).into_iter().filter_map(slow_command).collect(),
+            slow: self.command_logs.slow.newest(SLOW_COMMANDS_SHOWN_MAX).into_iter().filter_map(slow_command).collect(),
             problems: self.cluster.problems.list(),
         }
     }
 
     /// Handles a message of another member.
-    pub fn on_survey(&self, (from, message): Received) {
+    pub fn on_survey(&self, (from, message): ReceivedSurveyMessage) {
         match message {
-            SurveyMessage::Ask => self.survey.send([from], SurveyMessage::Details(Box::new(self.details()))),
+            SurveyMessage::Ask => self.survey.send([from], SurveyMessage::Details(Box::new(self.own_survey_details()))),
             SurveyMessage::Details(details) => {
                 if let Some((_, answers)) = &mut *self.survey.round.lock() {
                     answers.insert(from, details.into());
                 }
             }
             SurveyMessage::LookUp(id, db, key) => {
-                if let Some(found) = self.find_own(usize::from(db) % DATABASES, &key) {
+                if let Some(found) = self.local_key_facts(usize::from(db) % DATABASES, &key) {
                     self.survey.send([from], SurveyMessage::Found(id, found));
                 }
             }
@@ -227,10 +227,10 @@ impl Node {
 
     /// Returns the members' details, and asks for them if no recent answers are cached. `None`: replies are still
     /// outstanding, so the caller must retry shortly.
-    pub fn try_gather(&self) -> Option<GatheredDetails> {
+    pub fn poll_member_details(&self) -> Option<GatheredDetails> {
         let peers = self.cluster.routing.peers();
         let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
-        self.survey.end_round();
+        self.survey.drop_expired_details();
         let mut is_new = false;
         let (began, answers) = self
             .survey
@@ -246,12 +246,12 @@ impl Node {
         }
         let silent: Vec<String> =
             live().filter(|peer| !answers.contains_key(peer)).map(|peer| peer.id.to_string()).collect();
-        (silent.is_empty() || began.elapsed() > PATIENCE).then(|| {
+        (silent.is_empty() || began.elapsed() > REPLY_TIMEOUT).then(|| {
             let status = self.cluster.status(&self.settings.load());
             let silent =
                 status.members.iter().filter(|member| silent.contains(&member.id)).map(|member| member.name.clone());
             GatheredDetails {
-                members: [self.details().into()].into_iter().chain(answers.into_values()).collect(),
+                members: [self.own_survey_details().into()].into_iter().chain(answers.into_values()).collect(),
                 silent: silent.collect(),
             }
         })
@@ -261,13 +261,13 @@ impl Node {
     pub fn advise(&self, gathered: &GatheredDetails, user: &User) -> Advice {
         let settings = self.settings.load();
         let observed: Vec<NodeObservation> = gathered.members.iter().map(|member| member.observed).collect();
-        let mut advice = Advice::predict(self.shape(), &observed);
+        let mut advice = Advice::predict(self.cluster_shape(), &observed);
         let reader = ReportContext {
             may_see: &|name| may_read(user, None, name.as_bytes()),
-            is_shielded: &|prefix| settings.shield.protecting(prefix.as_bytes()).is_some(),
+            is_shielded: &|prefix| settings.shield.protecting_rule(prefix.as_bytes()).is_some(),
             seed: crate::peers::own_addrs(&settings).client.to_string(),
         };
-        advice.explain(gathered.members.iter().flat_map(|member| &member.families), &reader);
+        advice.add_families_and_advice(gathered.members.iter().flat_map(|member| &member.families), &reader);
         advice.silent_members.clone_from(&gathered.silent);
         advice
     }
@@ -275,17 +275,17 @@ impl Node {
     /// Describes a key, without counting as an access. `Some(None)`: the key does not exist. `None`: this node does not
     /// own it, or a long command holds its shard.
     #[expect(clippy::option_option, reason = "an answer, which may be that there is no such key")]
-    fn find_own(&self, db: usize, name: &[u8]) -> Option<Option<KeyFacts>> {
+    fn local_key_facts(&self, db: usize, name: &[u8]) -> Option<Option<KeyFacts>> {
         let mut ks = self.keyspace();
-        ks.select(db);
+        ks.select_db(db);
         let key = ks.key(name);
-        if !ks.try_hold_one_for(key.shard(), SHARD_LOCK_TIMEOUT) || !self.cluster.routing.is_mine(key.slot) {
+        if !ks.try_hold_shard_for(key.shard(), SHARD_LOCK_TIMEOUT) || !self.cluster.routing.is_mine(key.slot) {
             return None;
         }
         Some(ks.peek(&key).map(|entry| KeyFacts {
             kind: entry.value().kind().name().to_owned(),
             ttl_ms: entry.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(ks.now_ms())),
-            bytes: entry.plain_memory_usage() as u64,
+            bytes: entry.uncompressed_memory_usage() as u64,
         }))
     }
 
@@ -293,11 +293,11 @@ impl Node {
     ///
     /// # Errors
     /// The slot has no owner, or the owner has not answered.
-    pub async fn look_up(&self, db: usize, name: &[u8]) -> Result<Option<KeyFacts>, &'static str> {
-        const SILENT: &str = "The key's owner has not answered. Try again.";
+    pub async fn fetch_key_facts(&self, db: usize, name: &[u8]) -> Result<Option<KeyFacts>, &'static str> {
+        const NO_REPLY_ERROR: &str = "The key's owner has not answered. Try again.";
         let owner = match self.cluster.routing.route(self.store.key(db, name).slot) {
-            Route::Mine => return self.find_own(db, name).ok_or(SILENT),
-            Route::Peer(peer) => self.cluster.routing.peer(peer).ok_or(SILENT)?.identity,
+            Route::Mine => return self.local_key_facts(db, name).ok_or(NO_REPLY_ERROR),
+            Route::Peer(peer) => self.cluster.routing.peer(peer).ok_or(NO_REPLY_ERROR)?.identity,
             Route::Parked | Route::Down => return Err("The key's slot has no owner at the moment."),
         };
         let (id, (sender, answer)) = (fastrand::u64(..), oneshot::channel());
@@ -307,6 +307,6 @@ impl Node {
             lookups.insert(id, sender);
         }
         self.survey.send([owner], SurveyMessage::LookUp(id, db as u8, name.to_vec()));
-        tokio::time::timeout(2 * PATIENCE, answer).await.ok().and_then(Result::ok).ok_or(SILENT)
+        tokio::time::timeout(2 * REPLY_TIMEOUT, answer).await.ok().and_then(Result::ok).ok_or(NO_REPLY_ERROR)
     }
 }

@@ -15,30 +15,30 @@ use std::{
 };
 
 use rondache_request::failure::ForwardFailure;
-use rondache_store::{keyspace::Written, replicate::outgoing::Outgoing};
+use rondache_store::{keyspace::WrittenSlot, replicate::outgoing::Outgoing};
 use tokio::time::{Instant, timeout_at};
 
 use super::Node;
 
 /// How often a waiting write checks for new replicas.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const REPLICA_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a reply waits for a best-effort acknowledgement: see `UnackedWrite::is_optional`.
 const OPTIONAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The streams of a slot's replicas. The number is a position in the stream: a replica that has acknowledged it has the
 /// write.
-type Replicas = Vec<(Arc<Outgoing>, u64)>;
+type ReplicaAckTargets = Vec<(Arc<Outgoing>, u64)>;
 
 /// A write whose reply is delayed.
 #[derive(Debug)]
 pub struct UnackedWrite {
     /// The slot, and its position after the write.
-    pub written: Written,
+    pub written: WrittenSlot,
     /// Other slots that the same command wrote to and that have the same replicas (FLUSHALL).
-    pub others: Vec<Written>,
+    pub others: Vec<WrittenSlot>,
     /// The replicas that may confirm the write.
-    pub replicas: Replicas,
+    pub replicas: ReplicaAckTargets,
     /// How many replicas must confirm the write.
     pub wanted: usize,
     /// The range of its reply among the batch's replies.
@@ -59,17 +59,17 @@ impl UnackedWrite {
 
     /// Marks the write as confirmed in the store if enough replicas have it. Returns `false` if they do not, or if this
     /// node has already reported the write to a competing owner as unconfirmed.
-    fn confirm(&self, node: &Node) -> bool {
+    fn confirm_if_acked(&self, node: &Node) -> bool {
         let slots = || std::iter::once(&self.written).chain(&self.others);
         let has_all =
             |(outgoing, position): &&(Arc<Outgoing>, u64)| slots().all(|at| outgoing.is_applied(at.slot, *position));
         self.replicas.iter().filter(has_all).count() >= self.wanted
-            && slots().all(|written| node.store.changes().confirm(*written))
+            && slots().all(|written| node.store.changes().try_confirm_write(*written))
     }
 
     /// Splits a write to many slots into groups with the same replicas, so that each group is checked at once.
-    pub fn grouped(
-        slots: impl Iterator<Item = (Written, Replicas)>,
+    pub fn group_by_replicas(
+        slots: impl Iterator<Item = (WrittenSlot, ReplicaAckTargets)>,
         wanted: usize,
         reply: &Range<usize>,
         nth: Option<usize>,
@@ -122,9 +122,9 @@ impl UnackedWrite {
         }
         let mut slots = Vec::new();
         for written in std::iter::once(&self.written).chain(&self.others) {
-            let (replicas, is_held, is_handed_off) = node.store.control(written.slot, |control| {
-                let is_held = control.holds(written.at);
-                let replicas = if is_held { control.acks() } else { Vec::new() };
+            let (replicas, is_held, is_handed_off) = node.store.with_slot_control(written.slot, |control| {
+                let is_held = control.owns_and_contains_write(written.at);
+                let replicas = if is_held { control.required_ack_positions() } else { Vec::new() };
                 (replicas, is_held, control.has_handed_off(written.at))
             });
             if !is_held && !is_handed_off {
@@ -139,14 +139,14 @@ impl UnackedWrite {
             }
             slots.push((*written, if replicas.is_empty() { self.replicas.clone() } else { replicas }));
         }
-        Self::grouped(slots.into_iter(), self.wanted, &self.reply, self.nth)
+        Self::group_by_replicas(slots.into_iter(), self.wanted, &self.reply, self.nth)
     }
 }
 
 /// Waits up to `patience` until enough replicas have confirmed the writes, or their slots are lost. Afterwards
 /// `unacked` contains the writes that were not confirmed, without the optional ones.
-pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Duration) {
-    unacked.retain(|write| !write.confirm(node));
+pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Duration) {
+    unacked.retain(|write| !write.confirm_if_acked(node));
     if unacked.is_empty() {
         return;
     }
@@ -154,8 +154,8 @@ pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Durati
     let deadline = Instant::now() + if is_optional { patience.min(OPTIONAL_ACK_TIMEOUT) } else { patience };
     let mut lost = Vec::new();
     loop {
-        let until = deadline.min(Instant::now() + LOOK_INTERVAL);
-        let confirmed = timeout_at(until, poll_fn(|cx| poll(node, unacked, cx))).await;
+        let until = deadline.min(Instant::now() + REPLICA_REFRESH_INTERVAL);
+        let confirmed = timeout_at(until, poll_fn(|cx| poll_all_confirmed(node, unacked, cx))).await;
         if confirmed.is_ok() || Instant::now() >= deadline {
             break;
         }
@@ -167,18 +167,18 @@ pub async fn wait(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Durati
 }
 
 /// Removes confirmed writes. Ready when none is left.
-fn poll(node: &Node, unacked: &mut Vec<UnackedWrite>, cx: &Context<'_>) -> Poll<()> {
-    unacked.retain(|write| !write.confirm(node));
+fn poll_all_confirmed(node: &Node, unacked: &mut Vec<UnackedWrite>, cx: &Context<'_>) -> Poll<()> {
+    unacked.retain(|write| !write.confirm_if_acked(node));
     for (outgoing, position) in unacked.iter().flat_map(|write| &write.replicas) {
         let _ = outgoing.poll_acked(*position, cx);
     }
     // An acknowledgement may have arrived before its waker was registered.
-    unacked.retain(|write| !write.confirm(node));
+    unacked.retain(|write| !write.confirm_if_acked(node));
     if unacked.is_empty() { Poll::Ready(()) } else { Poll::Pending }
 }
 
 /// How long a node waits for the replicas of a write that it executed. This is shorter than the request's deadline, so
 /// that the reply reaches the entry node in time.
-pub fn patience(node: &Node) -> Duration {
+pub fn replica_ack_timeout(node: &Node) -> Duration {
     Duration::from_millis(node.settings.load().cluster.request_deadline_ms * 4 / 5)
 }

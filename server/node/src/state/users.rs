@@ -1,4 +1,4 @@
-//! Changes of users, and what follows from them for the cluster and for open connections.
+//! Changes ACL users, and applies the changes to the cluster and to open connections.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -19,9 +19,9 @@ use rondache_request::error::CommandError;
 
 use super::Node;
 use crate::{
-    clients::{client::Client, hub::channels::Kind, mailbox::CloseReason},
-    peers::{catalog, catalog::Item},
-    report::audit::{Event, cut},
+    clients::{client::Client, hub::channels::SubscriptionKind, mailbox::CloseReason},
+    peers::{catalog, catalog::ItemKey},
+    report::audit::{Event, truncate_for_audit},
     session::Session,
 };
 
@@ -48,10 +48,10 @@ impl Node {
             let mut users = Users::clone(&before);
             let changed = change(&mut users, settings).map_err(CommandError::err)?;
             settings.users = Arc::new(users);
-            self.check_trust(settings).map_err(CommandError::err)?;
+            self.check_settings_admit_peers(settings).map_err(CommandError::err)?;
             Ok::<_, CommandError>((before, changed))
         })?;
-        self.follow_users(session, &before);
+        self.propagate_user_changes(session, &before);
         Ok(changed)
     }
 
@@ -70,26 +70,26 @@ impl Node {
     ///
     /// # Errors
     /// The reason why the members would be refused.
-    pub fn check_trust(&self, settings: &Settings) -> Result<(), Refusal> {
-        match self.cluster.routing.has_others() {
-            true => settings.admits_node(Ipv4Addr::LOCALHOST.into()),
+    pub fn check_settings_admit_peers(&self, settings: &Settings) -> Result<(), Refusal> {
+        match self.cluster.routing.has_live_peers() {
+            true => settings.check_peer_allowed(Ipv4Addr::LOCALHOST.into()),
             false => Ok(()),
         }
     }
 
     /// Notifies the cluster, the audit log and the open connections that a client has changed users.
-    pub fn follow_users(&self, session: &mut Session, before: &Users) {
+    pub fn propagate_user_changes(&self, session: &mut Session, before: &Users) {
         let users = self.settings.load().users.clone();
-        let changed: Vec<Item> =
-            users.differences(before).map(|name| (catalog::Kind::User, name.to_string())).collect();
-        self.cluster.catalog.note(&changed, &self.settings);
-        changed.iter().for_each(|(_, name)| self.audit_user(session, name, users.get(name)));
-        self.enforce_users(before);
+        let changed: Vec<ItemKey> =
+            users.differing_names(before).map(|name| (catalog::Kind::User, name.to_string())).collect();
+        self.cluster.catalog.record_and_broadcast(&changed, &self.settings);
+        changed.iter().for_each(|(_, name)| self.audit_user_change(session, name, users.get(name)));
+        self.enforce_acl_on_connections(before);
         // Further commands of the same batch have the new permissions, too.
-        session.follow(&users);
+        session.reload_user_if_acl_changed(&users);
     }
 
-    fn audit_user(&self, session: &Session, name: &str, user: Option<&Arc<User>>) {
+    fn audit_user_change(&self, session: &Session, name: &str, user: Option<&Arc<User>>) {
         let audit = &self.records.audit;
         if !audit.is_on() {
             return;
@@ -100,16 +100,21 @@ impl Node {
             Some(user) => {
                 let rules = rules::describe(user);
                 let shown: Vec<&str> = rules.split(' ').filter(|rule| !rule.starts_with('#')).collect();
-                audit.add(&Event::UserChanged { user: by, client, changed: name, rules: cut(&shown.join(" ")) });
+                audit.add(&Event::UserChanged {
+                    user: by,
+                    client,
+                    changed: name,
+                    rules: truncate_for_audit(&shown.join(" ")),
+                });
             }
         }
     }
 
     /// Applies ACL changes to open connections. Closes the connections of deleted users, and of subscribers to channels
     /// that are now denied. Unblocks commands that are now denied. Other commands are checked when they arrive.
-    pub fn enforce_users(&self, before: &Users) {
+    pub fn enforce_acl_on_connections(&self, before: &Users) {
         let users = self.settings.load().users.clone();
-        let changed: HashSet<&Arc<str>> = users.differences(before).collect();
+        let changed: HashSet<&Arc<str>> = users.differing_names(before).collect();
         if changed.is_empty() {
             return;
         }
@@ -120,7 +125,7 @@ impl Node {
                 None => client.mailbox.close(CloseReason::Killed),
                 Some(user) if user.is_unrestricted() => {}
                 Some(user) => {
-                    self.end_denied_wait(&client, user);
+                    self.unblock_if_denied(&client, user);
                     if client.is_subscribed() {
                         listeners.insert(client.id, user);
                     }
@@ -130,20 +135,20 @@ impl Node {
         if !listeners.is_empty() {
             self.hub.channels.for_each(|kind, name, client| {
                 let user = listeners.get(&client.id);
-                if user.is_some_and(|user| !user.may_subscribe(name, kind == Kind::Pattern)) {
+                if user.is_some_and(|user| !user.may_subscribe(name, kind == SubscriptionKind::Pattern)) {
                     client.mailbox.close(CloseReason::Killed);
                 }
             });
         }
     }
 
-    fn end_denied_wait(&self, client: &Client, user: &User) {
+    fn unblock_if_denied(&self, client: &Client, user: &User) {
         self.blocked.end_if_refused(&self.stats, client.id, |command, args, db| {
             let call = Call::new(command, args, db);
             let denial = user.check(&call).err()?;
             Some(self.deny(client, user, &call, denial, Context::TopLevel))
         });
         // Wake the connection, so that it rechecks a command that is blocked at another node.
-        client.mailbox.nudge();
+        client.mailbox.wake_without_message();
     }
 }

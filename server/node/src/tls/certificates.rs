@@ -9,7 +9,7 @@ use pkcs8::{
         asn1::{AnyRef, GeneralizedTime, UtcTime},
     },
 };
-use rondache_config::tls::{ClientCertificates, TlsSettings, TlsVersions, UserField};
+use rondache_config::tls::{CertUserField, ClientCertPolicy, TlsSettings, TlsVersions};
 use rondache_system::clock;
 use tokio_rustls::rustls::{
     Error as RustlsError, RootCertStore, ServerConfig, SupportedProtocolVersion,
@@ -70,36 +70,39 @@ pub enum TlsError {
 }
 
 /// Reads the files that the settings name.
-pub(super) fn configure(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
-    let chain = certificates(required("tls-cert-file", &settings.cert_file)?)?;
-    let key = private_key(required("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;
+pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
+    let chain = load_certificates(require_path("tls-cert-file", &settings.cert_file)?)?;
+    let key = private_key(require_path("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;
     // Set the crypto provider explicitly, because the default depends on the other crates in the process.
-    let provider = Arc::new(provider(settings)?);
+    let provider = Arc::new(crypto_provider(settings)?);
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_protocol_versions(&versions(settings.versions))?;
     let builder = match settings.client_certificates {
-        ClientCertificates::Ignored => builder.with_no_client_auth(),
-        ClientCertificates::Required => builder.with_client_cert_verifier(verifier(settings, provider)?.build()?),
-        ClientCertificates::Optional => {
-            builder.with_client_cert_verifier(verifier(settings, provider)?.allow_unauthenticated().build()?)
+        ClientCertPolicy::Ignored => builder.with_no_client_auth(),
+        ClientCertPolicy::Required => {
+            builder.with_client_cert_verifier(client_cert_verifier(settings, provider)?.build()?)
         }
+        ClientCertPolicy::Optional => builder
+            .with_client_cert_verifier(client_cert_verifier(settings, provider)?.allow_unauthenticated().build()?),
     };
     let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
         RustlsError::InconsistentKeys(_) => TlsError::OtherKey,
         other => other.into(),
     })?;
-    // Clients keep their sessions themselves, as tickets that only this configuration can read. So a client whose
-    // authority was removed cannot resume its session.
+    // Store no TLS sessions on the server. Clients resume with tickets, which only this configuration can decrypt. So a
+    // client cannot resume its session after its CA has been removed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     if settings.resumes_sessions && settings.session_timeout_s > 0 {
-        config.ticketer = Arc::new(Tickets { keys: ring::Ticketer::new()?, lifetime_s: settings.session_timeout_s });
+        config.ticketer =
+            Arc::new(ExpiringTicketer { keys: ring::Ticketer::new()?, lifetime_s: settings.session_timeout_s });
     }
     config.ignore_client_order = settings.prefers_own_ciphers;
     Ok(config)
 }
 
-fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
-    let (newer, older) = (ciphers::of_1_3(&settings.ciphers_1_3), ciphers::of_1_2(&settings.ciphers_1_2));
+fn crypto_provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
+    let (newer, older) =
+        (ciphers::select_tls13_suites(&settings.ciphers_1_3), ciphers::select_tls12_suites(&settings.ciphers_1_2));
     if newer.is_empty() || older.is_empty() {
         return Err(TlsError::NoCipher(if newer.is_empty() { "tls-ciphersuites" } else { "tls-ciphers" }));
     }
@@ -108,12 +111,12 @@ fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
 
 /// Session tickets with an embedded expiry time. Plain rustls tickets stay valid for hours.
 #[derive(Debug)]
-struct Tickets {
+struct ExpiringTicketer {
     keys: Arc<dyn ProducesTickets>,
     lifetime_s: u32,
 }
 
-impl ProducesTickets for Tickets {
+impl ProducesTickets for ExpiringTicketer {
     fn enabled(&self) -> bool {
         true
     }
@@ -135,26 +138,26 @@ impl ProducesTickets for Tickets {
 }
 
 /// The names in a field of a client's certificate.
-pub fn names_in(certificate: &CertificateDer<'_>, field: UserField) -> Vec<String> {
+pub fn user_names_in_certificate(certificate: &CertificateDer<'_>, field: CertUserField) -> Vec<String> {
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Vec::new() };
     match field {
-        UserField::Off => Vec::new(),
-        UserField::CommonName => common_name(certificate.subject()).into_iter().collect(),
-        UserField::Uri => certificate.valid_uri_names().map(str::to_owned).collect(),
+        CertUserField::Off => Vec::new(),
+        CertUserField::CommonName => common_name(certificate.subject()).into_iter().collect(),
+        CertUserField::Uri => certificate.valid_uri_names().map(str::to_owned).collect(),
     }
 }
 
 /// The earliest expiry time in the node's certificate chain (Unix time in s). `None`: no date can be parsed.
-pub(super) fn expiry_s(settings: &TlsSettings) -> Option<u64> {
-    certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
+pub(super) fn earliest_expiry_s(settings: &TlsSettings) -> Option<u64> {
+    load_certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
 }
 
 /// Parses a certificate's expiry time. The validity is the third sequence in the signed part of a certificate (RFC
 /// 5280, section 4.1).
 fn not_after_s(certificate: &[u8]) -> Option<u64> {
-    let signed = elements(elements(certificate).next()?).next()?;
-    let validity = values(signed).filter(|value| value.tag() == Tag::Sequence).nth(2)?;
-    let not_after = values(validity.value()).nth(1)?;
+    let signed = der_contents(der_contents(certificate).next()?).next()?;
+    let validity = der_values(signed).filter(|value| value.tag() == Tag::Sequence).nth(2)?;
+    let not_after = der_values(validity.value()).nth(1)?;
     let short = not_after.decode_as().map(|time: UtcTime| time.to_unix_duration());
     let time = short.or_else(|_| not_after.decode_as().map(|time: GeneralizedTime| time.to_unix_duration()));
     time.ok().map(|time| time.as_secs())
@@ -162,24 +165,24 @@ fn not_after_s(certificate: &[u8]) -> Option<u64> {
 
 /// The first CN of a subject, which is a sequence of sets of attributes (RFC 5280, section 4.1.2.4).
 fn common_name(subject: &[u8]) -> Option<String> {
-    elements(subject).flat_map(elements).find_map(|attribute| {
-        let mut parts = elements(attribute);
+    der_contents(subject).flat_map(der_contents).find_map(|attribute| {
+        let mut parts = der_contents(attribute);
         let (kind, value) = (parts.next()?, parts.next()?);
         String::from_utf8(value.to_vec()).ok().filter(|_| kind == COMMON_NAME.as_bytes())
     })
 }
 
 /// The contents of consecutive DER values.
-fn elements(der: &[u8]) -> impl Iterator<Item = &[u8]> {
-    values(der).map(AnyRef::value)
+fn der_contents(der: &[u8]) -> impl Iterator<Item = &[u8]> {
+    der_values(der).map(AnyRef::value)
 }
 
-fn values(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
+fn der_values(der: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
     let mut reader = SliceReader::new(der).ok();
     std::iter::from_fn(move || reader.as_mut()?.decode().ok())
 }
 
-fn required<'a>(parameter: &'static str, path: &'a str) -> Result<&'a str, TlsError> {
+fn require_path<'a>(parameter: &'static str, path: &'a str) -> Result<&'a str, TlsError> {
     if path.is_empty() { Err(TlsError::Missing(parameter)) } else { Ok(path) }
 }
 
@@ -189,14 +192,17 @@ fn versions(versions: TlsVersions) -> Vec<&'static SupportedProtocolVersion> {
 }
 
 /// Accepts clients whose certificates one of the authorities has signed.
-fn verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<ClientCertVerifierBuilder, TlsError> {
+fn client_cert_verifier(
+    settings: &TlsSettings,
+    provider: Arc<CryptoProvider>,
+) -> Result<ClientCertVerifierBuilder, TlsError> {
     let mut authorities = Vec::new();
     if !settings.ca_cert_file.is_empty() {
-        authorities.append(&mut certificates(&settings.ca_cert_file)?);
+        authorities.append(&mut load_certificates(&settings.ca_cert_file)?);
     }
     for path in files_in(&settings.ca_cert_dir)? {
         // Skip files that are not certificates.
-        authorities.append(&mut certificates(&path).unwrap_or_default());
+        authorities.append(&mut load_certificates(&path).unwrap_or_default());
     }
     if authorities.is_empty() {
         return Err(TlsError::NoAuthority);
@@ -222,7 +228,7 @@ pub(super) fn files_in(dir: &str) -> Result<Vec<String>, TlsError> {
     Ok(paths)
 }
 
-fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn load_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let invalid = |problem| TlsError::Content { path: path.to_owned(), problem };
     let pem = read(path)?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();

@@ -9,10 +9,10 @@ use tokio_rustls::rustls::{SupportedCipherSuite, crypto::ring::cipher_suite as r
 type Suite = (SupportedCipherSuite, &'static str);
 
 /// The groups that all suites belong to.
-const COMMON: &str = "DEFAULT ALL HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
+const GROUPS_OF_ALL_SUITES: &str = "DEFAULT ALL HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
 
 /// The suites of TLS 1.2 that a list selects, in its order.
-pub(super) fn of_1_2(list: &str) -> Vec<SupportedCipherSuite> {
+pub(super) fn select_tls12_suites(list: &str) -> Vec<SupportedCipherSuite> {
     let known = [
         (ring::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, "ECDHE-ECDSA-AES256-GCM-SHA384 ECDSA aECDSA AES AES256 AESGCM"),
         (ring::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, "ECDHE-RSA-AES256-GCM-SHA384 aRSA AES AES256 AESGCM"),
@@ -21,27 +21,27 @@ pub(super) fn of_1_2(list: &str) -> Vec<SupportedCipherSuite> {
         (ring::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-ECDSA-CHACHA20-POLY1305 ECDSA aECDSA CHACHA20"),
         (ring::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-RSA-CHACHA20-POLY1305 aRSA CHACHA20"),
     ];
-    select(&known, list)
+    evaluate_cipher_list(&known, list)
 }
 
 /// The suites of TLS 1.3 that a list selects, in its order.
-pub(super) fn of_1_3(list: &str) -> Vec<SupportedCipherSuite> {
+pub(super) fn select_tls13_suites(list: &str) -> Vec<SupportedCipherSuite> {
     let known = [
         (ring::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384"),
         (ring::TLS13_AES_128_GCM_SHA256, "TLS_AES_128_GCM_SHA256"),
         (ring::TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256"),
     ];
-    select(&known, list)
+    evaluate_cipher_list(&known, list)
 }
 
 /// Evaluates an OpenSSL cipher list. A word adds its suites. With `-` it removes them, with `!` permanently, and with
 /// `+` it moves them to the end. `A+B` stands for the suites that belong to both groups.
-fn select(known: &[Suite], list: &str) -> Vec<SupportedCipherSuite> {
+fn evaluate_cipher_list(known: &[Suite], list: &str) -> Vec<SupportedCipherSuite> {
     let list = if list.is_empty() { "DEFAULT" } else { list };
     let (mut allowed, mut chosen) = (known.to_vec(), Vec::new());
     for word in list.split([':', ',', ' ']) {
         let fits = |(_, names): &Suite| {
-            let is_named = |part| names.split(' ').chain(COMMON.split(' ')).any(|name| name == part);
+            let is_named = |part| names.split(' ').chain(GROUPS_OF_ALL_SUITES.split(' ')).any(|name| name == part);
             word.trim_start_matches(['!', '-', '+']).split('+').all(is_named)
         };
         match word.chars().next() {

@@ -10,41 +10,41 @@ use super::certificates::{self, TlsError};
 
 /// The configuration in force. It is empty if no port uses TLS.
 #[derive(Debug, Default)]
-pub struct CurrentTls(Mutex<Option<Loaded>>);
+pub struct CurrentTls(Mutex<Option<LoadedTlsConfig>>);
 
 /// A TLS configuration, with the settings and files that it was built from.
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedTlsConfig {
     config: Arc<ServerConfig>,
     expiry_s: Option<u64>,
-    source: Source,
+    source: TlsSourceState,
 }
 
 /// Settings, and the state of the files that they name.
 #[derive(Debug, PartialEq, Eq)]
-struct Source {
+struct TlsSourceState {
     settings: TlsSettings,
-    files: Vec<Option<FileState>>,
+    files: Vec<Option<FileFingerprint>>,
 }
 
 /// A fingerprint that changes when a file is modified or replaced.
 #[derive(Debug, PartialEq, Eq)]
-struct FileState {
+struct FileFingerprint {
     inode: u64,
     bytes: u64,
     changed: (i64, i64),
 }
 
-impl Source {
-    fn look(settings: &TlsSettings) -> Self {
+impl TlsSourceState {
+    fn capture(settings: &TlsSettings) -> Self {
         let named = [&settings.cert_file, &settings.key_file, &settings.ca_cert_file, &settings.ca_cert_dir];
         let in_dir = certificates::files_in(&settings.ca_cert_dir).unwrap_or_default();
-        let files = named.into_iter().chain(&in_dir).map(|path| FileState::of(path)).collect();
+        let files = named.into_iter().chain(&in_dir).map(|path| FileFingerprint::of(path)).collect();
         Self { settings: settings.clone(), files }
     }
 }
 
-impl FileState {
+impl FileFingerprint {
     /// The fingerprint of the file at `path`. `None`: its metadata cannot be read.
     fn of(path: &str) -> Option<Self> {
         let metadata = fs::metadata(path).ok()?;
@@ -53,7 +53,7 @@ impl FileState {
     }
 }
 
-impl Loaded {
+impl LoadedTlsConfig {
     /// Reads the files that the settings name. `None`: no port uses TLS.
     ///
     /// # Errors
@@ -63,15 +63,15 @@ impl Loaded {
             return Ok(None);
         }
         // Fingerprint the files before reading them. A file that changes in between is then reloaded at the next check.
-        let source = Source::look(&settings.tls);
-        let config = Arc::new(certificates::configure(&settings.tls)?);
-        Ok(Some(Self { config, expiry_s: certificates::expiry_s(&settings.tls), source }))
+        let source = TlsSourceState::capture(&settings.tls);
+        let config = Arc::new(certificates::build_server_config(&settings.tls)?);
+        Ok(Some(Self { config, expiry_s: certificates::earliest_expiry_s(&settings.tls), source }))
     }
 }
 
 impl CurrentTls {
     /// Replaces the configuration. Open connections keep the old one.
-    pub fn set(&self, loaded: Option<Loaded>) {
+    pub fn set(&self, loaded: Option<LoadedTlsConfig>) {
         *self.0.lock() = loaded;
     }
 
@@ -90,15 +90,15 @@ impl CurrentTls {
     ///
     /// A concurrent `CONFIG SET` may install a newer configuration, which must not be overwritten. So the current
     /// configuration is read before the settings, and is replaced only if it is still current.
-    pub fn refresh(&self, settings: impl FnOnce() -> Arc<Settings>) {
+    pub fn reload_if_changed(&self, settings: impl FnOnce() -> Arc<Settings>) {
         let Some(seen) = self.config() else { return };
-        let is_seen = |loaded: &Loaded| Arc::ptr_eq(&loaded.config, &seen);
+        let is_seen = |loaded: &LoadedTlsConfig| Arc::ptr_eq(&loaded.config, &seen);
         let settings = settings();
-        let source = Source::look(&settings.tls);
+        let source = TlsSourceState::capture(&settings.tls);
         if self.0.lock().as_ref().is_none_or(|loaded| loaded.source == source) {
             return;
         }
-        let new = Loaded::load(&settings);
+        let new = LoadedTlsConfig::load(&settings);
         let mut current = self.0.lock();
         let Some(loaded) = current.as_mut().filter(|loaded| is_seen(loaded)) else { return };
         match new {
@@ -133,9 +133,9 @@ mod tests {
         new.tls.prefers_own_ciphers = true;
 
         let current = CurrentTls::default();
-        current.set(Loaded::load(&old).unwrap());
-        current.refresh(|| {
-            current.set(Loaded::load(&new).unwrap());
+        current.set(LoadedTlsConfig::load(&old).unwrap());
+        current.reload_if_changed(|| {
+            current.set(LoadedTlsConfig::load(&new).unwrap());
             Arc::new(old)
         });
         assert!(current.config().unwrap().ignore_client_order);

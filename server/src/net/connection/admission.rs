@@ -6,10 +6,10 @@ use std::{
 };
 
 use rondache_node::{
-    memory::budget::{MEDIUM_BYTES_MAX, Overdraft, SMALL_BYTES_MAX},
+    memory::budget::{MEDIUM_REQUEST_BYTES_MAX, OverdraftPermit, SMALL_BUFFER_BYTES_MAX},
     session::take_reply_suppression,
 };
-use rondache_protocol::resp::{request::Step, writer::ReplyWriter};
+use rondache_protocol::resp::{request::ParseStep, writer::ReplyWriter};
 use rondache_request::error::CommandError;
 use tokio::time::{sleep, timeout};
 
@@ -20,15 +20,15 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The minimum receive rate of the overdraft's holder while other clients wait. A holder that falls behind by more than
 /// [`STALL_MAX`] is disconnected.
-const BYTES_PER_MS_MIN: usize = 256;
+const RECEIVE_BYTES_PER_MS_MIN: usize = 256;
 const STALL_MAX: Duration = Duration::from_secs(2);
 
 /// The rate to which large requests are throttled while earlier requests use up the memory budget.
 const CONGESTED_BYTES_PER_MS: usize = 8 * 1024;
 
 /// A connection's right to read one request beyond the memory budget, and its progress in reading that request.
-pub(super) struct OverdraftUse {
-    overdraft: Overdraft,
+pub(super) struct OverBudgetRead {
+    overdraft: OverdraftPermit,
     is_medium: bool,
     received: usize,
     due: Instant,
@@ -37,19 +37,19 @@ pub(super) struct OverdraftUse {
 impl Connection {
     /// The bytes of the incomplete request that have arrived, and those that are known to be missing.
     #[inline]
-    pub(super) fn request_len(&self) -> (usize, usize) {
+    pub(super) fn received_and_missing_bytes(&self) -> (usize, usize) {
         let received = self.pending.len() + self.long_arg.as_ref().map_or(0, |arg| arg.memory_usage());
         match &self.incoming {
-            Some(arg) => (received + arg.string.received(), arg.string.missing()),
+            Some(arg) => (received + arg.string.received_len(), arg.string.missing_len()),
             None => (received, self.parser.bytes_wanted()),
         }
     }
 
     /// Waits until the incomplete request may be read further. Sets `refusal` if the request is too large for this
     /// node. Returns `false` if the connection must be closed, because it stalls while it holds the overdraft.
-    pub(super) async fn admit(&mut self) -> bool {
-        let ((received, missing), memory) = (self.request_len(), &self.node.memory);
-        if received + missing <= SMALL_BYTES_MAX || self.has_more || self.refusal.is_some() {
+    pub(super) async fn wait_for_read_budget(&mut self) -> bool {
+        let ((received, missing), memory) = (self.received_and_missing_bytes(), &self.node.memory);
+        if received + missing <= SMALL_BUFFER_BYTES_MAX || self.has_more || self.refusal.is_some() {
             return true;
         }
         // Skip the check while a long argument is being received: its length was checked before its first byte.
@@ -59,28 +59,29 @@ impl Connection {
             (self.refusal, self.long_arg, self.loan) = (Some(CommandError::NoRoom(len_max)), None, None);
             return true;
         }
-        // A client that has stopped sending gives up the overdraft, unless it already holds much memory.
-        let is_medium = received + missing <= MEDIUM_BYTES_MAX;
-        let holds_little = is_medium || received <= SMALL_BYTES_MAX;
+        // If the client has stopped sending, release its overdraft (its right to exceed the memory budget), unless its
+        // request already holds much memory.
+        let is_medium = received + missing <= MEDIUM_REQUEST_BYTES_MAX;
+        let holds_little = is_medium || received <= SMALL_BUFFER_BYTES_MAX;
         self.loan.take_if(|loan| loan.is_medium != is_medium || holds_little && loan.received == received);
-        if let Some(OverdraftUse { overdraft, received: before, due, .. }) = self.loan.as_deref_mut() {
-            let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / BYTES_PER_MS_MIN;
+        if let Some(OverBudgetRead { overdraft, received: before, due, .. }) = self.loan.as_deref_mut() {
+            let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / RECEIVE_BYTES_PER_MS_MIN;
             let (earned, now) = (*due + Duration::from_millis(earned_ms as u64), Instant::now());
-            *due = if overdraft.is_wanted() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
+            *due = if overdraft.has_waiters() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
             if now > *due {
                 tracing::warn!(client = self.session.client.id, "closing a client that stalls in a large request");
             }
             return now <= *due;
         }
-        Self::input_or_mail(&self.transport, &self.session, true).await;
-        let mut granted = pin!(memory.overdraft(received + missing));
-        while !memory.admits(missing) && !self.session.client.mailbox.is_closing() {
+        Self::wait_for_input_or_message(&self.transport, &self.session, true).await;
+        let mut granted = pin!(memory.acquire_overdraft(received + missing));
+        while !memory.fits_in_flight_budget(missing) && !self.session.client.mailbox.is_closing() {
             let Ok(overdraft) = timeout(CHECK_INTERVAL, &mut granted).await else { continue };
             for _ in (0..(received + missing) / CONGESTED_BYTES_PER_MS).take_while(|_| memory.is_congested()) {
                 sleep(Duration::from_millis(1)).await;
             }
             self.loan =
-                Some(Box::new(OverdraftUse { overdraft, is_medium, received, due: Instant::now() + STALL_MAX }));
+                Some(Box::new(OverBudgetRead { overdraft, is_medium, received, due: Instant::now() + STALL_MAX }));
             break;
         }
         true
@@ -91,8 +92,8 @@ impl Connection {
     #[cold]
     pub(super) fn discard_refused(&mut self, out: &mut Vec<u8>) -> BatchEnd {
         match self.parser.next(&self.pending, 0, &mut Vec::new()) {
-            Ok(Step::Incomplete) => self.parser.discard(&mut self.pending),
-            Ok(Step::Request { end, .. } | Step::Inline { end, .. }) => {
+            Ok(ParseStep::Incomplete) => self.parser.discard_parsed_part(&mut self.pending),
+            Ok(ParseStep::Request { end, .. } | ParseStep::Inline { end, .. }) => {
                 self.pending.drain(..end);
                 self.has_more = true;
                 self.session.transaction.iter_mut().for_each(|open| open.is_broken = true);

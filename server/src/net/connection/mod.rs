@@ -1,6 +1,6 @@
 //! A client's connection: reads requests, executes them, and writes replies.
 //!
-//! 1. `poll_turn` reads into the worker's buffer, which stays in the processor's cache. The connection itself needs
+//! 1. `poll_serve_batch` reads into the worker's buffer, which stays in the processor's cache. The connection itself needs
 //!    memory only while a request is incomplete.
 //! 2. [`batch`](rondache_commands::executor::batch) executes the complete requests.
 //! 3. The replies are sent with one write. A long string is not copied into them, but sent from the store's memory.
@@ -26,7 +26,7 @@ use std::{
 
 use bytes::BufMut;
 use rondache_commands::executor::{
-    batch::{BatchEnd, BatchMode, Delay, Input},
+    batch::{BatchEnd, BatchMode, DelayReason, Input},
     room::evict_in_steps,
 };
 use rondache_config::settings::OutputLimit;
@@ -34,8 +34,8 @@ use rondache_node::{
     Node,
     clients::{client::Client, hub::broadcasts::take_published_bytes, mailbox::CloseReason},
     memory::{
-        budget::{Charge, SMALL_BYTES_MAX},
-        compaction::SLOWED_BYTES_MIN,
+        budget::{InFlightCharge, SMALL_BUFFER_BYTES_MAX},
+        compaction::THROTTLED_READ_BYTES_MIN,
     },
     session::{Session, transaction::forget_watch},
 };
@@ -43,7 +43,7 @@ use rondache_protocol::resp::request::{RequestLimits, RequestParser};
 use rondache_request::{args::LongArg, error::CommandError};
 use rondache_system::clock;
 
-use self::receiving::{COPIED_LEN_MAX, FIRST_READ_LEN, IncomingArg};
+use self::receiving::{COPIED_ARG_LEN_MAX, IncomingArg, READ_LEN_AFTER_LONG_ARG};
 use super::{housekeeping, listener::Accepted, standin, transport::Transport, unsent::Unsent};
 use crate::remote::{
     entry::EntryNode,
@@ -52,13 +52,13 @@ use crate::remote::{
 };
 
 /// If a connection's own read buffer is larger than this, it is freed when it is empty.
-const PENDING_KEPT_MAX: usize = 16 * 1024;
+const READ_BUFFER_RETAINED_MAX: usize = 16 * 1024;
 
 /// If a worker's reply buffer is larger than this, it is freed after the turn.
-const OUT_KEPT_MAX: usize = 4 * 1024 * 1024;
+const REPLY_BUFFER_RETAINED_MAX: usize = 4 * 1024 * 1024;
 
 /// After publishing this many bytes, a client waits for the other nodes to catch up.
-const PUBLISHED_BYTES_MAX: usize = 32 * 1024;
+const PUBLISH_THROTTLE_BYTES: usize = 32 * 1024;
 
 /// A client's connection.
 pub(crate) struct Connection {
@@ -86,9 +86,9 @@ pub(crate) struct Connection {
     /// The remote requests of the last batch. Their replies are awaited before anything else.
     remote: Option<RemoteBatchKey>,
     /// Counts the buffers of the remote requests as in-flight memory.
-    remote_charge: Charge,
+    remote_charge: InFlightCharge,
     /// Set while the incomplete request is read beyond the memory budget.
-    loan: Option<Box<admission::OverdraftUse>>,
+    loan: Option<Box<admission::OverBudgetRead>>,
     /// The error for a refused request. Set while the rest of that request is read and discarded.
     refusal: Option<CommandError>,
     /// The bytes that this client has published to other nodes since it last waited for them to catch up.
@@ -100,15 +100,15 @@ impl Connection {
         let (purpose, uses_tls) = (accepted.purpose, accepted.uses_tls);
         let (peer, local) = accepted.addrs()?;
         let transport = Arc::new(accepted.into_transport(node)?);
-        let client = node.clients.admit(peer, local, transport.fd(), clock::unix_ms());
-        standin::admit(&client, &transport);
+        let client = node.clients.register(peer, local, transport.fd(), clock::unix_ms());
+        standin::register_connection(&client, &transport);
         let settings = node.settings.load();
         if let Transport::Unix(_) = &*transport {
             client.facts.lock().unix_socket = Some(settings.unix_socket.as_str().into());
         }
         // If the node has only TLS ports, advertise those to a client of the Unix socket, too.
         client.uses_tls.store(uses_tls || !settings.has_plain_port, Ordering::Relaxed);
-        let session = Session::connected(client, purpose, &settings.users);
+        let session = Session::for_new_connection(client, purpose, &settings.users);
         session.client.is_redirecting.store(session.caller.is_redirected(), Ordering::Relaxed);
         Ok(Self {
             node: node.clone(),
@@ -133,10 +133,10 @@ impl Connection {
 
     /// Serves the client until one side closes the connection.
     pub(crate) async fn run(mut self) {
-        if self.shake_hands().await {
+        if self.complete_tls_handshake().await {
             self.serve().await;
         }
-        with_worker(|worker| self.close(worker));
+        with_worker(|worker| self.release_client_state(worker));
     }
 
     async fn serve(&mut self) {
@@ -144,8 +144,8 @@ impl Connection {
             self.session.client.awaits_replies.store(false, Ordering::Relaxed);
             let received_before = self.session.client.bytes_in.load(Ordering::Relaxed);
             let mut end = match self.pending.is_empty() {
-                true => poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker))).await,
-                false => Box::pin(self.admitted_turn()).await,
+                true => poll_fn(|cx| with_worker(|worker| self.poll_serve_batch(cx, worker))).await,
+                false => Box::pin(self.resume_request_within_budget()).await,
             };
             self.session.client.awaits_replies.store(true, Ordering::Relaxed);
             if let Some(key) = self.remote.take()
@@ -166,24 +166,25 @@ impl Connection {
                 return;
             }
             let received = self.session.client.bytes_in.load(Ordering::Relaxed) - received_before;
-            if received >= SLOWED_BYTES_MIN || self.published_bytes >= PUBLISHED_BYTES_MAX {
+            if received >= THROTTLED_READ_BYTES_MIN || self.published_bytes >= PUBLISH_THROTTLE_BYTES {
                 Box::pin(self.throttle_heavy_client()).await;
             }
         }
     }
 
     /// Continues reading an incomplete request, once the memory budget admits it.
-    async fn admitted_turn(&mut self) -> BatchEnd {
-        if !self.admit().await {
+    async fn resume_request_within_budget(&mut self) -> BatchEnd {
+        if !self.wait_for_read_budget().await {
             return BatchEnd::Close;
         }
         let has_loan = self.loan.is_some();
-        let turn = poll_fn(|cx| with_worker(|worker| self.poll_turn(cx, worker)));
+        let turn = poll_fn(|cx| with_worker(|worker| self.poll_serve_batch(cx, worker)));
         if !has_loan {
             return turn.await;
         }
         let end = tokio::time::timeout(admission::CHECK_INTERVAL, turn).await.unwrap_or(BatchEnd::Drained);
-        // Release the overdraft, because the connection is about to wait for something other than input.
+        // Release the right to exceed the memory budget, because the connection is about to wait for something other
+        // than input.
         self.loan.take_if(|_| self.has_more || !self.unsent.is_empty());
         end
     }
@@ -191,9 +192,9 @@ impl Connection {
     /// Slows a client that sends or publishes much, so that other clients need not wait.
     async fn throttle_heavy_client(&mut self) {
         self.node.memory.await_defragmentation().await;
-        if self.published_bytes >= PUBLISHED_BYTES_MAX {
+        if self.published_bytes >= PUBLISH_THROTTLE_BYTES {
             self.published_bytes = 0;
-            self.node.shutdown.run_until_cancelled(self.node.hub.broadcasts.wait_for_peers()).await;
+            self.node.shutdown.run_until_cancelled(self.node.hub.broadcasts.wait_for_backlog_to_drain()).await;
         }
         if !self.pending.is_empty() {
             // Yield, because this client probably has more input and would monopolise the worker.
@@ -203,45 +204,45 @@ impl Connection {
 
     /// One turn: takes messages, reads once, executes the complete requests, and sends the replies. Pending if there is
     /// neither input nor a message.
-    fn poll_turn(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<BatchEnd> {
+    fn poll_serve_batch(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<BatchEnd> {
         let mut out = std::mem::take(&mut worker.out);
         let mut read_buf = std::mem::take(&mut worker.read_buf);
         out.clear();
-        let turn = self.poll_turn_into(cx, worker, &mut read_buf, &mut out);
-        if out.capacity() > OUT_KEPT_MAX {
+        let turn = self.poll_serve_batch_with_buffers(cx, worker, &mut read_buf, &mut out);
+        if out.capacity() > REPLY_BUFFER_RETAINED_MAX {
             out = Vec::with_capacity(READ_BUF_LEN);
         }
-        self.note_buffers();
+        self.update_buffer_stats();
         self.node.memory.count_reply_buffer(out.capacity());
         (worker.out, worker.read_buf) = (out, read_buf);
         turn
     }
 
-    fn poll_turn_into(
+    fn poll_serve_batch_with_buffers(
         &mut self,
         cx: &mut Context<'_>,
         worker: &mut Worker,
         read_buf: &mut [u8],
         out: &mut Vec<u8>,
     ) -> Poll<BatchEnd> {
-        if let Some(reason) = self.take_mail(out) {
-            return Poll::Ready(self.finish(worker, reason, out));
+        if let Some(reason) = self.drain_mailbox(out) {
+            return Poll::Ready(self.begin_close(worker, reason, out));
         }
         let turn = self.read_and_execute(cx, worker, read_buf, out);
-        self.node.hub.tracking.flush();
+        self.node.hub.tracking.flush_bcast_invalidations();
         if let Some(remote) = self.remote {
             // Hold back the local replies until the remote replies have arrived, to keep the order.
-            worker.links.remote(remote).into_iter().for_each(|remote| {
+            worker.links.batch_mut(remote).into_iter().for_each(|remote| {
                 std::mem::swap(&mut remote.local, out);
                 self.remote_charge.set_if_large(remote.memory_usage());
             });
             return turn;
         }
         // Messages that the commands have caused follow their replies.
-        if let Some(reason) = self.take_mail(out) {
-            return Poll::Ready(self.finish(worker, reason, out));
+        if let Some(reason) = self.drain_mailbox(out) {
+            return Poll::Ready(self.begin_close(worker, reason, out));
         }
-        if !out.is_empty() && (self.is_over_limit(worker, out.len()) || !self.send(worker, out)) {
+        if !out.is_empty() && (self.close_if_over_output_limit(worker, out.len()) || !self.send(worker, out)) {
             self.unsent.clear();
             worker.runner.long.iter_mut().for_each(|long| long.truncate(0));
             return Poll::Ready(BatchEnd::Close);
@@ -249,10 +250,10 @@ impl Connection {
         match turn {
             Poll::Pending if !self.unsent.is_empty() => Poll::Ready(BatchEnd::Drained),
             // The mailbox had more messages than one turn takes, so run another turn.
-            Poll::Pending if self.session.client.mailbox.is_filled() => Poll::Ready(BatchEnd::Drained),
+            Poll::Pending if self.session.client.mailbox.has_pending() => Poll::Ready(BatchEnd::Drained),
             // No need to register again: the mailbox keeps this task's waker until it wakes the task.
-            Poll::Pending if self.session.client.mailbox.is_armed() => Poll::Pending,
-            Poll::Pending if self.session.client.mailbox.register(cx.waker()) => Poll::Ready(BatchEnd::Drained),
+            Poll::Pending if self.session.client.mailbox.has_waker() => Poll::Pending,
+            Poll::Pending if self.session.client.mailbox.register_waker(cx.waker()) => Poll::Ready(BatchEnd::Drained),
             ready => ready,
         }
     }
@@ -274,7 +275,8 @@ impl Connection {
         let is_fresh = self.pending.is_empty();
         // TLS input is copied anyway, so a short first read would save nothing.
         let has_direct_reads = !matches!(*self.transport, Transport::Tls(_));
-        let read_buf = if self.had_long_arg && has_direct_reads { &mut read_buf[..FIRST_READ_LEN] } else { read_buf };
+        let read_buf =
+            if self.had_long_arg && has_direct_reads { &mut read_buf[..READ_LEN_AFTER_LONG_ARG] } else { read_buf };
         let read = if is_fresh { self.poll_read_into(cx, read_buf) } else { self.poll_read_more(cx) };
         let len = match std::task::ready!(read) {
             Ok(0) | Err(_) => return Poll::Ready(BatchEnd::Close),
@@ -286,17 +288,17 @@ impl Connection {
         }
         let mut from = 0;
         let turn = self.execute(worker, &read_buf[..len], &mut from, out);
-        self.keep(worker, &read_buf[from..len]);
+        self.buffer_unexecuted_input(worker, &read_buf[from..len]);
         // A long argument has arrived in a single read, and was copied. The next one will be received without a copy.
         self.had_long_arg |=
-            from == len && len > COPIED_LEN_MAX && worker.runner.batch.is_single_long_request(COPIED_LEN_MAX);
+            from == len && len > COPIED_ARG_LEN_MAX && worker.runner.batch.is_single_long_request(COPIED_ARG_LEN_MAX);
         Poll::Ready(turn)
     }
 
     fn count_received(&self, worker: &Worker, len: usize) {
         worker.runner.tools.stats.reads.add(1);
         worker.runner.tools.stats.bytes_in.add(len as u64);
-        Client::add(&self.session.client.bytes_in, len as u64);
+        Client::add_to_counter(&self.session.client.bytes_in, len as u64);
     }
 
     fn poll_read_into(&mut self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
@@ -313,7 +315,7 @@ impl Connection {
         if self.refusal.is_some() {
             return self.discard_refused(out);
         }
-        self.note_buffers();
+        self.update_buffer_stats();
         let mut pending = std::mem::take(&mut self.pending);
         let mut from = 0;
         worker.runner.batch.long = self.long_arg.take();
@@ -321,13 +323,13 @@ impl Connection {
         self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
         self.loan.take_if(|_| from > 0);
         if self.ends_in_long_arg(worker) {
-            self.keep(worker, &pending[from..]);
+            self.buffer_unexecuted_input(worker, &pending[from..]);
         } else {
             pending.drain(..from);
-            if pending.is_empty() && pending.capacity() > PENDING_KEPT_MAX {
+            if pending.is_empty() && pending.capacity() > READ_BUFFER_RETAINED_MAX {
                 pending = Vec::new();
             } else if from > 0 {
-                pending.shrink_to(SMALL_BYTES_MAX);
+                pending.shrink_to(SMALL_BUFFER_BYTES_MAX);
             }
             self.pending = pending;
         }
@@ -355,19 +357,20 @@ impl Connection {
     }
 
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> BatchEnd {
-        // If a command is held up by a script, `standin` must not answer the requests behind it.
+        // Mark the client as busy. If a script holds up one of these commands, `standin` must not reply to the client's
+        // later requests first.
         self.session.client.awaits_replies.store(true, Ordering::Relaxed);
         worker.runner.settings.refresh(&self.node.settings);
-        self.session.follow(&worker.runner.settings.users);
-        standin::catch_up(&self.node, &mut self.session);
+        self.session.reload_user_if_acl_changed(&worker.runner.settings.users);
+        standin::sync_transaction_state(&self.node, &mut self.session);
         self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
         let end = if !self.node.cluster.routing.is_clustered() {
             let input = Input { parser: &mut self.parser, buf, from };
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
-        } else if self.node.cluster.guard.may_run(clock::boot_ms()) {
+        } else if self.node.cluster.guard.may_run_requests(clock::boot_ms()) {
             let end;
             take_published_bytes();
-            (end, self.remote) = EntryNode::new(&self.node, &mut self.session, worker).collect(
+            (end, self.remote) = EntryNode::new(&self.node, &mut self.session, worker).execute_and_collect_remote(
                 &mut self.parser,
                 buf,
                 from,
@@ -376,26 +379,26 @@ impl Connection {
             );
             self.published_bytes += take_published_bytes();
             if self.remote.is_none() {
-                self.release_if_done(worker);
+                self.release_unused_remote_state(worker);
             }
             end
         } else {
             self.parser.restart();
-            BatchEnd::Before(Delay::Thaw)
+            BatchEnd::Before(DelayReason::Thaw)
         };
         self.has_more = !matches!(end, BatchEnd::Drained | BatchEnd::Close);
         end
     }
 
     /// Appends the client's push messages to `out`. Returns the reason if the connection must be closed.
-    fn take_mail(&mut self, out: &mut Vec<u8>) -> Option<CloseReason> {
-        if !self.session.client.mailbox.is_filled() {
+    fn drain_mailbox(&mut self, out: &mut Vec<u8>) -> Option<CloseReason> {
+        if !self.session.client.mailbox.has_pending() {
             return None;
         }
         self.session.client.mailbox.take(out)
     }
 
-    fn finish(&mut self, worker: &mut Worker, reason: CloseReason, out: &[u8]) -> BatchEnd {
+    fn begin_close(&mut self, worker: &mut Worker, reason: CloseReason, out: &[u8]) -> BatchEnd {
         tracing::debug!(client = self.session.client.id, ?reason, "closing a connection");
         self.unsent.append(out, worker.runner.long.as_mut());
         if reason == CloseReason::Shutdown {
@@ -437,25 +440,25 @@ impl Connection {
     fn count_sent(&self, worker: &Worker, sent: usize) {
         worker.runner.tools.stats.writes.add(1);
         worker.runner.tools.stats.bytes_out.add(sent as u64);
-        Client::add(&self.session.client.bytes_out, sent as u64);
+        Client::add_to_counter(&self.session.client.bytes_out, sent as u64);
     }
 
     /// Whether `len` more bytes would exceed the client's output limit. If so, the client is marked for closing, and
     /// the caller must send none of them.
-    fn is_over_limit(&self, worker: &Worker, len: usize) -> bool {
+    fn close_if_over_output_limit(&self, worker: &Worker, len: usize) -> bool {
         let client = &self.session.client;
         let limits = &worker.runner.settings.output_limits;
         if self.session.is_plain && limits.normal == OutputLimit::default() {
             return false;
         }
-        let long = worker.runner.long.as_ref().map_or(0, |long| long.bytes());
+        let long = worker.runner.long.as_ref().map_or(0, |long| long.total_bytes());
         client.mailbox.set_unsent(self.unsent.len() + len + long);
-        client.mailbox.enforce(client.output_limit(limits))
+        client.mailbox.close_if_over_limit(client.output_limit(limits))
     }
 
     /// Updates the sizes of the buffers for CLIENT LIST and the limits.
     #[inline]
-    fn note_buffers(&mut self) {
+    fn update_buffer_stats(&mut self) {
         self.session.client.mailbox.set_unsent(self.unsent.len());
         // Checking `pending` also covers long arguments, because the start of their request stays there.
         if self.counted_bytes > 0
@@ -463,11 +466,11 @@ impl Connection {
             || !self.unsent.is_empty()
             || self.session.transaction.is_some()
         {
-            self.note_used_buffers();
+            self.recount_buffer_memory();
         }
     }
 
-    fn note_used_buffers(&mut self) {
+    fn recount_buffer_memory(&mut self) {
         let bytes = self.unsent.memory_usage()
             + self.pending.capacity()
             + self.incoming.as_ref().map_or(0, |arg| arg.string.memory_usage())
@@ -476,9 +479,9 @@ impl Connection {
         if bytes < self.counted_bytes {
             evict_in_steps(&self.node, self.counted_bytes - bytes);
         }
-        self.count_buffers(bytes);
+        self.set_charged_buffer_bytes(bytes);
         let client = &self.session.client;
-        let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received());
+        let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received_len());
         let query = (self.pending.len() + long, self.pending.capacity() + long);
         for (known, now) in [(&client.query.0, query.0), (&client.query.1, query.1)] {
             if known.load(Ordering::Relaxed) != now {
@@ -489,13 +492,13 @@ impl Connection {
 
     /// Counts this connection's buffers as clients' memory, for which no keys are evicted. Closes clients if all of
     /// them together use too much.
-    fn count_buffers(&mut self, bytes: usize) {
+    fn set_charged_buffer_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.counted_bytes, bytes);
         if bytes != before {
             self.node.memory.count_client_buffers(before, bytes);
         }
         if bytes > before && self.node.memory.clients_exceed_limit() {
-            housekeeping::enforce(&self.node, Some(&self.session.client));
+            housekeeping::enforce_client_memory_limit(&self.node, Some(&self.session.client));
         }
     }
 
@@ -507,7 +510,7 @@ impl Connection {
                     return self.transport.poll_writable(cx).map(|ready| ready.is_ok());
                 }
                 // Register first, then check. Otherwise an order to close in between would be missed.
-                self.session.client.mailbox.register(cx.waker());
+                self.session.client.mailbox.register_waker(cx.waker());
                 if self.session.client.mailbox.is_closing() {
                     return Poll::Ready(false);
                 }
@@ -531,9 +534,9 @@ impl Connection {
     }
 
     /// Removes the client's state at other nodes and in the store.
-    fn close(&mut self, worker: &mut Worker) {
+    fn release_client_state(&mut self, worker: &mut Worker) {
         if self.session.remote.is_held {
-            worker.links.release(self.session.client.id);
+            worker.links.release_client_state(self.session.client.id);
         }
         forget_watch(&mut self.session, &mut self.node.keyspace());
     }
@@ -544,10 +547,10 @@ impl Drop for Connection {
     /// does not count against `maxclients` for ever.
     fn drop(&mut self) {
         (self.pending, self.incoming, self.long_arg, self.unsent, self.session.transaction) = Default::default();
-        self.count_buffers(0);
+        self.set_charged_buffer_bytes(0);
         self.session.client.end_remote_wait();
-        self.session.client.mailbox.shut();
-        standin::forget(&self.session.client);
+        self.session.client.mailbox.mark_disconnected();
+        standin::unregister_connection(&self.session.client);
         self.session.unregister(&self.node.hub);
         self.node.clients.remove(self.session.client.id);
     }

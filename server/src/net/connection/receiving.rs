@@ -14,7 +14,7 @@ use std::{
 };
 
 use rondache_commands::executor::batch::BatchEnd;
-use rondache_node::memory::budget::SMALL_BYTES_MAX;
+use rondache_node::memory::budget::SMALL_BUFFER_BYTES_MAX;
 use rondache_request::args::LongArg;
 use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 
@@ -23,13 +23,13 @@ use crate::remote::worker::Worker;
 
 /// The size of the first read if the client's last request had a long argument. Another one is likely, and its bytes
 /// should not go through the read buffer, from which they would have to be copied.
-pub(super) const FIRST_READ_LEN: usize = 1024;
+pub(super) const READ_LEN_AFTER_LONG_ARG: usize = 1024;
 
 /// Up to this length, copying an argument from the read buffer takes less time than another read.
-pub(super) const COPIED_LEN_MAX: usize = 32 * 1024;
+pub(super) const COPIED_ARG_LEN_MAX: usize = 32 * 1024;
 
 /// The lowest index of an argument that may get its own blocks. Earlier arguments are command names and keys.
-const INDEX_MIN: usize = 2;
+const LONG_ARG_INDEX_MIN: usize = 2;
 
 /// A long argument that is being received.
 pub(super) struct IncomingArg {
@@ -44,15 +44,16 @@ impl Connection {
             && self.long_arg.is_none()
             && self.parser.open_bulk().is_some_and(|bulk| {
                 bulk.len > EMBEDDED_LEN_MAX
-                    && bulk.index >= INDEX_MIN
+                    && bulk.index >= LONG_ARG_INDEX_MIN
                     && bulk.len <= worker.runner.settings.query_buffer_len_max
-                    && (bulk.len <= SMALL_BYTES_MAX || bulk.start + bulk.len <= self.node.memory.request_len_max())
+                    && (bulk.len <= SMALL_BUFFER_BYTES_MAX
+                        || bulk.start + bulk.len <= self.node.memory.request_len_max())
             })
     }
 
     /// Stores received bytes that were not executed in `pending`, which must be empty. If they end in the start of a
     /// long argument, that argument goes to `incoming` instead.
-    pub(super) fn keep(&mut self, worker: &Worker, rest: &[u8]) {
+    pub(super) fn buffer_unexecuted_input(&mut self, worker: &Worker, rest: &[u8]) {
         self.had_long_arg = self.ends_in_long_arg(worker);
         let Some(bulk) = self.parser.open_bulk().filter(|_| self.had_long_arg) else {
             self.pending.extend_from_slice(rest);
@@ -66,7 +67,7 @@ impl Connection {
         self.pending.extend_from_slice(behind);
         self.parser.restart();
         self.incoming = Some(IncomingArg { index: bulk.index, string: IncomingString::new(bulk.len, begin) });
-        self.finish_arg();
+        self.finish_long_arg_if_complete();
     }
 
     /// Receives more of a long argument. When it is complete, executes its request.
@@ -78,12 +79,12 @@ impl Connection {
         out: &mut Vec<u8>,
     ) -> Poll<BatchEnd> {
         let Some(IncomingArg { string, .. }) = &mut self.incoming else { return Poll::Ready(BatchEnd::Drained) };
-        let missing = string.missing();
+        let missing = string.missing_len();
         let len = loop {
             if std::task::ready!(self.transport.poll_readable(cx)).is_err() {
                 return Poll::Ready(BatchEnd::Close);
             }
-            match self.transport.try_receive(string, read_buf) {
+            match self.transport.try_read_long_arg(string, read_buf) {
                 Ok(0) => return Poll::Ready(BatchEnd::Close),
                 Ok(len) => break len,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -91,7 +92,7 @@ impl Connection {
             }
         };
         self.count_received(worker, len);
-        self.finish_arg();
+        self.finish_long_arg_if_complete();
         if self.incoming.is_some() {
             return Poll::Ready(BatchEnd::Drained);
         }
@@ -99,8 +100,8 @@ impl Connection {
         Poll::Ready(self.execute_pending(worker, out))
     }
 
-    fn finish_arg(&mut self) {
-        if let Some(arg) = self.incoming.take_if(|arg| arg.string.missing() == 0) {
+    fn finish_long_arg_if_complete(&mut self) {
+        if let Some(arg) = self.incoming.take_if(|arg| arg.string.missing_len() == 0) {
             self.long_arg = Some(LongArg::new(arg.index, Arc::new(arg.string.finish())));
         }
     }

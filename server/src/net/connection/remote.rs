@@ -10,23 +10,23 @@ use rondache_acl::{call::Call, log::Context as Where};
 use rondache_commands::{executor::batch::BatchEnd, handlers::registry};
 use rondache_node::{
     session::transaction::forget_watch,
-    state::{blocked::UNBLOCKED, unacked},
+    state::{blocked::UNBLOCKED_ERROR, unacked},
 };
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
 use rondache_request::{args::Args, keys::Slots};
 
-use super::{Connection, OUT_KEPT_MAX, waiting::READ_WHILE_BLOCKED_MAX};
+use super::{Connection, REPLY_BUFFER_RETAINED_MAX, waiting::READ_WHILE_BLOCKED_MAX};
 use crate::remote::{
     batch::Kind,
     entry::{EntryNode, Progress},
     links::RemoteBatchKey,
-    socket::start_tasks,
+    socket::spawn_link_tasks,
     worker::{Worker, with_worker},
 };
 
 /// What may interrupt the wait for remote requests.
 #[derive(Default)]
-struct Interruptions {
+struct RemoteWaitInterrupts {
     /// Whether the command may take long. Then the client gets its messages meanwhile, and may be unblocked or killed.
     is_blocking: bool,
     /// Whether reads wait for other clients' loads, until the client sends more.
@@ -40,9 +40,9 @@ impl Connection {
     /// closed. If a blocking command comes to wait at this node, that becomes the batch's `end`.
     pub(super) async fn wait_for_remote(&mut self, key: RemoteBatchKey, end: &mut BatchEnd) -> bool {
         let mut interruptions = with_worker(|worker| {
-            let remote = worker.links.remote(key)?;
-            let (is_blocking, ends_on_client_input) = (remote.may_take_long(), remote.reads().is_some());
-            Some(Interruptions { is_blocking, ends_on_client_input, is_killed: false })
+            let remote = worker.links.batch_mut(key)?;
+            let (is_blocking, ends_on_client_input) = (remote.may_take_long(), remote.waiting_reads().is_some());
+            Some(RemoteWaitInterrupts { is_blocking, ends_on_client_input, is_killed: false })
         })
         .unwrap_or_default();
         if interruptions.is_blocking {
@@ -55,16 +55,17 @@ impl Connection {
             };
             let goes_on = match poll_fn(poll).await {
                 Some(Progress::Complete) => {
-                    return with_worker(|worker| self.finish_remote(worker, key)) && self.flush_and_stay_open().await;
+                    return with_worker(|worker| self.finish_remote(worker, key)) && self.flush_and_check_open().await;
                 }
                 Some(Progress::Written(mut unacked)) => {
-                    unacked::wait(&self.node, &mut unacked, unacked::patience(&self.node)).await;
+                    unacked::wait_for_replica_acks(&self.node, &mut unacked, unacked::replica_ack_timeout(&self.node))
+                        .await;
                     with_worker(|worker| {
-                        worker.links.remote(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&unacked))
+                        worker.links.batch_mut(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&unacked))
                     });
                     true
                 }
-                Some(Progress::Partial) => self.send_ready(key).await,
+                Some(Progress::Partial) => self.send_ready_replies(key).await,
                 Some(Progress::Waiting) => self.take_input_while_blocked(may_read).await,
                 None => false,
             };
@@ -77,7 +78,7 @@ impl Connection {
 
     /// Flushes the remaining replies. Returns `false` if the connection must close, for example because the transaction
     /// closed it.
-    async fn flush_and_stay_open(&mut self) -> bool {
+    async fn flush_and_check_open(&mut self) -> bool {
         (self.unsent.is_empty() || self.write_unsent().await) && !self.session.modes.closes
     }
 
@@ -89,16 +90,16 @@ impl Connection {
         worker: &mut Worker,
         key: RemoteBatchKey,
         end: &mut BatchEnd,
-        interruptions: &mut Interruptions,
+        interruptions: &mut RemoteWaitInterrupts,
         may_read: bool,
     ) -> Poll<Option<Progress>> {
         let id = self.session.client.id;
         // Register first, then check. Otherwise an event in between would be missed.
-        let has_mail = interruptions.is_blocking && self.session.client.mailbox.register(cx.waker());
+        let has_mail = interruptions.is_blocking && self.session.client.mailbox.register_waker(cx.waker());
         if has_mail && self.session.client.mailbox.is_killed() {
             // The connection stays until the owner has ended the wait, so that an element which it has popped meanwhile
             // still reaches the client.
-            if worker.links.remote(key).is_none_or(|remote| remote.has_waiting()) {
+            if worker.links.batch_mut(key).is_none_or(|remote| remote.has_unsent_requests()) {
                 return Poll::Ready(None);
             }
             if !std::mem::replace(&mut interruptions.is_killed, true) {
@@ -110,16 +111,16 @@ impl Connection {
         if let Some(blocked) = entry.blocked_locally.take() {
             *end = BatchEnd::Blocked(blocked);
         }
-        start_tasks(&self.node, worker);
+        spawn_link_tasks(&self.node, worker);
         if self.remote_charge.bytes() > 0 {
             worker.links.count_memory(&self.node.memory);
         }
-        let Some(remote) = worker.links.remote(key).filter(|_| matches!(progress, Progress::Waiting)) else {
+        let Some(remote) = worker.links.batch_mut(key).filter(|_| matches!(progress, Progress::Waiting)) else {
             return Poll::Ready(Some(progress));
         };
         self.remote_charge.set_if_large(remote.memory_usage());
         remote.schedule.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
-        if interruptions.ends_on_client_input && self.transport.poll_more(cx).is_ready() {
+        if interruptions.ends_on_client_input && self.transport.poll_input_or_eof(cx).is_ready() {
             interruptions.ends_on_client_input = false;
             worker.links.end_load_wait(key, id);
             cx.waker().wake_by_ref();
@@ -127,7 +128,11 @@ impl Connection {
         if !interruptions.is_blocking || interruptions.is_killed {
             return Poll::Pending;
         }
-        let with_error = self.session.client.take_unblock().or_else(|| self.is_denied_now(worker, key).then_some(true));
+        let with_error = self
+            .session
+            .client
+            .take_unblock_request()
+            .or_else(|| self.has_lost_permission(worker, key).then_some(true));
         if let Some(with_error) = with_error {
             unblock(worker, key, id, with_error);
             cx.waker().wake_by_ref();
@@ -139,20 +144,20 @@ impl Connection {
 
     /// Sends the leading replies of a batch that are complete, and extends the deadline by the time that this takes.
     /// Returns `false` if the connection must be closed.
-    async fn send_ready(&mut self, key: RemoteBatchKey) -> bool {
+    async fn send_ready_replies(&mut self, key: RemoteBatchKey) -> bool {
         let began = Instant::now();
         let is_sent = with_worker(|worker| {
             let mut out = Vec::new();
-            worker.links.remote(key).into_iter().for_each(|remote| {
+            worker.links.batch_mut(key).into_iter().for_each(|remote| {
                 remote.take_ready(&mut out);
                 self.remote_charge.set(remote.memory_usage() + out.capacity());
             });
-            !self.is_over_limit(worker, out.len()) && self.send(worker, &out)
+            !self.close_if_over_output_limit(worker, out.len()) && self.send(worker, &out)
         });
-        self.note_buffers();
+        self.update_buffer_stats();
         let is_sent = is_sent && self.write_unsent().await;
         with_worker(|worker| {
-            let deadline = worker.links.remote(key).and_then(|remote| remote.schedule.deadline.as_mut());
+            let deadline = worker.links.batch_mut(key).and_then(|remote| remote.schedule.deadline.as_mut());
             deadline.into_iter().for_each(|deadline| *deadline += began.elapsed());
         });
         is_sent
@@ -160,12 +165,12 @@ impl Connection {
 
     /// Whether the client's user has just lost the permission for the command that waits at another node. If so, also
     /// records the denial in the ACL log.
-    fn is_denied_now(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
+    fn has_lost_permission(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
         worker.runner.settings.refresh(&self.node.settings);
-        if !self.session.follow(&worker.runner.settings.users) {
+        if !self.session.reload_user_if_acl_changed(&worker.runner.settings.users) {
             return false;
         }
-        let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.remote(key)) else { return false };
+        let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.batch_mut(key)) else { return false };
         // A command that may block is the only one of its batch.
         let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
         let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
@@ -174,7 +179,7 @@ impl Connection {
         let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
         let call = Call::new(command.index, &args, self.session.db);
         let Err(denial) = user.check(&call) else { return false };
-        self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, call.shown());
+        self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, call.to_last_command());
         true
     }
 
@@ -187,7 +192,7 @@ impl Connection {
         if remote.may_take_long() && remote.items.first().is_some_and(|pop| pop.is_write) {
             // Send queued messages before the reply. This is safe for invalidations, because no client caches a popped
             // element.
-            self.queue_messages(u64::MAX);
+            self.queue_push_messages(u64::MAX);
         }
         let are_replies_in_order = remote.are_replies_in_order();
         if !are_replies_in_order {
@@ -195,7 +200,7 @@ impl Connection {
         }
         let mut replies = if are_replies_in_order { remote.replies.as_slice() } else { &out };
         if self.session.client.mailbox.is_killed() {
-            replies = replies.strip_suffix(UNBLOCKED).unwrap_or(replies);
+            replies = replies.strip_suffix(UNBLOCKED_ERROR).unwrap_or(replies);
         }
         if let Kind::Transaction(transaction) = &remote.kind {
             if transaction.keeps_watch {
@@ -210,30 +215,31 @@ impl Connection {
         // Clear the blocked state before sending the reply. Afterwards the client may block again, and a CLIENT UNBLOCK
         // must then end that new wait.
         self.session.client.end_remote_wait();
-        let is_sent = replies.is_empty() || !self.is_over_limit(worker, replies.len()) && self.send(worker, replies);
+        let is_sent =
+            replies.is_empty() || !self.close_if_over_output_limit(worker, replies.len()) && self.send(worker, replies);
         if !is_sent {
             self.unsent.clear();
         }
-        worker.out = Some(out).filter(|out| out.capacity() <= OUT_KEPT_MAX).unwrap_or_default();
-        worker.links.give_back(remote);
-        self.note_buffers();
+        worker.out = Some(out).filter(|out| out.capacity() <= REPLY_BUFFER_RETAINED_MAX).unwrap_or_default();
+        worker.links.recycle_batch(remote);
+        self.update_buffer_stats();
         self.remote_charge.set(0);
-        self.release_if_done(worker);
+        self.release_unused_remote_state(worker);
         is_sent
     }
 
     /// Lets other nodes drop their state for this client, unless it still watches keys there.
-    pub(super) fn release_if_done(&mut self, worker: &mut Worker) {
+    pub(super) fn release_unused_remote_state(&mut self, worker: &mut Worker) {
         if self.session.remote.is_held && self.session.remote.watched == Slots::None {
             self.session.remote.is_held = false;
-            worker.links.release(self.session.client.id);
+            worker.links.release_client_state(self.session.client.id);
         }
     }
 }
 
 /// Ends the wait of a client's blocking command, with an error or like its timeout.
 fn unblock(worker: &mut Worker, key: RemoteBatchKey, client: u64, with_error: bool) {
-    match worker.links.remote(key) {
+    match worker.links.batch_mut(key) {
         Some(remote) if matches!(remote.kind, Kind::Wait(_)) => remote.end_wait(with_error),
         Some(remote) if matches!(remote.kind, Kind::FirstReady(_)) => remote.stop_probing(with_error),
         _ => worker.links.unblock(client, with_error),

@@ -3,12 +3,12 @@
 
 use std::{future::poll_fn, io, task::Poll};
 
-use rondache_commands::executor::batch::Delay;
+use rondache_commands::executor::batch::DelayReason;
 use rondache_node::{
     clients::client::Client,
     session::Session,
     state::{
-        blocked::{Answer, Blocked, Unblocked},
+        blocked::{BlockedHandle, BlockedReply, Unblocked},
         unacked,
     },
 };
@@ -29,7 +29,7 @@ pub(super) const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
 impl Connection {
     /// Waits for the reply of a blocked command, and sends it. If the slot moves, puts the command back into `pending`
     /// instead. Returns `false` if the connection is closed, or must be.
-    pub(super) async fn wait_blocked(&mut self, mut blocked: Blocked) -> bool {
+    pub(super) async fn wait_blocked(&mut self, mut blocked: BlockedHandle) -> bool {
         let (began, yields) = (Instant::now(), blocked.ends_on_client_input());
         let mut has_yielded = false;
         let unblocked = loop {
@@ -37,11 +37,11 @@ impl Connection {
             tokio::select! {
                 biased;
                 unblocked = blocked.wait(&self.node, began) => break unblocked,
-                () = poll_fn(|cx| self.transport.poll_more(cx)), if yields && !has_yielded => {
+                () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if yields && !has_yielded => {
                     has_yielded = true;
                     blocked.time_out(&self.node);
                 }
-                () = Self::input_or_mail(&self.transport, &self.session, may_read) => {
+                () = Self::wait_for_input_or_message(&self.transport, &self.session, may_read) => {
                     if blocked.is_being_served() {
                         // Another thread is running this command. Yield until it is done.
                         tokio::task::yield_now().await;
@@ -53,13 +53,14 @@ impl Connection {
             }
         };
         match unblocked {
-            Unblocked::Answered(answer) => self.send_answer(answer, blocked.is_silent).await,
+            Unblocked::Answered(answer) => self.send_unblocked_reply(answer, blocked.is_silent).await,
             Unblocked::Moved => {
                 // The command waits at the new owner for the remaining time.
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
-                self.pending.splice(0..0, blocked.request(rest_ms));
-                self.session.remote.preface = Some(Preface { turn: blocked.turn(), ..Preface::default() }.into());
+                self.pending.splice(0..0, blocked.encode_request(rest_ms));
+                self.session.remote.preface =
+                    Some(Preface { turn: blocked.queue_position(), ..Preface::default() }.into());
                 true
             }
             Unblocked::Lost => false,
@@ -68,12 +69,12 @@ impl Connection {
 
     /// Sends the reply of a command that was blocked, once the replicas have acknowledged its writes, or an error if
     /// they do not. Returns `false` if the connection is closed, or must be.
-    async fn send_answer(&mut self, answer: Answer, is_silent: bool) -> bool {
-        let Answer { mut reply, mut unacked, written, messages_before } = answer;
-        self.queue_messages(messages_before);
-        Client::add(&self.session.client.commands, 1);
+    async fn send_unblocked_reply(&mut self, answer: BlockedReply, is_silent: bool) -> bool {
+        let BlockedReply { mut reply, mut unacked, written, messages_before } = answer;
+        self.queue_push_messages(messages_before);
+        Client::add_to_counter(&self.session.client.commands, 1);
         self.session.note_written(&written);
-        unacked::wait(&self.node, &mut unacked, unacked::patience(&self.node)).await;
+        unacked::wait_for_replica_acks(&self.node, &mut unacked, unacked::replica_ack_timeout(&self.node)).await;
         if let Some(write) = unacked.first() {
             reply.clear();
             write_failure(write.failure(), false, &mut reply);
@@ -86,24 +87,24 @@ impl Connection {
 
     /// Moves push messages from the mailbox to `unsent`, so that they precede the next reply. Takes only those that had
     /// arrived when the mailbox's counter was `received`.
-    pub(super) fn queue_messages(&mut self, received: u64) {
+    pub(super) fn queue_push_messages(&mut self, received: u64) {
         let mut messages = Vec::new();
         self.session.client.mailbox.take_up_to(received, &mut messages);
         self.unsent.extend(&messages);
     }
 
     /// Waits until the next command may run. Returns `false` if the connection is closed, or must be.
-    pub(super) async fn wait_for(&mut self, delay: Delay) -> bool {
+    pub(super) async fn wait_for(&mut self, delay: DelayReason) -> bool {
         let reads = &mut self.session.read_wait;
         match delay {
-            Delay::Replies => {}
-            Delay::Turn => tokio::task::yield_now().await,
-            Delay::Pause => return self.wait_paused().await,
-            Delay::Thaw => self.node.cluster.guard.wait_open().await,
-            Delay::Pending(pause) => tokio::select! {
+            DelayReason::Replies => {}
+            DelayReason::Turn => tokio::task::yield_now().await,
+            DelayReason::Pause => return self.wait_paused().await,
+            DelayReason::Thaw => self.node.cluster.guard.wait_open().await,
+            DelayReason::Pending(pause) => tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 // Any input from the client ends its reads' wait for other clients' loads.
-                () = poll_fn(|cx| self.transport.poll_more(cx)), if !reads.is_over => reads.is_over = true,
+                () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if !reads.is_over => reads.is_over = true,
             },
         }
         true
@@ -112,14 +113,14 @@ impl Connection {
     /// Waits until CLIENT PAUSE allows the next command. Returns `false` if the connection is closed, or must be.
     async fn wait_paused(&mut self) -> bool {
         let node = self.node.clone();
-        let _waiting = node.pause.enter();
+        let _waiting = node.pause.register_paused_client();
         self.session.client.facts.lock().is_blocked = true;
         let goes_on = loop {
             let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
             let has_input = tokio::select! {
                 biased;
                 () = node.pause.wait(clock::unix_ms()) => false,
-                () = Self::input_or_mail(&self.transport, &self.session, may_read) => true,
+                () = Self::wait_for_input_or_message(&self.transport, &self.session, may_read) => true,
             };
             if !has_input {
                 break true;
@@ -132,12 +133,12 @@ impl Connection {
         goes_on
     }
 
-    pub(super) async fn input_or_mail(transport: &Transport, session: &Session, may_read: bool) {
+    pub(super) async fn wait_for_input_or_message(transport: &Transport, session: &Session, may_read: bool) {
         poll_fn(|cx| {
-            if session.client.mailbox.is_filled() || may_read && transport.poll_readable(cx).is_ready() {
+            if session.client.mailbox.has_pending() || may_read && transport.poll_readable(cx).is_ready() {
                 return Poll::Ready(());
             }
-            if session.client.mailbox.register(cx.waker()) { Poll::Ready(()) } else { Poll::Pending }
+            if session.client.mailbox.register_waker(cx.waker()) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
@@ -146,7 +147,7 @@ impl Connection {
     /// connection is closed, or must be.
     pub(super) async fn take_input_while_blocked(&mut self, may_read: bool) -> bool {
         let mut mail = Vec::new();
-        if self.take_mail(&mut mail).is_some() {
+        if self.drain_mailbox(&mut mail).is_some() {
             return false;
         }
         self.unsent.extend(&mail);

@@ -7,7 +7,7 @@
 //! ```
 //! The parts of all rounds stay in the batch, and are merged at the end.
 
-use rondache_commands::handlers::all_slots::split_part;
+use rondache_commands::handlers::all_slots::split_covered_slots_from_reply;
 use rondache_node::peers::routing::{Route, Routing};
 use rondache_protocol::command::Merge;
 use rondache_request::failure::ForwardFailure;
@@ -29,7 +29,7 @@ pub(crate) struct AllSlots {
 
 impl RemoteBatch {
     /// Replaces the batch's only request with one request per node, for the first round.
-    pub(crate) fn begin_covering(&mut self, routing: &Routing) {
+    pub(crate) fn start_all_slots_fanout(&mut self, routing: &Routing) {
         let Some(request) = self.items.pop() else { return };
         self.kind = Kind::AllSlots(Box::new(AllSlots {
             request,
@@ -42,12 +42,12 @@ impl RemoteBatch {
 
     /// Takes the replies of a round, and begins the next. Returns whether the finished round has covered any slot.
     /// `None`: there is no next round.
-    pub(crate) fn next_cover_round(&mut self, routing: &Routing) -> Option<bool> {
+    pub(crate) fn next_all_slots_round(&mut self, routing: &Routing) -> Option<bool> {
         let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
         let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);
         for mut item in self.items.split_off(walk.earlier_parts) {
             let reply = if let State::Done { from, len } = item.state { from..from + len } else { 0..0 };
-            match split_part(&self.replies[reply.clone()], is_flush) {
+            match split_covered_slots_from_reply(&self.replies[reply.clone()], is_flush) {
                 // Drop a reply that covers no slot, unless it counts deleted keys. INVALIDATE may have deleted keys in
                 // a slot that moved away before the command finished.
                 Some((covered, rest))
@@ -102,7 +102,7 @@ impl RemoteBatch {
         self.items.extend(shares.iter().map(|(target, _)| RemoteRequest { target: *target, ..walk.request.clone() }));
         (self.unresolved, self.gathers[0].parts) = (shares.len(), self.items.len());
         if is_down {
-            self.give_up_waiting(ForwardFailure::Down);
+            self.fail_all_unsent(ForwardFailure::Down);
         }
     }
 }

@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use rondache_config::cluster::LOSS_NOTICED_MS;
+use rondache_config::cluster::FAILURE_DETECTION_MAX_MS;
 use rondache_node::peers::routing::PeerIndex;
-use rondache_request::encode::with_timeout;
+use rondache_request::encode::reencode_with_timeout;
 
 use super::{Kind, RemoteBatch, State};
 
@@ -31,8 +31,8 @@ impl Blocking {
 impl RemoteBatch {
     /// Updates the deadline when a blocking command reaches an owner, or loses its owner. After a loss, also rewrites
     /// the request with its remaining timeout.
-    pub(crate) fn follow_blocked(&mut self, now: Instant, patience: Duration) {
-        let is_at_owner = !self.has_waiting();
+    pub(crate) fn update_blocking_deadline(&mut self, now: Instant, patience: Duration) {
+        let is_at_owner = !self.has_unsent_requests();
         let Kind::Blocking(blocking) = &mut self.kind else { return };
         let (times_out_at, was_at_owner) =
             (blocking.times_out_at, std::mem::replace(&mut blocking.is_at_owner, is_at_owner));
@@ -42,23 +42,23 @@ impl RemoteBatch {
             self.schedule.deadline = Some(times_out_at.map_or(now, |at| at.min(now)) + patience);
             // Reset the request's age. If the lost owner executed the command and the reply was lost, that happened
             // only moments ago.
-            let lost_at = now.checked_sub(Duration::from_millis(LOSS_NOTICED_MS)).unwrap_or(now);
+            let lost_at = now.checked_sub(Duration::from_millis(FAILURE_DETECTION_MAX_MS)).unwrap_or(now);
             self.schedule.began = self.schedule.began.max(lost_at);
             // Send only the remaining timeout to the next owner.
             let rest_ms = times_out_at.map(|at| at.saturating_duration_since(now).as_millis() as u64);
-            if let Some(request) = rest_ms.and_then(|rest_ms| with_timeout(&self.requests, rest_ms)) {
-                self.rewrite(&request);
+            if let Some(request) = rest_ms.and_then(|rest_ms| reencode_with_timeout(&self.requests, rest_ms)) {
+                self.replace_request_bytes(&request);
             }
         }
     }
 
     /// Whether the batch is a blocking command that was sent to a peer in this frame.
-    pub(crate) fn waits_at(&self, peer: PeerIndex, frame: u16) -> bool {
+    pub(crate) fn is_blocked_at_peer(&self, peer: PeerIndex, frame: u16) -> bool {
         matches!(self.items.as_slice(), [item] if item.is_blocking && item.state == State::Sent { peer, frame })
     }
 
     /// Replaces the bytes of the batch's only request, for a possible retry.
-    pub(crate) fn rewrite(&mut self, request: &[u8]) {
+    pub(crate) fn replace_request_bytes(&mut self, request: &[u8]) {
         self.requests.clear();
         self.requests.extend_from_slice(request);
         if let [item] = self.items.as_mut_slice() {

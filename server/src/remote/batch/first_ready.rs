@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use rondache_node::state::blocked::UNBLOCKED;
+use rondache_node::state::blocked::UNBLOCKED_ERROR;
 use rondache_protocol::{bus::forward::RequestOptions, slot::Database};
 use rondache_request::{
     args::{Args, OwnedArgs},
@@ -16,12 +16,12 @@ use rondache_request::{
 use super::{Kind, NewRequest, RemoteBatch, State, write_failure};
 
 /// The pause between two rounds is a quarter of the time waited so far, within these limits.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const PROBE_PAUSE_MIN: Duration = Duration::from_millis(1);
+const PROBE_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// A command that waits for keys of several slots. It is the only one of its [`RemoteBatch`].
 #[derive(Debug)]
-pub(crate) struct FirstReady {
+pub(crate) struct CrossSlotBlockingPop {
     db: Database,
     args: OwnedArgs,
     /// The argument index of the key that is being probed.
@@ -35,7 +35,7 @@ pub(crate) struct FirstReady {
     new_request: NewRequest,
 }
 
-impl FirstReady {
+impl CrossSlotBlockingPop {
     pub(crate) fn new(db: Database, args: &Args<'_>, timeout: Option<Duration>, new_request: NewRequest) -> Self {
         let new_request = NewRequest { manner: RequestOptions { is_unit: true, ..new_request.manner }, ..new_request };
         Self { db, args: args.to_owned_args(), key: 1, since: None, timeout, stopped_with: None, new_request }
@@ -47,20 +47,20 @@ impl FirstReady {
     }
 
     /// The reply of a probe that found nothing, and of the command at its timeout.
-    fn null(&self) -> &'static [u8] {
+    fn null_reply(&self) -> &'static [u8] {
         if self.new_request.manner.is_resp3 { b"_\r\n" } else { b"*-1\r\n" }
     }
 
     /// Moves to the next key. Returns when to probe it, or `None` if the time is over.
-    fn advance(&mut self, now: Instant) -> Option<Instant> {
+    fn advance_to_next_key(&mut self, now: Instant) -> Option<Instant> {
         let waited = now - *self.since.get_or_insert(now);
         self.key += 1;
         if self.key < self.args().len() - 1 {
             return Some(now);
         }
         self.key = 1;
-        let rest = self.timeout.map_or(PAUSE_MAX, |timeout| timeout.saturating_sub(waited));
-        (!rest.is_zero()).then(|| now + (waited / 4).clamp(PAUSE_MIN, PAUSE_MAX).min(rest))
+        let rest = self.timeout.map_or(PROBE_PAUSE_MAX, |timeout| timeout.saturating_sub(waited));
+        (!rest.is_zero()).then(|| now + (waited / 4).clamp(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX).min(rest))
     }
 }
 
@@ -79,17 +79,17 @@ impl RemoteBatch {
     }
 
     /// Takes the result of a probe. Returns the time of the next one. `None` if the command has its reply now.
-    pub(crate) fn take_probe(&mut self, now: Instant) -> Option<Instant> {
+    pub(crate) fn handle_probe_reply(&mut self, now: Instant) -> Option<Instant> {
         let Kind::FirstReady(mut waiting) = std::mem::take(&mut self.kind) else { return None };
         let mut reply = Vec::new();
         match self.reply(0) {
             Ok(of_exec) => reply.extend_from_slice(of_exec.strip_prefix(b"*1\r\n").unwrap_or(of_exec)),
             Err(failure) => write_failure(failure, false, &mut reply),
         }
-        if reply == waiting.null() {
+        if reply == waiting.null_reply() {
             if let Some(last_reply) = waiting.stopped_with {
                 reply = last_reply.to_vec();
-            } else if let Some(at) = waiting.advance(now) {
+            } else if let Some(at) = waiting.advance_to_next_key(now) {
                 self.kind = Kind::FirstReady(waiting);
                 return Some(at);
             }
@@ -102,10 +102,10 @@ impl RemoteBatch {
     /// Ends the wait (CLIENT UNBLOCK). A probe that is on its way is awaited, or its element would be lost.
     pub(crate) fn stop_probing(&mut self, with_error: bool) {
         let Kind::FirstReady(waiting) = &mut self.kind else { return };
-        waiting.stopped_with = Some(if with_error { UNBLOCKED } else { waiting.null() });
+        waiting.stopped_with = Some(if with_error { UNBLOCKED_ERROR } else { waiting.null_reply() });
         if self.items.first().is_some_and(|probe| probe.state == State::Waiting && !probe.may_have_run) {
-            self.replies = waiting.null().to_vec();
-            self.resolve(0, State::Done { from: 0, len: self.replies.len() });
+            self.replies = waiting.null_reply().to_vec();
+            self.set_request_state(0, State::Done { from: 0, len: self.replies.len() });
         }
     }
 }

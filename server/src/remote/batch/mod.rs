@@ -24,20 +24,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_commands::executor::batch::pause_after;
+use rondache_commands::executor::batch::retry_backoff;
 use rondache_node::{
     peers::routing::{PeerIndex, Route, Routing},
     state::unacked::UnackedWrite,
 };
 use rondache_protocol::{
-    bus::forward::{Patience, Preface, RequestOptions},
+    bus::forward::{LoadWaitMode, Preface, RequestOptions},
     resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_request::failure::ForwardFailure;
-use rondache_store::keyspace::Written;
+use rondache_store::keyspace::WrittenSlot;
 use rondache_system::clock;
 
-use self::{all_slots::AllSlots, blocking::Blocking, first_ready::FirstReady, transaction::Transaction, wait::WaitFor};
+use self::{
+    all_slots::AllSlots, blocking::Blocking, first_ready::CrossSlotBlockingPop, transaction::Transaction,
+    wait::WaitCommandState,
+};
 use super::merge::SplitCommand;
 
 /// The remote requests of one batch.
@@ -59,10 +62,10 @@ pub(crate) struct RemoteBatch {
     /// `items`.
     pub(crate) unacked: Vec<UnackedWrite>,
     /// The slots' positions after the requests' writes.
-    pub(crate) written: Vec<Written>,
-    /// The limit for `replies`. It is determined when they first exceed [`REPLIES_HELD_MAX`].
+    pub(crate) written: Vec<WrittenSlot>,
+    /// The limit for `replies`. It is determined when they first exceed [`BUFFERED_REPLY_BYTES_MAX`].
     pub(crate) replies_len_max: Option<usize>,
-    pub(crate) schedule: Schedule,
+    pub(crate) schedule: RetrySchedule,
     pub(crate) kind: Kind,
     /// Whether a request may enter its owner's slow log.
     pub(crate) is_timed: bool,
@@ -72,7 +75,7 @@ pub(crate) struct RemoteBatch {
 
 /// The timing of a batch's attempts, retries and deadline.
 #[derive(Debug)]
-pub(crate) struct Schedule {
+pub(crate) struct RetrySchedule {
     /// When the requests arrived. For a blocked command that lost its owner: shortly before the loss.
     pub(crate) began: Instant,
     /// The end of all attempts. `None`: no limit (blocking commands).
@@ -95,7 +98,7 @@ pub(crate) struct Schedule {
     pub(crate) waker: Option<std::task::Waker>,
 }
 
-impl Schedule {
+impl RetrySchedule {
     /// The schedule of requests that have arrived at `began`.
     pub(crate) fn new(began: Instant, deadline: Option<Instant>) -> Self {
         let (retry_at, pause, waker) = (None, None, None);
@@ -119,7 +122,7 @@ impl Schedule {
     }
 }
 
-impl Default for Schedule {
+impl Default for RetrySchedule {
     fn default() -> Self {
         Self::new(clock::instant(), None)
     }
@@ -129,13 +132,13 @@ impl Default for Schedule {
 #[derive(Debug)]
 pub(crate) enum Kind {
     /// Ordinary requests, which need one round trip each.
-    Plain(Plain),
+    Plain(PlainBatchState),
     /// A command that may block at its owner.
     Blocking(Blocking),
     /// The command WAIT, which polls the owners.
-    Wait(WaitFor),
+    Wait(WaitCommandState),
     /// A command that waits for keys of several slots.
-    FirstReady(Box<FirstReady>),
+    FirstReady(Box<CrossSlotBlockingPop>),
     /// A command that runs on all nodes, such as SCRIPT LOAD.
     Everywhere,
     /// A command on all keys, such as KEYS or FLUSHALL.
@@ -146,13 +149,13 @@ pub(crate) enum Kind {
 
 impl Default for Kind {
     fn default() -> Self {
-        Self::Plain(Plain::default())
+        Self::Plain(PlainBatchState::default())
     }
 }
 
 /// The state of [`Kind::Plain`].
 #[derive(Debug, Default)]
-pub(crate) struct Plain {
+pub(crate) struct PlainBatchState {
     /// Set if there are reads that may wait for other clients' loads. Anything that the client sends ends that wait.
     pub(crate) reads: Option<WaitingReads>,
     /// Whether there is a WATCH of a client that watched no keys at other nodes before.
@@ -172,7 +175,7 @@ pub(crate) struct WaitingReads {
 
 /// Once more reply bytes than this are buffered, the replies that are ready go to the client before further requests
 /// are sent.
-pub(crate) const REPLIES_HELD_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const BUFFERED_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Buffers that grew beyond this are freed when the batch has ended.
 const BUFFER_KEPT_MAX: usize = 256 * 1024;
@@ -211,7 +214,7 @@ impl RemoteBatch {
     }
 
     /// Sets a request's state. A request that is done or failed stays as it is.
-    pub(crate) fn resolve(&mut self, index: usize, state: State) {
+    pub(crate) fn set_request_state(&mut self, index: usize, state: State) {
         let Some(item) = self.items.get_mut(index) else { return };
         if matches!(item.state, State::Waiting | State::Sent { .. }) {
             item.state = state;
@@ -238,7 +241,7 @@ impl RemoteBatch {
         for index in (0..self.items.len()).rev() {
             let item = &self.items[index];
             if matches!((item.state, item.target), (State::Waiting, Target::Node(peer)) if is_dead(peer)) {
-                self.resolve(index, State::Failed(ForwardFailure::BetweenOwners));
+                self.set_request_state(index, State::Failed(ForwardFailure::BetweenOwners));
                 if matches!(self.kind, Kind::Everywhere | Kind::AllSlots(_)) {
                     self.items.remove(index);
                     self.gathers[0].parts -= 1;
@@ -252,25 +255,25 @@ impl RemoteBatch {
     }
 
     /// The state of the batch's reads that may wait for other clients' loads. `None`: it has no such reads.
-    pub(crate) fn reads(&self) -> Option<WaitingReads> {
+    pub(crate) fn waiting_reads(&self) -> Option<WaitingReads> {
         if let Kind::Plain(plain) = &self.kind { plain.reads } else { None }
     }
 
-    fn reads_mut(&mut self) -> Option<&mut WaitingReads> {
+    fn waiting_reads_mut(&mut self) -> Option<&mut WaitingReads> {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
     /// Records that the owner has reported a request as pending, and sets the pause before it is sent again.
     pub(crate) fn mark_pending(&mut self, index: usize, now: Instant) {
-        self.resolve(index, State::Waiting);
+        self.set_request_state(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
-        self.reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
-        self.schedule.pause = Some(pause_after(if is_read { self.waited_ms(now) } else { 0 }));
+        self.waiting_reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
+        self.schedule.pause = Some(retry_backoff(if is_read { self.load_waited_ms(now) } else { 0 }));
     }
 
     /// How long the reads have waited for other clients' loads (ms).
-    pub(crate) fn waited_ms(&self, now: Instant) -> u32 {
-        self.reads()
+    pub(crate) fn load_waited_ms(&self, now: Instant) -> u32 {
+        self.waiting_reads()
             .map_or(0, |reads| reads.waited_before_ms + if reads.has_waited { self.age_ms(now).max(1) } else { 0 })
     }
 
@@ -281,14 +284,14 @@ impl RemoteBatch {
 
     /// Stops the reads from waiting for other clients' loads: the client has got a lease, or has sent more.
     pub(crate) fn end_read_wait(&mut self) {
-        let Some(reads) = self.reads_mut().filter(|reads| !reads.is_over) else { return };
+        let Some(reads) = self.waiting_reads_mut().filter(|reads| !reads.is_over) else { return };
         reads.is_over = true;
         self.schedule.retry_at = None;
-        self.items.iter_mut().for_each(|item| item.manner.patience = Patience::None);
+        self.items.iter_mut().for_each(|item| item.manner.patience = LoadWaitMode::None);
     }
 
     /// Marks the requests of a lost frame as waiting again. `was_sent`: the peer may have executed them.
-    pub(crate) fn lose(&mut self, frame: u16, was_sent: bool) {
+    pub(crate) fn requeue_lost_frame(&mut self, frame: u16, was_sent: bool) {
         for item in &mut self.items {
             if let State::Sent { frame: of, peer } = item.state
                 && of == frame
@@ -303,7 +306,7 @@ impl RemoteBatch {
     }
 
     /// Whether a request waits to be sent, or to run here.
-    pub(crate) fn has_waiting(&self) -> bool {
+    pub(crate) fn has_unsent_requests(&self) -> bool {
         self.unresolved > 0 && self.items.iter().any(|item| item.state == State::Waiting)
     }
 
@@ -314,7 +317,7 @@ impl RemoteBatch {
             let route = routing.route(item.slot);
             item.seen != Some(route) && route != Route::Parked
         };
-        self.schedule.seen_changes != routing.changes()
+        self.schedule.seen_changes != routing.change_count()
             && self
                 .items
                 .iter()
@@ -327,7 +330,7 @@ impl RemoteBatch {
     }
 
     /// Redirects a read to the slot's owner, because the replica cannot serve it.
-    pub(crate) fn send_to_owner(&mut self, index: usize) {
+    pub(crate) fn retarget_to_owner(&mut self, index: usize) {
         if let Some(item) = self.items.get_mut(index)
             && matches!(item.target, Target::Replica(_))
         {
@@ -362,7 +365,7 @@ impl RemoteBatch {
         self.written.clear();
         (self.is_timed, self.client) = (false, None);
         (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
-        self.schedule = Schedule::new(self.schedule.began, None);
+        self.schedule = RetrySchedule::new(self.schedule.began, None);
     }
 
     /// The memory of its buffers in bytes.
@@ -448,7 +451,7 @@ pub(crate) struct RemoteRequest {
 impl RemoteRequest {
     /// Whether two nodes have died while handling this request. The request may have crashed them, so it is not sent to
     /// a third.
-    pub(crate) fn has_seen_two_deaths(&self, routing: &Routing) -> bool {
+    pub(crate) fn was_lost_at_two_dead_peers(&self, routing: &Routing) -> bool {
         let is_dead = |peer| routing.peer(peer).is_some_and(|peer| peer.is_dead);
         matches!(self.lost_at, [Some(last), Some(before)] if is_dead(last) && is_dead(before))
     }
@@ -481,7 +484,7 @@ impl RemoteBatch {
                 continue;
             }
             match item.is_write {
-                true => self.fail_waiting(index, ForwardFailure::TooFewReplicas),
+                true => self.fail_if_unsent(index, ForwardFailure::TooFewReplicas),
                 false => is_freed = true,
             }
         }
@@ -490,7 +493,7 @@ impl RemoteBatch {
 
     /// Fails all requests that are neither done nor failed. `timeout_failure` chooses the error for a request that was
     /// certainly not executed.
-    pub(crate) fn give_up(&mut self, timeout_failure: impl Fn(&RemoteRequest) -> ForwardFailure) {
+    pub(crate) fn fail_all_unresolved(&mut self, timeout_failure: impl Fn(&RemoteRequest) -> ForwardFailure) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
             let failure = match item.state {
@@ -500,7 +503,7 @@ impl RemoteBatch {
                 State::Waiting => timeout_failure(item),
                 State::Done { .. } | State::Failed(_) => continue,
             };
-            self.resolve(index, State::Failed(failure));
+            self.set_request_state(index, State::Failed(failure));
         }
     }
 
@@ -508,31 +511,31 @@ impl RemoteBatch {
     pub(crate) fn fail_reads_at_busy_peers(&mut self, routing: &Routing) {
         for index in 0..self.items.len() {
             let item = &self.items[index];
-            if !item.is_write && matches!(item.state, State::Sent { peer, .. } if routing.is_busy(peer)) {
-                self.resolve(index, State::Failed(ForwardFailure::Busy));
+            if !item.is_write && matches!(item.state, State::Sent { peer, .. } if routing.has_busy_script(peer)) {
+                self.set_request_state(index, State::Failed(ForwardFailure::Busy));
             }
         }
     }
 
     /// Fails the requests that wait to be sent. Requests that were sent still get their replies.
-    pub(crate) fn give_up_waiting(&mut self, why: ForwardFailure) {
-        (0..self.items.len()).for_each(|index| self.fail_waiting(index, why));
+    pub(crate) fn fail_all_unsent(&mut self, why: ForwardFailure) {
+        (0..self.items.len()).for_each(|index| self.fail_if_unsent(index, why));
     }
 
     /// Fails a request that waits to be sent. The error is `why`, or `OutcomeUnknown` if an earlier attempt may have
     /// run.
-    pub(crate) fn fail_waiting(&mut self, index: usize, why: ForwardFailure) {
+    pub(crate) fn fail_if_unsent(&mut self, index: usize, why: ForwardFailure) {
         let Some(item) = self.items.get(index).filter(|item| item.state == State::Waiting) else { return };
         let failure = if item.may_have_run { ForwardFailure::OutcomeUnknown } else { why };
-        self.resolve(index, State::Failed(failure));
+        self.set_request_state(index, State::Failed(failure));
     }
 
     /// Fails the requests of a frame that cannot be sent.
     pub(crate) fn fail_frame(&mut self, frame: u16, why: ForwardFailure) {
         let is_in = |item: &RemoteRequest| matches!(item.state, State::Sent { frame: of, .. } if of == frame);
         let items: Vec<usize> = (0..self.items.len()).filter(|index| is_in(&self.items[*index])).collect();
-        self.lose(frame, false);
-        items.into_iter().for_each(|index| self.fail_waiting(index, why));
+        self.requeue_lost_frame(frame, false);
+        items.into_iter().for_each(|index| self.fail_if_unsent(index, why));
     }
 
     /// Marks a request for a retry, because its slot moved before the replicas confirmed it. The new owner recognises
@@ -540,7 +543,7 @@ impl RemoteBatch {
     pub(crate) fn retry(&mut self, index: usize) {
         let Some(item) = self.items.get_mut(index) else { return };
         if item.slot == NO_SLOT {
-            return self.resolve(index, State::Failed(ForwardFailure::OutcomeUnknown));
+            return self.set_request_state(index, State::Failed(ForwardFailure::OutcomeUnknown));
         }
         if matches!(item.state, State::Done { .. } | State::Failed(_)) {
             self.unresolved += 1;
@@ -573,8 +576,8 @@ impl RemoteBatch {
             let behind =
                 |at: &usize| self.items[*at].slot == slot && matches!(self.items[*at].state, State::Done { .. });
             let behind: Vec<usize> = (index + 1..self.items.len()).filter(behind).collect();
-            // A later write of the slot that is not lost was executed at another owner. The lost write must not run
-            // after it.
+            // Retry only if no later write to this slot has succeeded. Such a write ran at another owner, and the retry
+            // would run after it, out of order.
             if slot != NO_SLOT && !behind.iter().any(|at| self.items[*at].is_write) {
                 self.retry(*index);
                 behind.into_iter().for_each(|at| self.retry(at));
@@ -611,32 +614,36 @@ pub(crate) fn write_failure(failure: ForwardFailure, is_resp3: bool, out: &mut V
 impl RemoteBatch {
     /// Appends all replies to `out`, in the order of the requests.
     pub(crate) fn assemble(&self, out: &mut Vec<u8>) {
-        if let (Some(units), Some(first)) = (self.units(), self.items.first()) {
+        if let (Some(units), Some(first)) = (self.cross_slot_transaction(), self.items.first()) {
             let (before, behind) = self.local.split_at(first.at.min(self.local.len()));
             out.extend_from_slice(before);
             if !first.is_silent {
-                units.write(self, out);
+                units.write_exec_reply(self, out);
             }
             return out.extend_from_slice(behind);
         }
-        let copied = self.write_items(self.items.len(), out);
+        let copied = self.write_leading_replies(self.items.len(), out);
         out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
     }
 
     /// The number of leading requests whose replies can be sent while later requests are still open.
-    pub(crate) fn ready_len(&self) -> usize {
+    pub(crate) fn ready_prefix_len(&self) -> usize {
         let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });
-        let open = self.items.iter().find(is_open).filter(|_| self.units().is_none() && self.unacked.is_empty());
+        let open = self
+            .items
+            .iter()
+            .find(is_open)
+            .filter(|_| self.cross_slot_transaction().is_none() && self.unacked.is_empty());
         let is_before = |item: &&RemoteRequest| {
             open.is_some_and(|open| !is_open(item) && (item.gather.is_none() || item.gather != open.gather))
         };
         self.items.iter().take_while(is_before).count()
     }
 
-    /// Moves the replies of the first `ready_len` requests to `out`, and removes these requests.
+    /// Moves the replies of the first `ready_prefix_len` requests to `out`, and removes these requests.
     pub(crate) fn take_ready(&mut self, out: &mut Vec<u8>) {
-        let len = self.ready_len();
-        let copied = self.write_items(len, out);
+        let len = self.ready_prefix_len();
+        let copied = self.write_leading_replies(len, out);
         self.local.drain(..copied);
         self.items.drain(..len);
         let replies = std::mem::take(&mut self.replies);
@@ -652,7 +659,7 @@ impl RemoteBatch {
 
     /// Appends the replies of the first `len` requests, and the local ones between them. Returns how many bytes of
     /// [`RemoteBatch::local`] were written.
-    fn write_items(&self, len: usize, out: &mut Vec<u8>) -> usize {
+    fn write_leading_replies(&self, len: usize, out: &mut Vec<u8>) -> usize {
         let mut copied = 0;
         let mut index = 0;
         while let Some(item) = self.items[..len].get(index) {
@@ -682,7 +689,7 @@ impl RemoteBatch {
         let mut end = 0;
         self.local.is_empty()
             && self.gathers.is_empty()
-            && self.units().is_none()
+            && self.cross_slot_transaction().is_none()
             && self.items.iter().all(|item| match item.state {
                 State::Done { from, len } if from == end && !item.is_silent => {
                     end += len;

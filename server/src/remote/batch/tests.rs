@@ -23,42 +23,45 @@ fn new_request(at: usize) -> NewRequest {
     }
 }
 
-fn done(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
+fn resolve_with_reply(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
     let from = remote.replies.len();
     remote.replies.extend_from_slice(reply);
-    remote.resolve(index, State::Done { from, len: reply.len() });
+    remote.set_request_state(index, State::Done { from, len: reply.len() });
 }
 
 /// A running DBSIZE. The first peer owns slot 5. This node owns all other slots, and has counted 7 keys.
-fn counting() -> (RemoteBatch, Routing) {
+fn dbsize_in_progress() -> (RemoteBatch, Routing) {
     let (mut remote, routing) = (RemoteBatch::default(), Routing::default());
     routing.set(5, Route::Peer(PeerIndex(0)), false);
     remote.push(new_request(0), Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
     remote.gathers.push(SplitCommand { merge: Merge::Sum, parts: 1, places: Vec::new(), is_resp3: false });
-    remote.begin_covering(&routing);
+    remote.start_all_slots_fanout(&routing);
     remote.items.sort_by_key(|item| item.target != Target::Here);
-    cover(&mut remote, 0, 7);
+    reply_covering_assigned_slots(&mut remote, 0, 7);
     (remote, routing)
 }
 
 /// Replies to request `index` that all its slots are covered. Returns the number of these slots.
-fn cover(remote: &mut RemoteBatch, index: usize, keys: u32) -> u32 {
+fn reply_covering_assigned_slots(remote: &mut RemoteBatch, index: usize, keys: u32) -> u32 {
     let slots = remote.preface(remote.items[index].target).unwrap().slots;
-    done(remote, index, &[b"$2048\r\n", &slots[..], format!("\r\n:{keys}\r\n").as_bytes()].concat());
+    resolve_with_reply(remote, index, &[b"$2048\r\n", &slots[..], format!("\r\n:{keys}\r\n").as_bytes()].concat());
     slots.iter().map(|byte| byte.count_ones()).sum()
 }
 
 #[test]
 fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
     for has_died in [false, true] {
-        let (mut remote, routing) = counting();
+        let (mut remote, routing) = dbsize_in_progress();
         match has_died {
             true => remote.drop_dead_targets(|peer| peer == PeerIndex(0)),
-            false => done(&mut remote, 1, &[b"$2048\r\n", &[0; 2048][..], b"\r\n:0\r\n"].concat()),
+            false => resolve_with_reply(&mut remote, 1, &[b"$2048\r\n", &[0; 2048][..], b"\r\n:0\r\n"].concat()),
         }
         [5, 6].into_iter().for_each(|slot| routing.set(slot, Route::Peer(PeerIndex(1)), false));
-        assert_eq!((remote.next_cover_round(&routing), remote.unresolved), (Some(true), 1));
-        assert_eq!((cover(&mut remote, 1, 3), remote.next_cover_round(&routing)), (1, None));
+        assert_eq!((remote.next_all_slots_round(&routing), remote.unresolved), (Some(true), 1));
+        assert_eq!(
+            (reply_covering_assigned_slots(&mut remote, 1, 3), remote.next_all_slots_round(&routing)),
+            (1, None)
+        );
         let mut out = Vec::new();
         remote.assemble(&mut out);
         assert_eq!(out, b":10\r\n");
@@ -67,9 +70,9 @@ fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
 
 #[test]
 fn count_of_a_node_that_names_no_slots_is_taken_as_it_is() {
-    let ((mut remote, routing), mut out) = (counting(), Vec::new());
-    done(&mut remote, 1, b":3\r\n");
-    assert_eq!(remote.next_cover_round(&routing), None);
+    let ((mut remote, routing), mut out) = (dbsize_in_progress(), Vec::new());
+    resolve_with_reply(&mut remote, 1, b":3\r\n");
+    assert_eq!(remote.next_all_slots_round(&routing), None);
     remote.assemble(&mut out);
     assert_eq!(out, b":10\r\n");
 }
@@ -95,9 +98,9 @@ fn replies_are_written_in_the_order_of_the_requests() {
     remote.push(new_request(2), None, |_| {});
     remote.push(new_request(2), None, |_| {});
     remote.push(new_request(4), None, |_| {});
-    done(&mut remote, 2, b"3");
-    done(&mut remote, 0, b"1");
-    done(&mut remote, 1, b"2");
+    resolve_with_reply(&mut remote, 2, b"3");
+    resolve_with_reply(&mut remote, 0, b"1");
+    resolve_with_reply(&mut remote, 1, b"2");
     let mut out = Vec::new();
     remote.assemble(&mut out);
     assert_eq!((out.as_slice(), remote.unresolved, remote.are_replies_in_order()), (&b"aa12bb3"[..], 0, false));
@@ -108,8 +111,8 @@ fn replies_that_arrived_in_order_need_no_reordering() {
     let mut remote = RemoteBatch::default();
     remote.push(new_request(0), None, |_| {});
     remote.push(new_request(0), None, |_| {});
-    done(&mut remote, 0, b"1");
-    done(&mut remote, 1, b"22");
+    resolve_with_reply(&mut remote, 0, b"1");
+    resolve_with_reply(&mut remote, 1, b"22");
     assert!(remote.are_replies_in_order());
 }
 
@@ -120,9 +123,9 @@ fn lost_write_has_an_unknown_outcome_only_if_it_was_sent() {
     remote.push(new_request(0), None, |_| {});
     for (index, was_sent) in [(0_u16, true), (1, false)] {
         remote.items[usize::from(index)].state = State::Sent { peer: PeerIndex(0), frame: index };
-        remote.lose(index, was_sent);
+        remote.requeue_lost_frame(index, was_sent);
     }
-    remote.give_up(|_| ForwardFailure::BetweenOwners);
+    remote.fail_all_unresolved(|_| ForwardFailure::BetweenOwners);
     let failures: Vec<_> = (0..2).map(|index| remote.reply(index)).collect();
     assert_eq!(failures, [Err(ForwardFailure::OutcomeUnknown), Err(ForwardFailure::BetweenOwners)]);
 }
@@ -143,10 +146,10 @@ fn too_long_frame_fails_only_its_own_requests() {
 }
 
 /// The result of one part of a split command.
-type Part<'p> = Result<&'p [u8], ForwardFailure>;
+type PartResult<'p> = Result<&'p [u8], ForwardFailure>;
 
 /// The reply that the client gets for a split command with these parts.
-fn gathered(merge: Merge, is_write: bool, parts: &[Part<'_>]) -> String {
+fn merged_reply(merge: Merge, is_write: bool, parts: &[PartResult<'_>]) -> String {
     let mut remote = RemoteBatch::default();
     for index in 0..parts.len() {
         remote.push(NewRequest { slot: index as u16, is_write, ..new_request(0) }, Some(0), |_| {});
@@ -154,8 +157,8 @@ fn gathered(merge: Merge, is_write: bool, parts: &[Part<'_>]) -> String {
     remote.gathers.push(SplitCommand { merge, parts: parts.len(), places: Vec::new(), is_resp3: false });
     for (index, part) in parts.iter().enumerate() {
         match part {
-            Ok(reply) => done(&mut remote, index, reply),
-            Err(failure) => remote.resolve(index, State::Failed(*failure)),
+            Ok(reply) => resolve_with_reply(&mut remote, index, reply),
+            Err(failure) => remote.set_request_state(index, State::Failed(*failure)),
         }
     }
     let mut out = Vec::new();
@@ -163,28 +166,28 @@ fn gathered(merge: Merge, is_write: bool, parts: &[Part<'_>]) -> String {
     String::from_utf8(out).unwrap()
 }
 
-const DEL: Merge = Merge::Sum;
-const MSET: Merge = Merge::AllOk;
+const DEL_MERGE: Merge = Merge::Sum;
+const MSET_MERGE: Merge = Merge::AllOk;
 
 #[test]
 fn split_write_returns_the_combined_reply_if_all_parts_ran() {
-    assert_eq!(gathered(DEL, true, &[Ok(b":2\r\n"), Ok(b":0\r\n"), Ok(b":40\r\n")]), ":42\r\n");
-    assert_eq!(gathered(MSET, true, &[Ok(b"+OK\r\n"), Ok(b"+OK\r\n")]), "+OK\r\n");
+    assert_eq!(merged_reply(DEL_MERGE, true, &[Ok(b":2\r\n"), Ok(b":0\r\n"), Ok(b":40\r\n")]), ":42\r\n");
+    assert_eq!(merged_reply(MSET_MERGE, true, &[Ok(b"+OK\r\n"), Ok(b"+OK\r\n")]), "+OK\r\n");
 }
 
 #[test]
 fn split_write_has_an_unknown_outcome_if_only_some_parts_ran() {
     let unknown = format!("-{}\r\n", ForwardFailure::OutcomeUnknown);
-    let not_run: [Part<'_>; 4] = [
+    let not_run: [PartResult<'_>; 4] = [
         Err(ForwardFailure::BetweenOwners),
         Err(ForwardFailure::TooFewReplicas),
         Err(ForwardFailure::TooLong),
         Ok(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"),
     ];
-    for (merge, ran) in [(DEL, &b":1\r\n"[..]), (MSET, b"+OK\r\n")] {
+    for (merge, ran) in [(DEL_MERGE, &b":1\r\n"[..]), (MSET_MERGE, b"+OK\r\n")] {
         for not_run in not_run {
             for parts in [[Ok(ran), not_run], [not_run, Ok(ran)], [not_run, Err(ForwardFailure::OutcomeUnknown)]] {
-                assert_eq!(gathered(merge, true, &parts), unknown, "{merge:?} {parts:?}");
+                assert_eq!(merged_reply(merge, true, &parts), unknown, "{merge:?} {parts:?}");
             }
         }
     }
@@ -193,29 +196,29 @@ fn split_write_has_an_unknown_outcome_if_only_some_parts_ran() {
 #[test]
 fn split_write_reports_that_a_part_was_not_confirmed() {
     let unconfirmed = ForwardFailure::Unconfirmed;
-    let parts: [Part<'_>; 3] = [Ok(b":1\r\n"), Err(unconfirmed), Err(ForwardFailure::BetweenOwners)];
-    assert_eq!(gathered(DEL, true, &parts), format!("-{unconfirmed}\r\n"));
+    let parts: [PartResult<'_>; 3] = [Ok(b":1\r\n"), Err(unconfirmed), Err(ForwardFailure::BetweenOwners)];
+    assert_eq!(merged_reply(DEL_MERGE, true, &parts), format!("-{unconfirmed}\r\n"));
 }
 
 #[test]
 fn split_write_returns_the_first_error_if_no_part_ran() {
     let (down, between) = (ForwardFailure::Down, ForwardFailure::BetweenOwners);
     assert!(down.is_retryable() && between.is_retryable());
-    for merge in [DEL, MSET] {
-        assert_eq!(gathered(merge, true, &[Err(down), Err(between)]), format!("-{down}\r\n"));
-        assert_eq!(gathered(merge, true, &[Ok(b"-OOM full\r\n"), Err(between)]), "-OOM full\r\n");
+    for merge in [DEL_MERGE, MSET_MERGE] {
+        assert_eq!(merged_reply(merge, true, &[Err(down), Err(between)]), format!("-{down}\r\n"));
+        assert_eq!(merged_reply(merge, true, &[Ok(b"-OOM full\r\n"), Err(between)]), "-OOM full\r\n");
     }
 }
 
 #[test]
 fn split_read_returns_the_error_of_a_failed_part() {
     let down = ForwardFailure::Down;
-    assert_eq!(gathered(Merge::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
+    assert_eq!(merged_reply(Merge::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
 }
 
 /// An unconfirmed write of a request, or of the local reply at that range.
-fn unconfirmed(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> UnackedWrite {
-    let written = Written { slot: 1, at: SlotPosition { epoch: 1, seq: 1 } };
+fn unconfirmed_write(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> UnackedWrite {
+    let written = WrittenSlot { slot: 1, at: SlotPosition { epoch: 1, seq: 1 } };
     UnackedWrite { written, others: vec![], replicas: vec![], wanted: 1, reply, nth, is_lost, is_optional: false }
 }
 
@@ -225,8 +228,8 @@ fn lost_local_write_and_later_reads_are_sent_to_the_next_owner() {
     let read = NewRequest { is_write: false, ..new_request(0) };
     let new_request = [read, new_request(0), read, NewRequest { slot: 2, ..read }];
     new_request.into_iter().for_each(|new_request| remote.push(new_request, None, |_| {}));
-    (0..4).for_each(|index| done(&mut remote, index, b"+"));
-    remote.reject_unconfirmed(&[unconfirmed(Some(1), 0..0, true)]);
+    (0..4).for_each(|index| resolve_with_reply(&mut remote, index, b"+"));
+    remote.reject_unconfirmed(&[unconfirmed_write(Some(1), 0..0, true)]);
     let waits: Vec<bool> = remote.items.iter().map(|item| item.state == State::Waiting).collect();
     assert_eq!((waits, remote.unresolved), (vec![false, true, true, false], 2));
     let retries: Vec<bool> = remote.items.iter().map(|item| item.may_have_run).collect();
@@ -237,8 +240,8 @@ fn lost_local_write_and_later_reads_are_sent_to_the_next_owner() {
 fn lost_write_does_not_run_after_a_later_confirmed_write() {
     let mut remote = RemoteBatch::default();
     (0..3).for_each(|_| remote.push(new_request(0), None, |_| {}));
-    (0..3).for_each(|index| done(&mut remote, index, b"+"));
-    remote.reject_unconfirmed(&[unconfirmed(Some(2), 0..0, true), unconfirmed(Some(0), 0..0, true)]);
+    (0..3).for_each(|index| resolve_with_reply(&mut remote, index, b"+"));
+    remote.reject_unconfirmed(&[unconfirmed_write(Some(2), 0..0, true), unconfirmed_write(Some(0), 0..0, true)]);
     assert_eq!((remote.reply(0), remote.reply(1)), (Err(ForwardFailure::OutcomeUnknown), Ok(&b"+"[..])));
     assert_eq!((remote.items[2].state, remote.unresolved), (State::Waiting, 1));
 }
@@ -248,11 +251,11 @@ fn lost_write_without_an_id_has_an_unknown_outcome() {
     let mut remote = RemoteBatch::default();
     remote.local.extend_from_slice(b"+1\r\n+2\r\n");
     remote.push(NewRequest { slot: NO_SLOT, target: Target::Here, ..new_request(8) }, None, |_| {});
-    done(&mut remote, 0, b"+3\r\n");
+    resolve_with_reply(&mut remote, 0, b"+3\r\n");
     remote.reject_unconfirmed(&[
-        unconfirmed(None, 0..4, false),
-        unconfirmed(None, 4..8, true),
-        unconfirmed(Some(0), 0..0, true),
+        unconfirmed_write(None, 0..4, false),
+        unconfirmed_write(None, 4..8, true),
+        unconfirmed_write(Some(0), 0..0, true),
     ]);
     let mut out = Vec::new();
     remote.assemble(&mut out);

@@ -15,29 +15,29 @@ use hashbrown::HashMap;
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group, Merge, Spread},
     resp::{
-        value::split_value,
+        value::split_first_reply,
         writer::{ReplyWriter, RespVersion},
     },
     slot::Database,
 };
 use rondache_request::{
     args::Args,
-    encode::{header, write_request, write_split},
+    encode::{parse_reply_header, write_request, write_subrequest_for_slot},
     failure::ForwardFailure,
     keys::{Slots, keys_by_slot, selected_db, slots_of, split_of},
 };
 
 use super::{Kind, NO_SLOT, NewRequest, RemoteBatch, Target};
-use crate::remote::merge::{SplitCommand, is_done, may_have_run};
+use crate::remote::merge::{SplitCommand, is_success_reply, may_have_run};
 
 /// The reply to commands whose stage was not started.
-const NOT_STARTED: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
+const STAGE_SKIPPED_ERROR: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
 
 /// The state of [`Kind::Transaction`].
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
     /// The transaction's units, one per slot. Set only if it spans several slots.
-    pub(crate) units: Option<Box<Units>>,
+    pub(crate) units: Option<Box<CrossSlotTransaction>>,
     /// The database that the connection uses from now on, if the transaction is executed.
     pub(crate) selects: Option<usize>,
     /// Whether the session keeps watching its keys until the transaction has run.
@@ -46,7 +46,7 @@ pub(crate) struct Transaction {
 
 impl RemoteBatch {
     /// The units of a transaction over several slots.
-    pub(super) fn units(&self) -> Option<&Units> {
+    pub(super) fn cross_slot_transaction(&self) -> Option<&CrossSlotTransaction> {
         if let Kind::Transaction(transaction) = &self.kind { transaction.units.as_deref() } else { None }
     }
 
@@ -63,11 +63,11 @@ impl RemoteBatch {
 
     /// Whether all parts of a transaction were executed.
     pub(crate) fn is_committed(&self) -> bool {
-        (0..self.items.len()).all(|index| self.reply(index).is_ok_and(is_complete))
+        (0..self.items.len()).all(|index| self.reply(index).is_ok_and(is_exec_success))
     }
 }
 
-/// When a unit runs.
+/// The stages of a cross-slot transaction, in the order in which their units run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Watched,
@@ -79,7 +79,7 @@ enum Stage {
 
 /// The commands of a transaction that belong to one slot, and run atomically.
 #[derive(Debug)]
-struct Unit {
+struct SlotUnit {
     /// [`NO_SLOT`]: commands without keys, which run on the entry node.
     slot: u16,
     stage: Stage,
@@ -94,7 +94,7 @@ struct Unit {
 
 /// The location of a command's reply: an element of a unit's EXEC reply.
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct ReplyLocation {
     unit: u32,
     element: u32,
 }
@@ -102,7 +102,7 @@ struct Part {
 /// A command of the client, and where its reply is.
 #[derive(Debug)]
 struct Command {
-    parts: Vec<Part>,
+    parts: Vec<ReplyLocation>,
     /// How to merge the parts, if the command's keys are in several slots.
     gather: Option<SplitCommand>,
     is_write: bool,
@@ -113,21 +113,22 @@ struct Command {
 ///
 /// Bound: the client's query buffer limit, which has limited the queued commands.
 #[derive(Debug)]
-pub(crate) struct Units {
+pub(crate) struct CrossSlotTransaction {
     /// The units, sorted by stage. A started unit is empty, because its commands have moved into a remote request.
-    units: Vec<Unit>,
+    units: Vec<SlotUnit>,
     commands: Vec<Command>,
     new_request: NewRequest,
     /// The client id under which the first unit's owner holds the WATCH. `Some(0)`: the entry node holds it.
     watch: Option<u64>,
 }
 
-impl Units {
+impl CrossSlotTransaction {
     /// An empty transaction, which begins in the database of `new_request`. `watched` is the watched slot, with the
     /// client's id at its owner (0: the entry node watches).
     pub(crate) fn new(new_request: NewRequest, watched: Option<(u16, u64)>) -> Self {
         let db = usize::from(new_request.manner.db);
-        let unit = |(slot, _)| Unit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
+        let unit =
+            |(slot, _)| SlotUnit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
         Self {
             units: watched.map(unit).into_iter().collect(),
             commands: Vec::new(),
@@ -137,7 +138,7 @@ impl Units {
     }
 
     /// Groups the queued commands into units by slot. `write` encodes a command for its owner.
-    pub(crate) fn fill<'q>(
+    pub(crate) fn group_commands_by_slot<'q>(
         &mut self,
         database: Database,
         queued: impl Iterator<Item = (&'static CommandSpec, Args<'q>)>,
@@ -155,7 +156,7 @@ impl Units {
                 let index = *by_slot.entry(slot).or_insert(self.units.len() as u32);
                 if index as usize == self.units.len() {
                     let (stage, requests) = (Stage::Usual, Vec::new());
-                    self.units.push(Unit { slot, stage, requests, len: 0, db: begins_in, is_write: false });
+                    self.units.push(SlotUnit { slot, stage, requests, len: 0, db: begins_in, is_write: false });
                 }
                 let unit = &mut self.units[index as usize];
                 if unit.db != db && selected.is_none() {
@@ -172,15 +173,15 @@ impl Units {
                 unit.is_write |= spec.flags.contains(Flags::WRITE);
                 write_to(&mut unit.requests);
                 unit.len += 1;
-                Part { unit: index, element: unit.len - 1 }
+                ReplyLocation { unit: index, element: unit.len - 1 }
             };
             let (mut parts, mut gather) = (Vec::new(), None);
-            match (slots_of(database.other(db), spec, &args, |_| {}), split_of(spec, &args)) {
+            match (slots_of(database.sibling_database(db), spec, &args, |_| {}), split_of(spec, &args)) {
                 (Slots::Many, Some(split)) => {
-                    let keys = keys_by_slot(database.other(db), &args, split);
+                    let keys = keys_by_slot(database.sibling_database(db), &args, split);
                     for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
                         let slot = of_slot.first().map_or(NO_SLOT, |(slot, _)| *slot);
-                        parts.push(add(slot, &|requests| write_split(&args, split, of_slot, requests)));
+                        parts.push(add(slot, &|requests| write_subrequest_for_slot(&args, split, of_slot, requests)));
                     }
                     let places = if split.merge == Merge::Positions {
                         keys.iter().map(|(_, key)| *key).collect()
@@ -198,11 +199,11 @@ impl Units {
             }
             self.commands.push(Command { parts, gather, is_write: spec.flags.contains(Flags::WRITE) });
         }
-        self.sort();
+        self.sort_by_stage();
     }
 
     /// Puts the units into the order of their stages.
-    fn sort(&mut self) {
+    fn sort_by_stage(&mut self) {
         let mut order: Vec<u32> = (0..self.units.len() as u32).collect();
         order.sort_by_key(|index| self.units[*index as usize].stage);
         let mut moved_to = vec![0; order.len()];
@@ -222,7 +223,7 @@ impl Units {
     pub(crate) fn start_stage(&mut self, remote: &mut RemoteBatch) -> bool {
         let started = remote.items.len();
         let Some(stage) = self.units.get(started).map(|unit| unit.stage) else { return false };
-        if !(0..started).all(|index| remote.reply(index).is_ok_and(is_complete)) {
+        if !(0..started).all(|index| remote.reply(index).is_ok_and(is_exec_success)) {
             return false;
         }
         for (index, unit) in self.units.iter_mut().enumerate().skip(started).take_while(|(_, unit)| unit.stage == stage)
@@ -244,25 +245,27 @@ impl Units {
     }
 
     /// Appends the reply of EXEC.
-    pub(crate) fn write(&self, remote: &RemoteBatch, out: &mut Vec<u8>) {
+    pub(crate) fn write_exec_reply(&self, remote: &RemoteBatch, out: &mut Vec<u8>) {
         let version = if self.new_request.manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         let mut reply = ReplyWriter::new(out, version);
         let replies: Vec<_> = (0..remote.items.len()).map(|index| remote.reply(index)).collect();
         match replies.first() {
             // A watched key has changed.
-            Some(Ok(null)) if self.watch.is_some() && is_done(null) && !is_complete(null) => return reply.null_array(),
+            Some(Ok(null)) if self.watch.is_some() && is_success_reply(null) && !is_exec_success(null) => {
+                return reply.null_array();
+            }
             // Nothing was executed: EXEC itself returns the error.
             Some(first) if !replies.iter().any(|reply| may_have_run(*reply)) => return write_part(*first, &mut reply),
             _ => {}
         }
-        let replies: Vec<_> = replies.into_iter().map(|reply| reply.map(elements)).collect();
-        let part = |part: &Part| match replies.get(part.unit as usize) {
+        let replies: Vec<_> = replies.into_iter().map(|reply| reply.map(split_exec_reply)).collect();
+        let part = |part: &ReplyLocation| match replies.get(part.unit as usize) {
             Some(Ok(Ok(elements))) => {
                 elements.get(part.element as usize).copied().ok_or(ForwardFailure::OutcomeUnknown)
             }
             Some(Ok(Err(error))) => Ok(*error),
             Some(Err(failure)) => Err(*failure),
-            None => Ok(NOT_STARTED),
+            None => Ok(STAGE_SKIPPED_ERROR),
         };
         reply.array(self.commands.len());
         for command in &self.commands {
@@ -281,7 +284,7 @@ impl Units {
 
 /// Whether the reply shows that the unit was executed. Otherwise the reply is an error, or null because a watched key
 /// has changed.
-pub(super) fn is_complete(reply: &[u8]) -> bool {
+pub(super) fn is_exec_success(reply: &[u8]) -> bool {
     reply.starts_with(b"*") && !reply.starts_with(b"*-")
 }
 
@@ -293,14 +296,14 @@ fn write_part(part: Result<&[u8], ForwardFailure>, reply: &mut ReplyWriter<'_>) 
 }
 
 /// The replies to a unit's commands, or the error that the unit got instead.
-fn elements(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
-    if !is_complete(reply) {
+fn split_exec_reply(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
+    if !is_exec_success(reply) {
         return Err(reply);
     }
-    let Some((count, mut rest)) = header(reply) else { return Ok(Vec::new()) };
+    let Some((count, mut rest)) = parse_reply_header(reply) else { return Ok(Vec::new()) };
     let mut elements = Vec::new();
     for _ in 0..count {
-        let Some((element, behind)) = split_value(rest) else { break };
+        let Some((element, behind)) = split_first_reply(rest) else { break };
         elements.push(element);
         rest = behind;
     }
@@ -332,7 +335,7 @@ mod tests {
     use crate::remote::batch::State;
 
     /// A transaction of these lines whose first stage has started.
-    fn started(lines: &[&str], watched: Option<&str>) -> RemoteBatch {
+    fn start_transaction(lines: &[&str], watched: Option<&str>) -> RemoteBatch {
         let words = |line: &&str| OwnedArgs::from_parts(line.split(' '));
         let lines: Vec<OwnedArgs> = lines.iter().map(words).collect();
         let new_request = NewRequest {
@@ -345,10 +348,12 @@ mod tests {
             lacks_replicas: false,
             at: 0,
         };
-        let mut units = Units::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));
+        let mut units = CrossSlotTransaction::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
         let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
-        units.fill(Database::default(), queued, |_, args, requests| write_request(args.from(0), requests));
+        units.group_commands_by_slot(Database::default(), queued, |_, args, requests| {
+            write_request(args.from(0), requests)
+        });
         let mut remote = RemoteBatch {
             kind: Kind::Transaction(Transaction { units: Some(Box::new(units)), ..Transaction::default() }),
             ..RemoteBatch::default()
@@ -357,8 +362,8 @@ mod tests {
         remote
     }
 
-    /// Gives `replies` to the requests from index `from` on. Returns the keys of these requests.
-    fn answer(remote: &mut RemoteBatch, from: usize, replies: &[&str]) -> Vec<String> {
+    /// Gives `replies` to the requests from index `from` on. Returns the text of these requests.
+    fn reply_to_requests(remote: &mut RemoteBatch, from: usize, replies: &[&str]) -> Vec<String> {
         let requests: Vec<String> = remote.items[from..]
             .iter()
             .map(|item| String::from_utf8_lossy(&remote.requests[item.request.clone()]).replace("\r\n", " "))
@@ -367,12 +372,12 @@ mod tests {
         for (index, reply) in (from..).zip(replies) {
             let at = remote.replies.len();
             remote.replies.extend_from_slice(reply.as_bytes());
-            remote.resolve(index, State::Done { from: at, len: reply.len() });
+            remote.set_request_state(index, State::Done { from: at, len: reply.len() });
         }
         requests
     }
 
-    fn reply(remote: &RemoteBatch) -> String {
+    fn assembled_reply(remote: &RemoteBatch) -> String {
         let mut out = Vec::new();
         remote.assemble(&mut out);
         String::from_utf8(out).unwrap().replace("\r\n", " ")
@@ -380,66 +385,66 @@ mod tests {
 
     #[test]
     fn unit_that_feeds_consumers_runs_after_all_others() {
-        let mut remote = started(&["RPUSH queue 1", "SET job:1 x", "SET job:2 y"], None);
-        let first = answer(&mut remote, 0, &["*1\r\n+OK\r\n", "*1\r\n+OK\r\n"]);
+        let mut remote = start_transaction(&["RPUSH queue 1", "SET job:1 x", "SET job:2 y"], None);
+        let first = reply_to_requests(&mut remote, 0, &["*1\r\n+OK\r\n", "*1\r\n+OK\r\n"]);
         assert!(first.iter().all(|request| request.contains("SET")), "{first:?}");
         assert!(remote.start_stage());
-        assert!(answer(&mut remote, 2, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
+        assert!(reply_to_requests(&mut remote, 2, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
         assert!(!remote.start_stage());
-        assert_eq!(reply(&remote), "*3 :1 +OK +OK ");
+        assert_eq!(assembled_reply(&remote), "*3 :1 +OK +OK ");
     }
 
     #[test]
     fn job_is_deleted_after_its_id_has_left_the_queue() {
-        let mut remote = started(&["SET result:1 x", "ZREM queue 1", "DEL job:1"], None);
+        let mut remote = start_transaction(&["SET result:1 x", "ZREM queue 1", "DEL job:1"], None);
         for (at, name) in ["SET", "ZREM", "DEL"].into_iter().enumerate() {
-            assert!(answer(&mut remote, at, &["*1\r\n:1\r\n"])[0].contains(name));
+            assert!(reply_to_requests(&mut remote, at, &["*1\r\n:1\r\n"])[0].contains(name));
             assert_eq!(remote.start_stage(), name != "DEL");
         }
     }
 
     #[test]
     fn key_that_is_deleted_and_stored_again_is_there_before_consumers_are_fed() {
-        let mut remote = started(&["LREM queue 0 1", "DEL job:1", "HSET job:1 f x", "RPUSH queue 1"], None);
-        assert!(answer(&mut remote, 0, &["*2\r\n:1\r\n:1\r\n"])[0].contains("HSET"));
+        let mut remote = start_transaction(&["LREM queue 0 1", "DEL job:1", "HSET job:1 f x", "RPUSH queue 1"], None);
+        assert!(reply_to_requests(&mut remote, 0, &["*2\r\n:1\r\n:1\r\n"])[0].contains("HSET"));
     }
 
     #[test]
     fn message_is_published_after_the_push_that_it_announces() {
-        let mut remote = started(&["PUBLISH news 1", "RPUSH queue 1"], None);
-        assert!(answer(&mut remote, 0, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
+        let mut remote = start_transaction(&["PUBLISH news 1", "RPUSH queue 1"], None);
+        assert!(reply_to_requests(&mut remote, 0, &["*1\r\n:1\r\n"])[0].contains("RPUSH"));
         assert!(remote.start_stage());
-        assert!(answer(&mut remote, 1, &["*1\r\n:0\r\n"])[0].contains("PUBLISH"));
+        assert!(reply_to_requests(&mut remote, 1, &["*1\r\n:0\r\n"])[0].contains("PUBLISH"));
     }
 
     #[test]
     fn nothing_is_fed_if_an_earlier_unit_fails() {
-        let mut remote = started(&["RPUSH queue 1", "SET job:1 x", "SET job:2 y"], None);
-        answer(&mut remote, 0, &["*1\r\n+OK\r\n", "-OOM full\r\n"]);
+        let mut remote = start_transaction(&["RPUSH queue 1", "SET job:1 x", "SET job:2 y"], None);
+        reply_to_requests(&mut remote, 0, &["*1\r\n+OK\r\n", "-OOM full\r\n"]);
         assert!(!remote.start_stage());
         let text = "Not executed, because an earlier part of the transaction failed";
-        assert_eq!(reply(&remote), format!("*3 -EXECABORT {text} +OK -OOM full "));
+        assert_eq!(assembled_reply(&remote), format!("*3 -EXECABORT {text} +OK -OOM full "));
     }
 
     #[test]
     fn transaction_of_which_nothing_ran_returns_one_error() {
-        let mut remote = started(&["SET a 1", "SET b 1"], None);
-        answer(&mut remote, 0, &["-OOM full\r\n", "-OOM full\r\n"]);
-        assert_eq!(reply(&remote), "-OOM full ");
+        let mut remote = start_transaction(&["SET a 1", "SET b 1"], None);
+        reply_to_requests(&mut remote, 0, &["-OOM full\r\n", "-OOM full\r\n"]);
+        assert_eq!(assembled_reply(&remote), "-OOM full ");
     }
 
     #[test]
     fn unit_of_the_watched_slot_decides_for_all() {
         let lines = ["SET a 1", "SET b 1"];
-        let mut remote = started(&lines, Some("w"));
+        let mut remote = start_transaction(&lines, Some("w"));
         assert_eq!((remote.items[0].slot, remote.items[0].manner.client), (slot_of(b"w"), 7));
-        answer(&mut remote, 0, &["*-1\r\n"]);
+        reply_to_requests(&mut remote, 0, &["*-1\r\n"]);
         assert!(!remote.start_stage());
-        assert_eq!(reply(&remote), "*-1 ");
-        let mut remote = started(&lines, Some("w"));
-        answer(&mut remote, 0, &["*0\r\n"]);
+        assert_eq!(assembled_reply(&remote), "*-1 ");
+        let mut remote = start_transaction(&lines, Some("w"));
+        reply_to_requests(&mut remote, 0, &["*0\r\n"]);
         assert!(remote.start_stage());
-        answer(&mut remote, 1, &["*1\r\n+OK\r\n", "*1\r\n+OK\r\n"]);
-        assert_eq!(reply(&remote), "*2 +OK +OK ");
+        reply_to_requests(&mut remote, 1, &["*1\r\n+OK\r\n", "*1\r\n+OK\r\n"]);
+        assert_eq!(assembled_reply(&remote), "*2 +OK +OK ");
     }
 }

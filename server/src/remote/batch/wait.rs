@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use rondache_node::state::blocked::UNBLOCKED;
+use rondache_node::state::blocked::UNBLOCKED_ERROR;
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 use rondache_request::args::Args;
 
 use super::{Kind, NewRequest, RemoteBatch};
 
-/// The pause before the owners are asked again. It doubles each time, up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(16);
+/// The pause before the owners are asked again. It doubles each time, up to [`POLL_PAUSE_MAX`].
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(16);
 
 /// A running WAIT.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WaitFor {
+pub(crate) struct WaitCommandState {
     /// How many replicas the client wants.
     wanted: i64,
     /// The end of the wait. `None`: no limit.
@@ -27,16 +27,16 @@ pub(crate) struct WaitFor {
     counts: u32,
 }
 
-impl WaitFor {
+impl WaitCommandState {
     /// Reads the command's arguments, which were validated before.
-    pub(crate) fn of(args: &Args<'_>, new_request: NewRequest, now: Instant) -> Option<Self> {
+    pub(crate) fn from_args(args: &Args<'_>, new_request: NewRequest, now: Instant) -> Option<Self> {
         let (wanted, timeout_ms) = (args.integer(1).ok()?, u64::try_from(args.integer(2).ok()?).ok()?);
         // A timeout beyond the clock's range is no limit.
         let until = if timeout_ms == 0 { None } else { now.checked_add(Duration::from_millis(timeout_ms)) };
         Some(Self { wanted, until, new_request, counted: 0, counts: 0 })
     }
 
-    fn is_over(&self, now: Instant) -> bool {
+    fn has_timed_out(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 
@@ -51,22 +51,22 @@ impl RemoteBatch {
     /// or this is no WAIT. `is_alone`: there is no other node that could be a replica.
     pub(crate) fn next_wait_poll(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
         let Kind::Wait(mut wait) = self.kind else { return None };
-        wait.counted = self.gathers.first().map_or(0, |gather| gather.least(self, 0));
-        if wait.counted >= wait.wanted || is_alone || wait.is_over(now) {
+        wait.counted = self.gathers.first().map_or(0, |gather| gather.min_integer_reply(self, 0));
+        if wait.counted >= wait.wanted || is_alone || wait.has_timed_out(now) {
             self.kind = Kind::Wait(wait);
             self.end_wait(false);
             return None;
         }
-        let pause = PAUSE_MIN * 2_u32.saturating_pow(wait.counts.min(8));
+        let pause = POLL_PAUSE_MIN * 2_u32.saturating_pow(wait.counts.min(8));
         wait.counts += 1;
         self.kind = Kind::Wait(wait);
-        let at = now + pause.min(PAUSE_MAX);
+        let at = now + pause.min(POLL_PAUSE_MAX);
         Some(wait.until.map_or(at, |until| until.min(at)))
     }
 
     /// Ends a WAIT whose time is over although an owner has not replied yet. Returns whether it did.
-    pub(crate) fn end_late_wait(&mut self, now: Instant) -> bool {
-        let is_late = matches!(self.kind, Kind::Wait(wait) if wait.is_over(now));
+    pub(crate) fn end_wait_if_timed_out(&mut self, now: Instant) -> bool {
+        let is_late = matches!(self.kind, Kind::Wait(wait) if wait.has_timed_out(now));
         if is_late {
             self.end_wait(false);
         }
@@ -85,7 +85,7 @@ impl RemoteBatch {
         }
         let mut reply = ReplyWriter::new(&mut self.local, RespVersion::V2);
         match with_error {
-            true => reply.raw(UNBLOCKED),
+            true => reply.raw(UNBLOCKED_ERROR),
             false => reply.integer(wait.counted),
         }
     }

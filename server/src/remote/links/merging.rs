@@ -20,9 +20,9 @@ use hashbrown::HashMap;
 use rondache_node::{peers::routing::PeerIndex, report::stats::WorkerStats};
 use rondache_protocol::{
     bus::forward::{Reply, RequestOptions, Status},
-    resp::value::split_value,
+    resp::value::split_first_reply,
 };
-use rondache_request::encode::header;
+use rondache_request::encode::parse_reply_header;
 use rondache_store::{Store, sample::HOT_KEY_LEN_MAX};
 use smallvec::SmallVec;
 
@@ -32,11 +32,11 @@ use crate::remote::batch::{RemoteBatch, State};
 /// The size of a link's table of latest reads, which is indexed by slot modulo this.
 const LEADER_BUCKETS: usize = 16;
 /// The longest reply that is shared. Sharing longer ones would bypass the owner's limit on reply bytes per frame.
-const REPLY_LEN_MAX: usize = 64 * 1024;
+const SHARED_REPLY_LEN_MAX: usize = 64 * 1024;
 
 /// A queued read whose reply identical reads may share.
 #[derive(Clone, Debug, Default)]
-struct Leader {
+struct ShareableRead {
     /// The read's bytes in the queue. Empty: this entry is unused.
     request: Range<usize>,
     /// The read's database, protocol version and NO-TOUCH mode. Merged reads must agree in all three.
@@ -48,18 +48,18 @@ struct Leader {
 /// The requests of one batch that share the reply of one queued read. They get a frame number, although no frame is
 /// sent for them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Followers {
+pub(super) struct MergedReads {
     key: RemoteBatchKey,
     frame: u16,
     nth: usize,
 }
 
 /// All requests that share the replies of one frame's reads. Bound: one for each waiting batch and read.
-pub(super) type FrameFollowers = SmallVec<[Followers; 4]>;
+pub(super) type FrameMergedReads = SmallVec<[MergedReads; 4]>;
 
 /// The latest reads in a link's queue.
 #[derive(Debug, Default)]
-pub(super) struct Leaders([Leader; LEADER_BUCKETS]);
+pub(super) struct ShareableReads([ShareableRead; LEADER_BUCKETS]);
 
 /// The merged reads that were not counted yet. Their owners have not seen them, so the entry node counts them.
 #[derive(Debug, Default)]
@@ -67,22 +67,22 @@ pub(super) struct MergedReadStats {
     /// The number of merged reads, by command and by hit or miss.
     calls: HashMap<(u16, bool), u64>,
     /// Samples for hot-key detection. Each read is assigned to a random sample.
-    samples: [Sample; 16],
+    samples: [HotKeySample; 16],
 }
 
 /// One read that was drawn to stand for several (reservoir sampling).
 #[derive(Debug, Default)]
-struct Sample {
+struct HotKeySample {
     db: u8,
     key: SmallVec<[u8; 64]>,
     reads: u64,
 }
 
-impl Sample {
+impl HotKeySample {
     /// Parses the key from a request. `None`: the key is too long for hot-key detection.
-    fn of(db: u8, request: &[u8], reads: u64) -> Option<Self> {
-        let (_name, rest) = split_value(header(request)?.1)?;
-        let (len, rest) = header(rest)?;
+    fn from_request(db: u8, request: &[u8], reads: u64) -> Option<Self> {
+        let (_name, rest) = split_first_reply(parse_reply_header(request)?.1)?;
+        let (len, rest) = parse_reply_header(rest)?;
         let key = rest.get(..usize::try_from(len).ok()?).filter(|key| key.len() <= HOT_KEY_LEN_MAX)?;
         Some(Self { db, key: SmallVec::from_slice(key), reads })
     }
@@ -95,46 +95,67 @@ impl Sample {
     }
 }
 
-fn kind_of(manner: &RequestOptions) -> (u8, bool, bool) {
+fn options_that_must_match(manner: &RequestOptions) -> (u8, bool, bool) {
     (manner.db, manner.is_resp3, manner.no_touch)
 }
 
-impl Leaders {
+impl ShareableReads {
     /// Forgets all queued reads. Called when bytes leave the queue, because a read that was sent must not be shared.
     pub(super) fn clear(&mut self) {
         self.0.iter_mut().for_each(|leader| leader.request = 0..0);
     }
 
     /// Records the latest request for a slot. `request` is empty unless identical reads may share its reply.
-    pub(super) fn note(&mut self, slot: u16, request: Range<usize>, manner: &RequestOptions, place: (u64, usize)) {
-        self.0[usize::from(slot) % LEADER_BUCKETS] = Leader { request, kind: kind_of(manner), place };
+    pub(super) fn record_latest_request(
+        &mut self,
+        slot: u16,
+        request: Range<usize>,
+        manner: &RequestOptions,
+        place: (u64, usize),
+    ) {
+        self.0[usize::from(slot) % LEADER_BUCKETS] =
+            ShareableRead { request, kind: options_that_must_match(manner), place };
     }
 }
 
 impl Link {
     /// Returns the frame id and index of an identical queued read, if that is the latest request for the slot.
-    pub(super) fn find_leader(&self, slot: u16, request: &[u8], manner: &RequestOptions) -> Option<(u64, usize)> {
+    pub(super) fn find_identical_queued_read(
+        &self,
+        slot: u16,
+        request: &[u8],
+        manner: &RequestOptions,
+    ) -> Option<(u64, usize)> {
         let leader = &self.leaders.0[usize::from(slot) % LEADER_BUCKETS];
-        (self.out.get(leader.request.clone()) == Some(request) && leader.kind == kind_of(manner))
+        (self.out.get(leader.request.clone()) == Some(request) && leader.kind == options_that_must_match(manner))
             .then_some(leader.place)
     }
 
     /// Registers a request to share the reply of read `nth` in frame `id`. Returns the frame number for the request.
-    pub(super) fn follow(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, (id, nth): (u64, usize)) -> u16 {
+    pub(super) fn attach_to_queued_read(
+        &mut self,
+        key: RemoteBatchKey,
+        remote: &mut RemoteBatch,
+        (id, nth): (u64, usize),
+    ) -> u16 {
         let all = self.followers.entry(id).or_default();
         if let Some(last) = all.last().filter(|last| last.key == key && last.nth == nth) {
             return last.frame;
         }
         let frame = remote.schedule.take_frame_number();
-        all.push(Followers { key, frame, nth });
+        all.push(MergedReads { key, frame, nth });
         frame
     }
 
     /// Resets the requests that share replies of a discarded frame, so that they are sent again. They all belong to
     /// `remote`.
-    pub(super) fn drop_followers(&mut self, id: u64, remote: &mut RemoteBatch) {
+    pub(super) fn requeue_merged_reads(&mut self, id: u64, remote: &mut RemoteBatch) {
         self.leaders.clear();
-        self.followers.remove(&id).into_iter().flatten().for_each(|followers| remote.lose(followers.frame, false));
+        self.followers
+            .remove(&id)
+            .into_iter()
+            .flatten()
+            .for_each(|followers| remote.requeue_lost_frame(followers.frame, false));
     }
 }
 
@@ -145,16 +166,16 @@ fn is_miss(reply: &[u8]) -> bool {
 
 impl Links {
     /// Copies a frame's replies to the requests that share them. `reply` is `None` if the frame was lost.
-    pub(super) fn serve_followers(&mut self, peer: PeerIndex, id: u64, reply: Option<&Reply<'_>>) {
+    pub(super) fn reply_to_merged_reads(&mut self, peer: PeerIndex, id: u64, reply: Option<&Reply<'_>>) {
         let Some(all) = self.link(peer).followers.remove(&id) else { return };
         let mut rest = reply.map_or(&[][..], Reply::bytes);
         let usable = |(status, len): (Status, usize)| {
-            rest.split_off(..len).filter(|_| status == Status::Done && len <= REPLY_LEN_MAX)
+            rest.split_off(..len).filter(|_| status == Status::Done && len <= SHARED_REPLY_LEN_MAX)
         };
-        let replies: SmallVec<[_; 16]> = reply.into_iter().flat_map(Reply::items).map(usable).collect();
-        for Followers { key, frame, nth } in all {
+        let replies: SmallVec<[_; 16]> = reply.into_iter().flat_map(Reply::statuses_and_lens).map(usable).collect();
+        for MergedReads { key, frame, nth } in all {
             let (bytes, mut served, mut command) = (replies.get(nth).copied().flatten(), 0, 0);
-            let Some(remote) = self.remote(key) else { continue };
+            let Some(remote) = self.batch_mut(key) else { continue };
             let (from, mut last) = (remote.replies.len(), 0);
             for index in 0..remote.items.len() {
                 let item = &mut remote.items[index];
@@ -170,17 +191,17 @@ impl Links {
                 };
                 served += u64::from(state != State::Waiting);
                 last = index;
-                remote.resolve(index, state);
+                remote.set_request_state(index, state);
             }
             remote.replies.extend_from_slice(bytes.unwrap_or_default());
-            if remote.schedule.pause.is_none() && !remote.reads().is_some_and(|reads| reads.has_waited) {
+            if remote.schedule.pause.is_none() && !remote.waiting_reads().is_some_and(|reads| reads.has_waited) {
                 remote.schedule.retry_at = None;
             }
             remote.wake();
             let item = remote.items.get(last).filter(|_| served > 0);
-            if let Some(sample) =
-                item.and_then(|item| Sample::of(item.manner.db, remote.requests.get(item.request.clone())?, served))
-            {
+            if let Some(sample) = item.and_then(|item| {
+                HotKeySample::from_request(item.manner.db, remote.requests.get(item.request.clone())?, served)
+            }) {
                 let samples = &mut self.merged.samples;
                 samples[fastrand::usize(..samples.len())].add(sample);
             }
@@ -189,10 +210,10 @@ impl Links {
     }
 
     /// Adds the reads that were merged since the last call to the statistics and to hot-key detection.
-    pub(crate) fn count_merged(&mut self, store: &Store, stats: &WorkerStats) {
+    pub(crate) fn flush_merged_read_stats(&mut self, store: &Store, stats: &WorkerStats) {
         for sample in self.merged.samples.iter_mut().filter(|sample| sample.reads > 0) {
             let db = usize::from(sample.db);
-            store.sampler().count_hot(db, &store.key(db, &sample.key), std::mem::take(&mut sample.reads));
+            store.sampler().count_hot_key_reads(db, &store.key(db, &sample.key), std::mem::take(&mut sample.reads));
         }
         for ((command, is_miss), count) in self.merged.calls.drain() {
             stats.count_calls(command, count);

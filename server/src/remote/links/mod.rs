@@ -20,19 +20,19 @@ use rondache_node::{
 };
 use rondache_protocol::{
     bus::{
-        forward::{self, ForwardEncoder, Patience, Reply, Status, kind},
-        frame::{self, Begun},
+        forward::{self, ForwardEncoder, LoadWaitMode, Reply, Status, kind},
+        frame::{self, UnfinishedFrame},
         identity::WriteId,
     },
     command::Merge,
 };
 use rondache_request::{encode::FRAME_LEN_MAX, failure::ForwardFailure, keys::SlotSet};
-use rondache_store::keyspace::Written;
+use rondache_store::keyspace::WrittenSlot;
 use rondache_system::clock;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-use self::merging::{FrameFollowers, Leaders, MergedReadStats};
+use self::merging::{FrameMergedReads, MergedReadStats, ShareableReads};
 use super::{
     LINK_QUEUE_BYTES_MAX, PARKED_BYTES_MAX,
     batch::{Kind, RemoteBatch, RemoteRequest, State, Target},
@@ -100,7 +100,7 @@ impl Links {
     }
 
     /// Takes the peers whose links have something to do but no task.
-    pub(crate) fn take_to_start(&mut self) -> Vec<PeerIndex> {
+    pub(crate) fn take_peers_needing_task(&mut self) -> Vec<PeerIndex> {
         std::mem::take(&mut self.to_start)
     }
 
@@ -113,7 +113,7 @@ impl Links {
     }
 
     /// Releases the state that other nodes keep for a client.
-    pub(crate) fn release(&mut self, client: u64) {
+    pub(crate) fn release_client_state(&mut self, client: u64) {
         let payload = client.to_le_bytes();
         for peer in self.holders.remove(&client).unwrap_or_default() {
             self.send_to_state_holder(peer, kind::RELEASE, &payload);
@@ -133,9 +133,9 @@ impl Links {
     pub(crate) fn end_load_wait(&mut self, key: RemoteBatchKey, client: u64) {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(0);
-        let Some(remote) = self.remote(key) else { return };
+        let Some(remote) = self.batch_mut(key) else { return };
         let blocked =
-            remote.items.first().filter(|item| item.manner.patience == Patience::Blocks).map(|item| item.state);
+            remote.items.first().filter(|item| item.manner.patience == LoadWaitMode::Blocks).map(|item| item.state);
         remote.end_read_wait();
         if let Some(State::Sent { peer, .. }) = blocked {
             self.send_to_state_holder(peer, kind::UNBLOCK, &payload);
@@ -148,7 +148,7 @@ impl Links {
         let link = self.link(peer);
         if link.state == LinkState::Running {
             put_small_frame(&mut link.out, kind, payload);
-            link.count_queued();
+            link.update_total_queued_bytes();
             link.wake();
         }
     }
@@ -165,27 +165,27 @@ impl Links {
     }
 
     /// Queues frames that get no reply. Returns `false` if the link is full or down; the frames are lost then.
-    pub(crate) fn send(&mut self, peer: PeerIndex, frames: &[u8]) -> bool {
+    pub(crate) fn enqueue_one_way(&mut self, peer: PeerIndex, frames: &[u8]) -> bool {
         let link = self.link(peer);
         let is_down = link.is_dead || matches!(link.state, LinkState::Down(until) if clock::instant() < until);
         if is_down || link.out.len() + frames.len() > LINK_QUEUE_BYTES_MAX {
             return false;
         }
         link.out.extend_from_slice(frames);
-        link.count_queued();
+        link.update_total_queued_bytes();
         self.wake_or_start(peer);
         true
     }
 
     /// Asks a peer to start or to stop reporting changes of its keys. If the request cannot be sent now, the caller has
     /// to repeat it.
-    pub(crate) fn follow(&mut self, peer: PeerIndex, wants: bool) {
+    pub(crate) fn set_invalidation_subscription(&mut self, peer: PeerIndex, wants: bool) {
         if self.link(peer).reports_changes == wants {
             return;
         }
         let mut ask = Vec::new();
         put_small_frame(&mut ask, kind::TRACK, &[u8::from(wants)]);
-        if self.send(peer, &ask) {
+        if self.enqueue_one_way(peer, &ask) {
             self.link(peer).reports_changes = wants;
         }
     }
@@ -210,7 +210,7 @@ impl Links {
 
     /// Removes from the queue the `len` bytes that the socket has accepted. Wakes the batches that wait for room, once
     /// the queue is less than half full.
-    pub(crate) fn sent(&mut self, peer: PeerIndex, len: usize) {
+    pub(crate) fn consume_sent_bytes(&mut self, peer: PeerIndex, len: usize) {
         let link = self.link(peer);
         link.written += len as u64;
         link.leaders.clear();
@@ -222,7 +222,7 @@ impl Links {
         }
         if link.out.len() < LINK_QUEUE_BYTES_MAX / 2 && !link.wants_room.is_empty() {
             for key in std::mem::take(&mut link.wants_room) {
-                if let Some(remote) = self.remote(key) {
+                if let Some(remote) = self.batch_mut(key) {
                     remote.schedule.retry_at = None;
                     remote.wake();
                 }
@@ -231,7 +231,7 @@ impl Links {
     }
 
     /// Registers the link's task to be woken when there is something to send. Returns `false` if the link must end.
-    pub(crate) fn wait(&mut self, peer: PeerIndex, waker: &std::task::Waker) -> bool {
+    pub(crate) fn register_link_waker(&mut self, peer: PeerIndex, waker: &std::task::Waker) -> bool {
         let link = self.link(peer);
         match &mut link.waker {
             Some(current) => current.clone_from(waker),
@@ -275,9 +275,9 @@ struct Link {
     written: u64,
     /// Frames without a reply, and where in the byte stream each ends.
     in_flight: HashMap<u64, u64>,
-    leaders: Leaders,
+    leaders: ShareableReads,
     /// Requests that share replies, by the id of the frame in `in_flight` that they wait for.
-    followers: HashMap<u64, FrameFollowers>,
+    followers: HashMap<u64, FrameMergedReads>,
     waker: Option<std::task::Waker>,
     /// Batches that wait for room in `out`.
     wants_room: Vec<RemoteBatchKey>,
@@ -290,7 +290,7 @@ struct Link {
 
 impl Link {
     /// Updates the count after bytes were appended to `out`.
-    fn count_queued(&mut self) {
+    fn update_total_queued_bytes(&mut self) {
         self.queued = self.written + self.out.len() as u64;
     }
 
@@ -342,7 +342,7 @@ struct BatchCell {
 }
 
 /// How many unused [`RemoteBatch`]s are kept for later batches.
-const SPARE_MAX: usize = 64;
+const SPARE_BATCHES_MAX: usize = 64;
 
 impl Links {
     /// An empty [`RemoteBatch`] for a batch.
@@ -353,11 +353,11 @@ impl Links {
 
     /// Takes back a [`RemoteBatch`] that is unused or has ended.
     #[inline]
-    pub(crate) fn give_back(&mut self, mut remote: Box<RemoteBatch>) {
+    pub(crate) fn recycle_batch(&mut self, mut remote: Box<RemoteBatch>) {
         if !remote.is_empty() || !remote.requests.is_empty() || !remote.local.is_empty() {
             remote.reset();
         }
-        if self.spare.len() < SPARE_MAX {
+        if self.spare.len() < SPARE_BATCHES_MAX {
             self.spare.push(remote);
         }
     }
@@ -375,7 +375,7 @@ impl Links {
     }
 
     /// The batch with that key, if it still waits.
-    pub(crate) fn remote(&mut self, key: RemoteBatchKey) -> Option<&mut RemoteBatch> {
+    pub(crate) fn batch_mut(&mut self, key: RemoteBatchKey) -> Option<&mut RemoteBatch> {
         let place = self.batch_cells.get_mut(key.index as usize)?;
         if place.generation == key.generation { place.remote.as_deref_mut() } else { None }
     }
@@ -394,28 +394,28 @@ impl Links {
         Some(remote)
     }
 
-    /// Takes a batch out to work on it. [`Links::put_back`] must follow.
-    pub(crate) fn borrow(&mut self, key: RemoteBatchKey) -> Option<Box<RemoteBatch>> {
+    /// Takes a batch out to work on it. [`Links::check_in_batch`] must follow.
+    pub(crate) fn check_out_batch(&mut self, key: RemoteBatchKey) -> Option<Box<RemoteBatch>> {
         let place = self.batch_cells.get_mut(key.index as usize)?;
         if place.generation == key.generation { place.remote.take() } else { None }
     }
 
     /// Puts a borrowed batch back.
-    pub(crate) fn put_back(&mut self, key: RemoteBatchKey, remote: Box<RemoteBatch>) {
+    pub(crate) fn check_in_batch(&mut self, key: RemoteBatchKey, remote: Box<RemoteBatch>) {
         if let Some(place) = self.batch_cells.get_mut(key.index as usize) {
             place.remote = Some(remote);
         }
     }
 
     /// How many batches wait.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn waiting_batch_count(&self) -> usize {
         self.batch_cells.len() - self.free.len()
     }
 }
 
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum RoutingDecision {
     /// The request waits.
     Hold,
     /// The request fails: the owner is dead, and no replica takes over.
@@ -433,12 +433,12 @@ pub(crate) enum Decision {
 #[derive(Debug, Default)]
 pub(crate) struct SlotDecisions {
     slots: SlotSet,
-    list: Vec<(u16, Decision)>,
+    list: Vec<(u16, RoutingDecision)>,
 }
 
 impl SlotDecisions {
     /// The decision for a slot.
-    pub(crate) fn get(&self, slot: u16) -> Option<Decision> {
+    pub(crate) fn get(&self, slot: u16) -> Option<RoutingDecision> {
         if !self.slots.contains(slot) {
             return None;
         }
@@ -446,7 +446,7 @@ impl SlotDecisions {
     }
 
     /// Stores a decision. The last one for a slot counts.
-    pub(crate) fn set(&mut self, slot: u16, decision: Decision) {
+    pub(crate) fn set(&mut self, slot: u16, decision: RoutingDecision) {
         self.slots.insert(slot);
         self.list.push((slot, decision));
     }
@@ -459,13 +459,13 @@ impl SlotDecisions {
 }
 
 /// While a script blocks a peer, no further requests are sent over a link on which it has not replied for this long.
-const SILENCE_MAX: Duration = Duration::from_millis(100);
+const BUSY_PEER_SILENCE_MAX: Duration = Duration::from_millis(100);
 
 /// A frame that is being written.
 struct OpenFrame {
     peer: PeerIndex,
     number: u16,
-    begun: Begun,
+    begun: UnfinishedFrame,
     encoder: ForwardEncoder,
     /// The next free request number.
     next: u64,
@@ -487,10 +487,10 @@ impl Links {
         now: Instant,
         local_indexes: &mut Vec<usize>,
     ) {
-        let Some(mut remote) = self.borrow(key) else { return };
+        let Some(mut remote) = self.check_out_batch(key) else { return };
         remote.schedule.retry_at = None;
         // Read the change counter before the routes, so that a concurrent route change is not missed.
-        remote.schedule.seen_changes = routing.changes();
+        remote.schedule.seen_changes = routing.change_count();
         self.decided.clear();
         let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
@@ -502,52 +502,52 @@ impl Links {
             match item.state {
                 State::Done { .. } | State::Failed(_) => continue,
                 State::Sent { .. } => {
-                    self.decided.set(item.slot, Decision::Hold);
+                    self.decided.set(item.slot, RoutingDecision::Hold);
                     continue;
                 }
                 State::Waiting => {}
             }
-            let mut decision = self.decide(key, &remote.items[index], routing, now);
-            if decision == Decision::Unreachable {
-                remote.send_to_owner(index);
-                decision = self.decide(key, &remote.items[index], routing, now);
+            let mut decision = self.decide_route(key, &remote.items[index], routing, now);
+            if decision == RoutingDecision::Unreachable {
+                remote.retarget_to_owner(index);
+                decision = self.decide_route(key, &remote.items[index], routing, now);
             }
             match decision {
-                _ if remote.items[index].has_seen_two_deaths(routing) => {
-                    remote.fail_waiting(index, ForwardFailure::TwoDeaths);
+                _ if remote.items[index].was_lost_at_two_dead_peers(routing) => {
+                    remote.fail_if_unsent(index, ForwardFailure::TwoDeaths);
                 }
                 // Fail with BUSY, except for SCRIPT KILL. The kill also travels through the cluster thread, and its
                 // request gets a reply once the script has ended.
-                Decision::Peer(peer)
-                    if self.is_held_up(peer, routing, now)
+                RoutingDecision::Peer(peer)
+                    if self.is_peer_blocked_by_script(peer, routing, now)
                         && !remote.gathers.iter().any(|gather| gather.merge == Merge::AnyOk) =>
                 {
-                    remote.fail_waiting(index, ForwardFailure::Busy);
+                    remote.fail_if_unsent(index, ForwardFailure::Busy);
                 }
-                Decision::Hold | Decision::Unreachable => is_held_up = true,
-                Decision::Down => remote.fail_waiting(index, ForwardFailure::Down),
-                Decision::Here => {
+                RoutingDecision::Hold | RoutingDecision::Unreachable => is_held_up = true,
+                RoutingDecision::Down => remote.fail_if_unsent(index, ForwardFailure::Down),
+                RoutingDecision::Here => {
                     // Assign a write id for a local attempt too, so that the next owner can recognise a retry.
                     let item = &mut remote.items[index];
                     if item.number == 0 {
-                        item.number = self.reserve_numbers(key, 1);
+                        item.number = self.reserve_write_numbers(key, 1);
                     }
                     local_indexes.push(index);
                 }
-                Decision::Peer(peer) => {
+                RoutingDecision::Peer(peer) => {
                     let (item, link) = (&remote.items[index], &mut self.links[usize::from(peer.0)]);
                     let (slot, request) = (item.slot, remote.requests.get(item.request.clone()).unwrap_or_default());
-                    match item.mergeable_as.and_then(|_| link.find_leader(slot, request, &item.manner)) {
+                    match item.mergeable_as.and_then(|_| link.find_identical_queued_read(slot, request, &item.manner)) {
                         Some(place) => {
-                            let frame = link.follow(key, &mut remote, place);
+                            let frame = link.attach_to_queued_read(key, &mut remote, place);
                             remote.items[index].state = State::Sent { peer, frame };
                             following.push(slot);
                         }
                         None if following.contains(&slot) => {
-                            self.decided.set(slot, Decision::Hold);
+                            self.decided.set(slot, RoutingDecision::Hold);
                             is_held_up = true;
                         }
-                        None => self.append(key, &mut remote, index, peer, &mut frames, now),
+                        None => self.append_request_to_frame(key, &mut remote, index, peer, &mut frames, now),
                     }
                 }
             }
@@ -556,62 +556,69 @@ impl Links {
         if is_held_up {
             self.park_batch(&mut remote, now);
         }
-        self.put_back(key, remote);
+        self.check_in_batch(key, remote);
     }
 
     /// Whether a script at a peer seems to hold up the worker that serves this link.
-    fn is_held_up(&mut self, peer: PeerIndex, routing: &Routing, now: Instant) -> bool {
-        self.link(peer).silent_since.is_some_and(|since| now > since + SILENCE_MAX) && routing.is_busy(peer)
+    fn is_peer_blocked_by_script(&mut self, peer: PeerIndex, routing: &Routing, now: Instant) -> bool {
+        self.link(peer).silent_since.is_some_and(|since| now > since + BUSY_PEER_SILENCE_MAX)
+            && routing.has_busy_script(peer)
     }
 
     /// Decides where a request goes now. Within one dispatch all requests of a slot get the same decision.
-    fn decide(&mut self, key: RemoteBatchKey, item: &RemoteRequest, routing: &Routing, now: Instant) -> Decision {
-        let is_for = |decision: Decision, peer: PeerIndex| decision == Decision::Peer(peer);
+    fn decide_route(
+        &mut self,
+        key: RemoteBatchKey,
+        item: &RemoteRequest,
+        routing: &Routing,
+        now: Instant,
+    ) -> RoutingDecision {
+        let is_for = |decision: RoutingDecision, peer: PeerIndex| decision == RoutingDecision::Peer(peer);
         match (item.target, self.decided.get(item.slot)) {
-            (Target::Here, _) => return Decision::Here,
-            (Target::Node(peer), _) => return self.decide_peer(key, peer, now),
+            (Target::Here, _) => return RoutingDecision::Here,
+            (Target::Node(peer), _) => return self.route_to_peer_or_hold(key, peer, now),
             (Target::Replica(peer), None) => {
-                let decision = self.decide_peer(key, peer, now);
-                if decision == Decision::Hold {
-                    return Decision::Unreachable;
+                let decision = self.route_to_peer_or_hold(key, peer, now);
+                if decision == RoutingDecision::Hold {
+                    return RoutingDecision::Unreachable;
                 }
                 self.decided.set(item.slot, decision);
                 return decision;
             }
             // An earlier request of the slot went to another node. Its reply must arrive first.
             (Target::Replica(peer), Some(decision)) => {
-                return if is_for(decision, peer) { decision } else { Decision::Hold };
+                return if is_for(decision, peer) { decision } else { RoutingDecision::Hold };
             }
-            (Target::Owner, Some(decision @ Decision::Peer(peer))) => {
-                return if routing.route(item.slot) == Route::Peer(peer) { decision } else { Decision::Hold };
+            (Target::Owner, Some(decision @ RoutingDecision::Peer(peer))) => {
+                return if routing.route(item.slot) == Route::Peer(peer) { decision } else { RoutingDecision::Hold };
             }
             (Target::Owner, Some(decision)) => return decision,
             (Target::Owner, None) => {}
         }
         let decision = match routing.route(item.slot) {
-            Route::Mine => Decision::Here,
-            Route::Parked => Decision::Hold,
-            Route::Down => Decision::Down,
-            Route::Peer(peer) => self.decide_peer(key, peer, now),
+            Route::Mine => RoutingDecision::Here,
+            Route::Parked => RoutingDecision::Hold,
+            Route::Down => RoutingDecision::Down,
+            Route::Peer(peer) => self.route_to_peer_or_hold(key, peer, now),
         };
         self.decided.set(item.slot, decision);
         decision
     }
 
-    fn decide_peer(&mut self, key: RemoteBatchKey, peer: PeerIndex, now: Instant) -> Decision {
+    fn route_to_peer_or_hold(&mut self, key: RemoteBatchKey, peer: PeerIndex, now: Instant) -> RoutingDecision {
         let link = self.link(peer);
         let is_full = link.out.len() >= LINK_QUEUE_BYTES_MAX;
         if is_full && !link.wants_room.contains(&key) {
             link.wants_room.push(key);
         }
         match link.state {
-            _ if is_full || link.is_dead => Decision::Hold,
-            LinkState::Down(until) if now < until => Decision::Hold,
-            _ => Decision::Peer(peer),
+            _ if is_full || link.is_dead => RoutingDecision::Hold,
+            LinkState::Down(until) if now < until => RoutingDecision::Hold,
+            _ => RoutingDecision::Peer(peer),
         }
     }
 
-    fn append(
+    fn append_request_to_frame(
         &mut self,
         key: RemoteBatchKey,
         remote: &mut RemoteBatch,
@@ -627,7 +634,7 @@ impl Links {
                 frames.len() - 1
             }
         };
-        let (frame, age_ms, waited_ms) = (&mut frames[at], remote.age_ms(now), remote.waited_ms(now));
+        let (frame, age_ms, waited_ms) = (&mut frames[at], remote.age_ms(now), remote.load_waited_ms(now));
         let item = &mut remote.items[index];
         if item.number == 0 {
             item.number = frame.next;
@@ -647,25 +654,30 @@ impl Links {
         let link = &mut self.links[usize::from(peer.0)];
         link.silent_since.get_or_insert(now);
         let request = remote.requests.get(item.request.clone()).unwrap_or_default();
-        frame.encoder.request(&mut link.out, item.manner, item.number, request);
+        frame.encoder.push_request(&mut link.out, item.manner, item.number, request);
         let shared_len = if item.mergeable_as.take().is_some() { request.len() } else { 0 };
-        link.leaders.note(item.slot, link.out.len() - shared_len..link.out.len(), &item.manner, (frame.id, frame.len));
+        link.leaders.record_latest_request(
+            item.slot,
+            link.out.len() - shared_len..link.out.len(),
+            &item.manner,
+            (frame.id, frame.len),
+        );
         frame.len += 1;
     }
 
     /// Reserves `len` consecutive write id numbers for a batch, and returns the first.
-    fn reserve_numbers(&mut self, key: RemoteBatchKey, len: usize) -> u64 {
+    fn reserve_write_numbers(&mut self, key: RemoteBatchKey, len: usize) -> u64 {
         let counts = self.next_write_number..self.next_write_number + len as u64;
         self.next_write_number = counts.end;
         match self.batch_cells[key.index as usize].write_number_min {
-            Some(_) => WriteId::numbered(counts, self.settled_write_number),
+            Some(_) => WriteId::number_with_window(counts, self.settled_write_number),
             None => counts.start,
         }
     }
 
     fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
         // Reserves numbers for all requests of the batch, so that those in one frame are consecutive.
-        let (origin, next) = (self.origin, self.reserve_numbers(key, remote.items.len()));
+        let (origin, next) = (self.origin, self.reserve_write_numbers(key, remote.items.len()));
         let number = remote.schedule.take_frame_number();
         let id = key.frame_id(number);
         let link = self.link(peer);
@@ -685,13 +697,13 @@ impl Links {
             let link = self.link(peer);
             encoder.finish(&mut link.out);
             if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
-                link.drop_followers(id, remote);
+                link.requeue_merged_reads(id, remote);
                 // Send an empty preface, so that the dropped frame's preface does not apply to the next frame.
                 put_small_frame(&mut link.out, kind::PREFACE, &[]);
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
             }
-            link.count_queued();
+            link.update_total_queued_bytes();
             let end = link.queued;
             link.in_flight.insert(id, end);
             self.wake_or_start(peer);
@@ -723,7 +735,7 @@ struct ReplySummary {
 }
 
 /// Assigns a frame's replies to the requests that were sent in it. `None`: the batch has no such requests any more.
-fn take_items(
+fn assign_replies(
     remote: &mut RemoteBatch,
     reply: &Reply<'_>,
     peer: PeerIndex,
@@ -732,7 +744,7 @@ fn take_items(
 ) -> Result<Option<ReplySummary>, BadReply> {
     let mut from = remote.replies.len();
     remote.replies.extend_from_slice(reply.bytes());
-    let mut items = reply.items();
+    let mut items = reply.statuses_and_lens();
     let (mut has_any, mut answered, mut lost) = (false, ReplySummary::default(), Vec::new());
     for index in 0..remote.items.len() {
         let item = &mut remote.items[index];
@@ -746,14 +758,14 @@ fn take_items(
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
             Status::Done | Status::Leased => {
                 answered.has_progress = true;
-                remote.resolve(index, State::Done { from, len });
+                remote.set_request_state(index, State::Done { from, len });
                 if status == Status::Leased {
                     remote.end_read_wait();
                 }
             }
             Status::Pending => remote.mark_pending(index, now),
-            Status::Unknown => remote.resolve(index, State::Failed(ForwardFailure::OutcomeUnknown)),
-            Status::Unconfirmed => remote.resolve(index, State::Failed(ForwardFailure::Unconfirmed)),
+            Status::Unknown => remote.set_request_state(index, State::Failed(ForwardFailure::OutcomeUnknown)),
+            Status::Unconfirmed => remote.set_request_state(index, State::Failed(ForwardFailure::Unconfirmed)),
             Status::Lost => {
                 answered.is_refused = true;
                 lost.push(item.slot);
@@ -762,15 +774,15 @@ fn take_items(
             Status::NotMine | Status::Moved => {
                 answered.is_refused = true;
                 item.lacks_replicas = false;
-                remote.send_to_owner(index);
-                remote.resolve(index, State::Waiting);
+                remote.retarget_to_owner(index);
+                remote.set_request_state(index, State::Waiting);
             }
             Status::TooFewReplicas => {
                 answered.lacks_replicas = true;
                 item.lacks_replicas = true;
-                remote.resolve(index, State::Waiting);
+                remote.set_request_state(index, State::Waiting);
             }
-            Status::Later => remote.resolve(index, State::Waiting),
+            Status::Later => remote.set_request_state(index, State::Waiting),
         }
         from += len;
     }
@@ -787,7 +799,7 @@ impl Links {
     ///
     /// # Errors
     /// The reply does not match the request. The link cannot be trusted any more.
-    pub(crate) fn take_reply(&mut self, peer: PeerIndex, payload: &[u8], now: Instant) -> Result<(), BadReply> {
+    pub(crate) fn on_reply_frame(&mut self, peer: PeerIndex, payload: &[u8], now: Instant) -> Result<(), BadReply> {
         let reply = Reply::decode(payload)?;
         let link = self.link(peer);
         if link.in_flight.remove(&reply.id).is_none() {
@@ -795,25 +807,25 @@ impl Links {
         }
         link.silent_since = None;
         if !link.followers.is_empty() {
-            self.serve_followers(peer, reply.id, Some(&reply));
+            self.reply_to_merged_reads(peer, reply.id, Some(&reply));
         }
         let (key, frame) = RemoteBatchKey::of_frame(reply.id);
         // The client may be gone, or may have got an error at its deadline.
-        let Some(remote) = self.remote(key) else { return Ok(()) };
-        let Some(answered) = take_items(remote, &reply, peer, frame, now)? else { return Ok(()) };
+        let Some(remote) = self.batch_mut(key) else { return Ok(()) };
+        let Some(answered) = assign_replies(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let ReplySummary { has_progress, is_refused, lacks_replicas } = answered;
         if lacks_replicas {
-            // Waiting for replicas may take as long as a full copy of the slot. So the batch's bytes are counted as
-            // waiting.
-            self.pause(key, now);
-            self.remote(key).into_iter().for_each(RemoteBatch::wake);
+            // Waiting for replicas may take as long as a full copy of the slot. So park the batch, which counts its
+            // bytes against `PARKED_BYTES_MAX`.
+            self.back_off_batch(key, now);
+            self.batch_mut(key).into_iter().for_each(RemoteBatch::wake);
         } else if remote.schedule.pause.is_some() {
             remote.wake();
-        } else if remote.has_waiting() {
+        } else if remote.has_unsent_requests() {
             if is_refused || !has_progress {
                 let at = schedule_retry(remote, now);
                 remote.wake();
-                self.tick_by(at);
+                self.tick_no_later_than(at);
             } else {
                 remote.schedule.retry_at = None;
                 remote.wake();
@@ -824,14 +836,14 @@ impl Links {
         Ok(())
     }
 
-    /// Handles the slots' positions after the writes of a frame.
+    /// Stores the replication positions that an owner reports for a frame's writes. A later WAIT needs them.
     ///
     /// # Errors
     /// The payload is invalid.
-    pub(crate) fn take_written(&mut self, payload: &[u8]) -> Result<(), BadReply> {
+    pub(crate) fn on_write_positions_frame(&mut self, payload: &[u8]) -> Result<(), BadReply> {
         let (id, written) = forward::decode_written(payload)?;
-        if let Some(remote) = self.remote(RemoteBatchKey::of_frame(id).0) {
-            remote.written.extend(written.map(|(slot, at)| Written { slot, at }));
+        if let Some(remote) = self.batch_mut(RemoteBatchKey::of_frame(id).0) {
+            remote.written.extend(written.map(|(slot, at)| WrittenSlot { slot, at }));
         }
         Ok(())
     }
@@ -840,11 +852,11 @@ impl Links {
     ///
     /// # Errors
     /// The payload is invalid.
-    pub(crate) fn take_rewritten(&mut self, peer: PeerIndex, payload: &[u8]) -> Result<(), BadReply> {
+    pub(crate) fn on_rewritten_request_frame(&mut self, peer: PeerIndex, payload: &[u8]) -> Result<(), BadReply> {
         let (id, request) = forward::decode_rewritten(payload)?;
         let (key, frame) = RemoteBatchKey::of_frame(id);
-        if let Some(remote) = self.remote(key).filter(|remote| remote.waits_at(peer, frame)) {
-            remote.rewrite(request);
+        if let Some(remote) = self.batch_mut(key).filter(|remote| remote.is_blocked_at_peer(peer, frame)) {
+            remote.replace_request_bytes(request);
         }
         Ok(())
     }
@@ -853,9 +865,10 @@ impl Links {
     ///
     /// # Errors
     /// The payload is invalid.
-    pub(crate) fn take_turn(&mut self, payload: &[u8]) -> Result<(), BadReply> {
+    pub(crate) fn on_queue_position_frame(&mut self, payload: &[u8]) -> Result<(), BadReply> {
         let (id, turn) = forward::decode_turn(payload)?;
-        if let Some(RemoteBatch { kind: Kind::Blocking(blocking), .. }) = self.remote(RemoteBatchKey::of_frame(id).0) {
+        if let Some(RemoteBatch { kind: Kind::Blocking(blocking), .. }) = self.batch_mut(RemoteBatchKey::of_frame(id).0)
+        {
             blocking.turn = turn;
         }
         Ok(())
@@ -863,7 +876,7 @@ impl Links {
 
     /// Handles a connection to a peer that broke or could not be opened. Its requests without a reply go back to their
     /// batches. Returns whether the peer had been asked to report changes of its keys.
-    pub(crate) fn lose(&mut self, peer: PeerIndex, now: Instant) -> bool {
+    pub(crate) fn on_link_lost(&mut self, peer: PeerIndex, now: Instant) -> bool {
         let link = self.link(peer);
         let followed = std::mem::take(&mut link.reports_changes);
         link.state = LinkState::Down(now + RECONNECT_PAUSE);
@@ -875,16 +888,16 @@ impl Links {
         let wants_room = std::mem::take(&mut link.wants_room);
         link.queued = written;
         for (id, end) in lost {
-            self.serve_followers(peer, id, None);
+            self.reply_to_merged_reads(peer, id, None);
             let (key, frame) = RemoteBatchKey::of_frame(id);
-            if let Some(remote) = self.remote(key) {
-                remote.lose(frame, end <= written);
+            if let Some(remote) = self.batch_mut(key) {
+                remote.requeue_lost_frame(frame, end <= written);
                 remote.schedule.retry_at = None;
                 remote.wake();
             }
         }
         for key in wants_room {
-            self.remote(key).into_iter().for_each(RemoteBatch::wake);
+            self.batch_mut(key).into_iter().for_each(RemoteBatch::wake);
         }
         followed
     }
@@ -897,7 +910,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
 
 /// How often the timer task checks the deadlines while requests wait.
 const TICK_BUSY: Duration = Duration::from_millis(10);
-/// … and how often otherwise.
+/// How often the timer task runs while no request waits.
 pub(super) const TICK_IDLE: Duration = Duration::from_millis(50);
 
 /// Schedules the next attempt with exponential backoff, and returns its time.
@@ -911,37 +924,37 @@ fn schedule_retry(remote: &mut RemoteBatch, now: Instant) -> Instant {
 
 impl Links {
     /// Schedules a batch's next attempt after a backoff. Fails its waiting requests instead if too many bytes wait.
-    pub(crate) fn pause(&mut self, key: RemoteBatchKey, now: Instant) {
-        if let Some(mut remote) = self.borrow(key) {
+    pub(crate) fn back_off_batch(&mut self, key: RemoteBatchKey, now: Instant) {
+        if let Some(mut remote) = self.check_out_batch(key) {
             self.park_batch(&mut remote, now);
-            self.put_back(key, remote);
+            self.check_in_batch(key, remote);
         }
     }
 
     /// Schedules a retry of requests that an owner has reported as pending. That reply shows that the owner is alive,
     /// so the deadline restarts. The owner limits how long a read may wait.
-    pub(crate) fn pause_pending(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
-        let Some(remote) = self.remote(key) else { return };
+    pub(crate) fn schedule_pending_retry(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
+        let Some(remote) = self.batch_mut(key) else { return };
         let Some(pause) = remote.schedule.pause.take() else { return };
         remote.schedule.deadline = Some(now + patience);
-        if remote.reads().is_none_or(|reads| !reads.is_over) {
+        if remote.waiting_reads().is_none_or(|reads| !reads.is_over) {
             let at = *remote.schedule.retry_at.get_or_insert(now + pause);
-            self.tick_by(at);
+            self.tick_no_later_than(at);
         }
     }
 
     /// Drops a polling command's previous requests, and schedules its next poll for `at`. Returns its batch.
     pub(crate) fn schedule_next_poll(&mut self, key: RemoteBatchKey, at: Instant) -> Option<&mut RemoteBatch> {
-        self.tick_by(at);
-        let mut remote = self.borrow(key)?;
+        self.tick_no_later_than(at);
+        let mut remote = self.check_out_batch(key)?;
         self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
         remote.items.clear();
         remote.gathers.clear();
         remote.requests.clear();
         remote.replies.clear();
         (remote.schedule.retry_at, remote.schedule.tries) = (Some(at), 0);
-        self.put_back(key, remote);
-        self.remote(key)
+        self.check_in_batch(key, remote);
+        self.batch_mut(key)
     }
 
     /// Parks requests that could not be sent, until a route changes or the backoff ends. Fails them instead if that
@@ -951,17 +964,17 @@ impl Links {
         let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
         if new_bytes > 0 {
             if self.parked_bytes + new_bytes > PARKED_BYTES_MAX {
-                return remote.give_up_waiting(ForwardFailure::TooManyWait);
+                return remote.fail_all_unsent(ForwardFailure::TooManyWait);
             }
             remote.schedule.parked_bytes += new_bytes;
             self.parked_bytes += new_bytes;
         }
         let at = schedule_retry(remote, now);
-        self.tick_by(at);
+        self.tick_no_later_than(at);
     }
 
     /// Makes the timer task run no later than `at`.
-    fn tick_by(&mut self, at: Instant) {
+    fn tick_no_later_than(&mut self, at: Instant) {
         if at < self.next_tick {
             self.next_tick = at;
             self.earlier_tick.notify_one();
@@ -969,7 +982,7 @@ impl Links {
     }
 
     /// Returns the signal that wakes the timer task if it has to run before [`Links::next_tick`].
-    pub(crate) fn earlier_tick(&self) -> Arc<Notify> {
+    pub(crate) fn early_tick_notifier(&self) -> Arc<Notify> {
         self.earlier_tick.clone()
     }
 
@@ -986,12 +999,12 @@ impl Links {
         self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(kept_bytes));
         self.settled_write_number =
             self.batch_cells.iter().filter_map(|place| place.write_number_min).min().unwrap_or(self.next_write_number);
-        self.next_tick = now + if self.waiting() > 0 { TICK_BUSY } else { TICK_IDLE };
+        self.next_tick = now + if self.waiting_batch_count() > 0 { TICK_BUSY } else { TICK_IDLE };
         for remote in self.batch_cells.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
-            let is_late = routing.is_late(remote.schedule.deadline, now);
+            let is_late = routing.should_stop_waiting(remote.schedule.deadline, now);
             match remote.schedule.retry_at {
                 Some(at) if at > now => self.next_tick = self.next_tick.min(at),
-                Some(_) if remote.has_waiting() => remote.wake(),
+                Some(_) if remote.has_unsent_requests() => remote.wake(),
                 _ => {}
             }
             if is_late || remote.has_new_route(routing) {

@@ -4,8 +4,8 @@ use rondache_protocol::command::{self, Flags};
 
 use super::*;
 
-/// Commands on one type, separated by commas. [`fill_in`] explains the capital letters.
-const FAMILIES: [&str; 6] = [
+/// Commands on one type, separated by commas. [`expand_pattern`] explains the capital letters.
+const PATTERNS_BY_TYPE: [&str; 6] = [
     "set K M, set K M px T, set K N nx get, set K M ifeq M, set K M keepttl, getex K px T, getex K persist, \
      getex K pxat 1, getdel K, psetex K T M, msetex 2 K M K M px T, msetnx K M K N, delifeq K M, delex K, \
      increx K px T, incr K, incrbyfloat K 0.1, append K M, setrange K N M, setbit K N 1, \
@@ -40,13 +40,14 @@ const FAMILIES: [&str; 6] = [
      xackdel K G ids 1 0-N",
 ];
 
-const ON_ANY_TYPE: &str = "pexpire K T, pexpire K T, pexpire K T gt, pexpireat K A, expire K N, expireat K N, \
+const PATTERNS_FOR_ANY_TYPE: &str = "pexpire K T, pexpire K T, pexpire K T gt, pexpireat K A, expire K N, expireat K N, \
                            persist K, copy K K replace, copy K K, rename K K, renamenx K K, unlink K K, del K";
 
 /// Writes that this test skips, because they need a token, a payload or another database.
-const LEFT_OUT: [&str; 8] = ["fill", "invalidate", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
+const SKIPPED_COMMANDS: [&str; 8] =
+    ["fill", "invalidate", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
 
-fn fill_in(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
+fn expand_pattern(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
     let word = |letter| match letter {
         'K' => format!("{{t}}key{}", rng.u8(..2)),
         'M' => format!("member{}", rng.u8(..3)),
@@ -62,38 +63,38 @@ fn fill_in(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
 
 #[test]
 fn every_write_has_a_pattern() {
-    let patterns = || FAMILIES.iter().chain([&ON_ANY_TYPE]).flat_map(|family| family.split(", "));
+    let patterns = || PATTERNS_BY_TYPE.iter().chain([&PATTERNS_FOR_ANY_TYPE]).flat_map(|family| family.split(", "));
     for spec in
         command::all().filter(|spec| spec.flags.contains(Flags::WRITE) && !spec.flags.contains(Flags::RUNS_COMMANDS))
     {
         let has_pattern = patterns().any(|pattern| pattern.split(' ').next() == Some(spec.name));
-        assert!(has_pattern || LEFT_OUT.contains(&spec.name), "{}", spec.name);
+        assert!(has_pattern || SKIPPED_COMMANDS.contains(&spec.name), "{}", spec.name);
     }
 }
 
 #[test]
 fn replica_equals_its_owner_after_every_command() {
     let (mut world, slot, mut now_ms) = (World::new(2, 1), slot_of(b"{t}"), NOW_MS);
-    world.begin(slot);
+    world.assign_slot_to_first_node(slot);
     world.replicate(slot, 0, 1);
-    for (seed, family) in (0..3000).zip(FAMILIES.iter().cycle()) {
+    for (seed, family) in (0..3000).zip(PATTERNS_BY_TYPE.iter().cycle()) {
         let (mut rng, mut history) = (fastrand::Rng::with_seed(seed), format!("seed {seed}"));
         if seed == 1500 {
-            world.use_small_tables();
+            world.lower_encoding_limits();
         }
         world.0[0].run_at(now_ms, "DEL {t}key0 {t}key1");
         for _ in 0..40 {
             now_ms += rng.u64(..3);
-            let patterns: Vec<_> = if rng.u8(..5) == 0 { ON_ANY_TYPE } else { family }.split(", ").collect();
-            let line = fill_in(patterns[rng.usize(..patterns.len())], &mut rng, now_ms);
+            let patterns: Vec<_> = if rng.u8(..5) == 0 { PATTERNS_FOR_ANY_TYPE } else { family }.split(", ").collect();
+            let line = expand_pattern(patterns[rng.usize(..patterns.len())], &mut rng, now_ms);
             // No command blocks inside a transaction.
             for line in ["MULTI", &line, "EXEC"] {
                 world.0[0].run_at(now_ms, line);
             }
             history = format!("{history}; {line}");
-            world.pump(0, 1);
+            world.deliver_frames_and_acks(0, 1);
             world.assert_same(slot, 0, 1, &history);
         }
     }
-    assert_eq!(world.0[0].events(), []);
+    assert_eq!(world.0[0].drain_events(), []);
 }

@@ -15,7 +15,7 @@ fn slot() -> u16 {
 #[test]
 fn routes_follow_the_orders() {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     let route = |world: &World, at: usize| world.0[at].node.cluster.routing.route(slot());
     let peer = |world: &World, at: usize, of: usize| {
         Route::Peer(world.0[at].node.cluster.routing.index_of(&world.id(of)).expect("a peer"))
@@ -23,9 +23,9 @@ fn routes_follow_the_orders() {
     assert_eq!((route(&world, 0), route(&world, 1)), (Route::Mine, peer(&world, 1, 0)));
     world.replicate(slot(), 0, 1);
     assert!(world.0[1].node.cluster.routing.is_replica(slot()));
-    world.0[0].storage.order(slot(), Order::Park);
+    world.0[0].storage.execute_order(slot(), Order::Park);
     assert_eq!(route(&world, 0), Route::Parked);
-    world.0[0].storage.order(slot(), Order::Unpark);
+    world.0[0].storage.execute_order(slot(), Order::Unpark);
     assert_eq!(route(&world, 0), Route::Mine);
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!((route(&world, 0), route(&world, 1)), (peer(&world, 0, 1), Route::Mine));
@@ -35,7 +35,7 @@ fn routes_follow_the_orders() {
 #[test]
 fn only_owned_keys_are_counted_and_listed() {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
     world.replicate(slot(), 0, 1);
     assert_eq!(world.0[1].content(slot()).len(), 1);
@@ -50,11 +50,11 @@ fn only_owned_keys_are_counted_and_listed() {
 #[test]
 fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v PX 1000"));
     world.replicate(slot(), 0, 1);
     let sweep = |node: &TestNode| {
-        let circumstances = CommandContext::at(NOW_MS + 2000);
+        let circumstances = CommandContext::background_at(NOW_MS + 2000);
         let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, circumstances);
         let mut sweeper = rondache_store::expire::Sweeper::default();
         let mut expired = 0;
@@ -69,20 +69,20 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     assert_eq!((sweep(&world.0[1]), world.0[1].content(slot()).len()), (0, 1));
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!((sweep(&world.0[0]), sweep(&world.0[1])), (0, 1));
-    world.pump_all();
+    world.deliver_all_frames();
     assert!(world.0[0].content(slot()).is_empty(), "the new owner's deletion reaches the giver");
 }
 
 #[test]
-fn a_giver_that_is_told_to_forward_drops_what_it_held() {
+fn former_owner_drops_its_data_when_it_stops_being_a_replica() {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
     let (owner, giver) = (world.id(1), world.id(0));
-    world.0[1].storage.order(slot(), Order::Stop(giver));
-    world.0[0].forward(slot(), 2, Some(owner));
+    world.0[1].storage.execute_order(slot(), Order::Stop(giver));
+    world.0[0].discard_and_route_to(slot(), 2, Some(owner));
     assert!(world.0[0].content(slot()).is_empty());
     assert_eq!(world.0[1].content(slot()).len(), 1);
 }
@@ -90,56 +90,58 @@ fn a_giver_that_is_told_to_forward_drops_what_it_held() {
 #[test]
 fn a_replica_that_is_not_listed_yet_survives_news_of_an_older_row() {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
     let (owner, replica) = (world.id(0), world.id(1));
-    world.0[0].storage.order(slot(), Order::Fill(replica));
-    world.0[0].move_all();
-    world.pump_all();
-    world.0[1].storage.order(slot(), Order::Follow { epoch: 1, owner: Some(owner), is_replica: false });
+    world.0[0].storage.execute_order(slot(), Order::Fill(replica));
+    world.0[0].finish_slot_copies();
+    world.deliver_all_frames();
+    world.0[1].storage.execute_order(slot(), Order::Follow { epoch: 1, owner: Some(owner), is_replica: false });
     assert_eq!(world.0[1].content(slot()).len(), 1);
-    world.0[0].storage.order(slot(), Order::Stop(replica));
-    world.pump_all();
+    world.0[0].storage.execute_order(slot(), Order::Stop(replica));
+    world.deliver_all_frames();
     assert!(world.0[1].is_behind(slot()), "its owner says when it is none any more");
 }
 
 #[test]
 fn a_slot_is_down_where_its_owner_is_dead_and_nothing_is_taken_over() {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     let routing = |world: &World| world.0[1].node.cluster.routing.route(slot());
     world.0[1].node.cluster.routing.set_refuses_writes(true);
     assert!(matches!(routing(&world), Route::Peer(_)));
-    world.0[1].forward(slot(), 1, None);
+    world.0[1].discard_and_route_to(slot(), 1, None);
     assert_eq!(routing(&world), Route::Down);
-    world.0[1].forward(slot(), 0, None);
+    world.0[1].discard_and_route_to(slot(), 0, None);
     assert_eq!(routing(&world), Route::Parked, "of a slot that it knows no owner of, none is dead");
 }
 
 #[test]
-fn a_failover_goes_on_where_the_replica_stands() {
+fn failover_continues_from_the_replicas_position() {
     let mut world = World::new(3, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.replicate(slot(), 0, 1);
     world.replicate(slot(), 0, 2);
     for _ in 0..5 {
         world.0[0].run(&format!("INCR {SLOT_KEY}"));
     }
-    world.pump_all();
+    world.deliver_all_frames();
     world.0[0].run(&format!("INCR {SLOT_KEY}"));
     // The last write reaches only one replica before the owner dies.
-    world.pump(0, 1);
+    world.deliver_frames_and_acks(0, 1);
     let (taker, behind) = (world.id(1), world.id(2));
     let dead = world.id(0);
     assert!(world.0[1].position(slot()) > world.0[2].position(slot()));
-    world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Continued, replicas: vec![behind] });
-    world.0[2].storage.order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
+    world.0[1]
+        .storage
+        .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Continued, replicas: vec![behind] });
+    world.0[2].storage.execute_order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
     world.0[1].replication.close_peer(&dead);
     assert_eq!(world.0[1].run(&format!("INCR {SLOT_KEY}")), ":7|");
-    world.pump(1, 2);
-    assert_eq!(world.0[1].events(), [(slot(), Event::Lost { epoch: 2, to: behind })]);
+    world.deliver_frames_and_acks(1, 2);
+    assert_eq!(world.0[1].drain_events(), [(slot(), Event::Lost { epoch: 2, to: behind })]);
     assert!(world.0[2].is_behind(slot()), "a replica that stands at another position is none");
-    world.0[2].storage.order(slot(), Order::Discard);
+    world.0[2].storage.execute_order(slot(), Order::Discard);
     world.replicate(slot(), 1, 2);
     world.assert_same(slot(), 1, 2, "after it was made anew");
 }
@@ -147,9 +149,11 @@ fn a_failover_goes_on_where_the_replica_stands() {
 #[test]
 fn a_cold_start_drops_what_was_there() {
     let mut world = World::new(1, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
-    world.0[0].storage.order(slot(), Order::Own { epoch: 5, start: Start::Empty, replicas: Vec::new() });
+    world.0[0]
+        .storage
+        .execute_order(slot(), Order::Own { epoch: 5, start: EpochStartData::Empty, replicas: Vec::new() });
     assert!(world.0[0].content(slot()).is_empty());
     assert_eq!(world.0[0].position(slot()).epoch, 5);
 }
@@ -159,13 +163,17 @@ fn routes_that_changed_together_are_published_once() {
     let mut world = World::new(1, 1);
     let node = world.0[0].node.clone();
     let routing = &node.cluster.routing;
-    let before = routing.changes();
-    world.0[0].storage.order(slot(), Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    world.0[0].storage.order(slot() + 1, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    assert_eq!(routing.changes(), before);
+    let before = routing.change_count();
+    world.0[0]
+        .storage
+        .execute_order(slot(), Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
+    world.0[0]
+        .storage
+        .execute_order(slot() + 1, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
+    assert_eq!(routing.change_count(), before);
     world.0[0].storage.publish_routes();
     world.0[0].storage.publish_routes();
-    assert_eq!(routing.changes(), before + 1);
+    assert_eq!(routing.change_count(), before + 1);
 }
 
 #[test]
@@ -175,11 +183,11 @@ fn order_for_a_locked_shard_waits_and_delays_no_other() {
     let node = world.0[0].node.clone();
     let guard = node.store.lock(usize::from(locked) % SHARDS);
     let storage = &mut world.0[0].storage;
-    storage.order(locked, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    storage.order(free, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
-    assert_eq!(storage.held(locked), None);
-    assert_eq!(storage.held(free).map(|held| held.data), Some(Data::Own));
+    storage.execute_order(locked, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
+    storage.execute_order(free, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
+    assert_eq!(storage.local_data_state(locked), None);
+    assert_eq!(storage.local_data_state(free).map(|held| held.data), Some(Data::Own));
     drop(guard);
     storage.retry_deferred();
-    assert_eq!(storage.held(locked).map(|held| held.data), Some(Data::Own));
+    assert_eq!(storage.local_data_state(locked).map(|held| held.data), Some(Data::Own));
 }

@@ -7,7 +7,7 @@ use rondache_store::{
     evict::{Candidates, Scope},
     rdb::{
         Format,
-        file::{self, FileError, Record, Records, Writer},
+        file::{self, FileError, Record, RecordBuffer, Writer},
     },
     types::list::List,
 };
@@ -17,13 +17,13 @@ use super::*;
 use crate::replication::link;
 
 const KEYS: usize = 10_000_000;
-const STEP_MAX: Duration = Duration::from_millis(1);
+const STEP_CPU_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// The processor time of each step of one kind.
 #[derive(Default)]
-struct Steps(Vec<Duration>);
+struct StepTimings(Vec<Duration>);
 
-impl Steps {
+impl StepTimings {
     fn time<R>(&mut self, step: impl FnOnce() -> R) -> R {
         let now = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a positive time");
         let (began, result) = (now(), step());
@@ -32,10 +32,10 @@ impl Steps {
     }
 
     /// Prints the steps so far, and forgets them. Returns whether they were short enough.
-    fn report(&mut self, what: &str) -> bool {
+    fn report_and_check_limit(&mut self, what: &str) -> bool {
         let steps = std::mem::take(&mut self.0);
-        let (longest, slow) = (steps.iter().max(), steps.iter().filter(|step| **step > STEP_MAX).count());
-        eprintln!("{what}: {} steps, {slow} above {STEP_MAX:?}, the longest {longest:?}", steps.len());
+        let (longest, slow) = (steps.iter().max(), steps.iter().filter(|step| **step > STEP_CPU_TIME_MAX).count());
+        eprintln!("{what}: {} steps, {slow} above {STEP_CPU_TIME_MAX:?}, the longest {longest:?}", steps.len());
         slow == 0
     }
 }
@@ -43,52 +43,52 @@ impl Steps {
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
-    let (mut world, mut steps, mut rng) = (World::new(2, 1), Steps::default(), fastrand::Rng::with_seed(1));
+    let (mut world, mut steps, mut rng) = (World::new(2, 1), StepTimings::default(), fastrand::Rng::with_seed(1));
     let (node, replica) = (world.0[0].node.clone(), world.id(1));
     let slot = node.store.database(WHOLE_DB).slot_of(b"");
     // Digests cover ranges of hashes, so the nodes need the same seed, as in a cluster.
     assert!(world.0[1].node.store.reseed(node.store.seed(), Default::default()));
-    world.begin(slot);
+    world.assign_slot_to_first_node(slot);
     world.0[0].session.db = WHOLE_DB;
     node.store.set_evicting(true, Scope::All);
 
     (0..KEYS).for_each(|key| assert_eq!(steps.time(|| world.0[0].run(&format!("SET key:{key} value"))), "+OK|"));
-    let mut is_fast = steps.report("SET with resizes");
+    let mut is_fast = steps.report_and_check_limit("SET with resizes");
 
-    world.0[0].storage.order(slot, Order::Fill(replica));
+    world.0[0].storage.execute_order(slot, Order::Fill(replica));
     while steps.time(|| world.0[0].mover.step(0, NOW_MS)) != Step::Idle {
-        world.pump(0, 1);
+        world.deliver_frames_and_acks(0, 1);
     }
-    is_fast &= steps.report("copy");
-    world.pump_all();
-    assert_eq!(world.0[0].events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
-    world.0[0].storage.order(slot, Order::List(replica));
+    is_fast &= steps.report_and_check_limit("copy");
+    world.deliver_all_frames();
+    assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
+    world.0[0].storage.execute_order(slot, Order::List(replica));
 
     for _ in 0..100 {
-        steps.time(|| world.0[0].replication.compare(slot..=slot, NOW_MS));
-        world.pump(0, 1);
+        steps.time(|| world.0[0].replication.send_slot_digests(slot..=slot, NOW_MS));
+        world.deliver_frames_and_acks(0, 1);
     }
-    is_fast &= steps.report("digest");
+    is_fast &= steps.report_and_check_limit("digest");
 
-    let circumstances = CommandContext::at(NOW_MS);
+    let circumstances = CommandContext::background_at(NOW_MS);
     let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
     for _ in 0..100_000 {
         assert!(steps.time(|| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
     }
-    is_fast &= steps.report("eviction");
-    world.pump_all();
+    is_fast &= steps.report_and_check_limit("eviction");
+    world.deliver_all_frames();
 
     assert_eq!(steps.time(|| world.0[0].run("FLUSHDB ASYNC")), "+OK|");
-    is_fast &= steps.report("FLUSHDB at the owner");
-    steps.time(|| world.pump_all());
-    is_fast &= steps.report("FLUSHDB at the replica");
+    is_fast &= steps.report_and_check_limit("FLUSHDB at the owner");
+    steps.time(|| world.deliver_all_frames());
+    is_fast &= steps.report_and_check_limit("FLUSHDB at the replica");
     assert!(world.0[1].content(slot).is_empty());
-    assert_eq!(world.0[0].events(), []);
+    assert_eq!(world.0[0].drain_events(), []);
     assert!(is_fast);
 }
 
 /// For each type: the command that adds the element `#`, and writes that move elements.
-const COLLECTIONS: [(&str, &[&str]); 6] = [
+const COLLECTION_COMMANDS: [(&str, &[&str]); 6] = [
     ("HSET {t}hash # v#", &["HDEL {t}hash #", "HPEXPIRE {t}hash 9# FIELDS 1 #", "PEXPIRE {t}hash 9999#"]),
     ("SADD {t}set m#", &["SPOP {t}set", "SMOVE {t}set {t}few m#"]),
     ("ZADD {t}zset 0.# #", &["ZREM {t}zset #", "ZADD {t}zset -inf #", "COPY {t}zset {t}copy REPLACE"]),
@@ -102,8 +102,8 @@ const COLLECTIONS: [(&str, &[&str]); 6] = [
 
 fn world_with_large_collections(seed: u64) -> World {
     let mut world = World::new(2, seed);
-    world.begin(slot_of(b"{t}"));
-    for (add, writes) in COLLECTIONS {
+    world.assign_slot_to_first_node(slot_of(b"{t}"));
+    for (add, writes) in COLLECTION_COMMANDS {
         let lines = (1..6000).map(|number| (add, number)).chain(writes.iter().copied().zip(1..));
         lines.for_each(|(line, number)| drop(world.0[0].run(&line.replace('#', &number.to_string()))));
     }
@@ -111,7 +111,7 @@ fn world_with_large_collections(seed: u64) -> World {
 }
 
 fn write_to_a_collection(world: &mut World, rng: &mut fastrand::Rng) {
-    let line = rng.choice(COLLECTIONS).and_then(|(_, writes)| rng.choice(writes)).expect("a write");
+    let line = rng.choice(COLLECTION_COMMANDS).and_then(|(_, writes)| rng.choice(writes)).expect("a write");
     world.0[0].run(&line.replace('#', &rng.u32(1..6000).to_string()));
 }
 
@@ -120,21 +120,21 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
     for seed in 0..6 {
         let (mut world, mut rng) = (world_with_large_collections(seed), fastrand::Rng::with_seed(seed));
         let (slot, replica) = (slot_of(b"{t}"), world.id(1));
-        world.0[0].storage.order(slot, Order::Fill(replica));
+        world.0[0].storage.execute_order(slot, Order::Fill(replica));
         for _ in 0..1000 {
             if world.0[0].mover.step(0, NOW_MS) == Step::Idle {
                 break;
             }
-            assert!(world.0[0].replication.outgoing(replica, slot).lag(0).bytes < 64 * 1024);
+            assert!(world.0[0].replication.get_or_open_stream(replica, slot).lag(0).bytes < 64 * 1024);
             (0..rng.u64(..=seed)).for_each(|_| write_to_a_collection(&mut world, &mut rng));
-            world.pump_all();
+            world.deliver_all_frames();
             // A failover at this moment must not show half a list.
-            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::at(NOW_MS));
+            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::background_at(NOW_MS));
             let key = ks.key(b"{t}list");
-            ks.hold_one(key.shard());
+            ks.hold_shard(key.shard());
             assert!(ks.read_object::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
         }
-        assert_eq!(world.0[0].events(), [(slot, Event::Synced { epoch: 1, to: replica })], "seed {seed}");
+        assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })], "seed {seed}");
         world.assert_same(slot, 0, 1, &format!("seed {seed}"));
     }
 }
@@ -144,15 +144,16 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
     let (mut world, mut rng) = (world_with_large_collections(1), fastrand::Rng::with_seed(1));
     let node = world.0[0].node.clone();
     let save = |between: &mut dyn FnMut()| {
-        let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::at(NOW_MS));
+        let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::background_at(NOW_MS));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
-        let (mut writer, mut records) = (Writer::begin(Vec::new(), Some(Format::Redis)).unwrap(), Records::default());
+        let (mut writer, mut records) =
+            (Writer::begin(Vec::new(), Some(Format::Redis)).unwrap(), RecordBuffer::default());
         while snapshot.step(&mut records).unwrap() {
             if records.bytes_len() > 0 {
                 between();
             }
             writer.write(&mut records).unwrap();
-            snapshot.take_ahead(&mut records);
+            snapshot.take_saved_old_values(&mut records);
             writer.write(&mut records).unwrap();
         }
         let mut saved = Vec::new();
@@ -177,11 +178,12 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
 async fn worker_serves_others_while_it_receives_a_large_slot() {
     let (mut world, slot) = (World::new(2, 1), slot_of(b"{t}"));
     let (owner, replica) = (world.id(0), world.id(1));
-    world.begin(slot);
+    world.assign_slot_to_first_node(slot);
     (0..30_000).for_each(|key| drop(world.0[0].run(&format!("SET {{t}}{key} value"))));
-    world.0[0].storage.order(slot, Order::Fill(replica));
-    world.0[0].move_all();
-    let (stream, mut frames, mut bytes) = (world.0[0].replication.outgoing(replica, slot), Vec::new(), Vec::new());
+    world.0[0].storage.execute_order(slot, Order::Fill(replica));
+    world.0[0].finish_slot_copies();
+    let (stream, mut frames, mut bytes) =
+        (world.0[0].replication.get_or_open_stream(replica, slot), Vec::new(), Vec::new());
     stream.take_frames(&mut frames, usize::MAX);
     frames.iter().for_each(|taken| frame::encode(&mut bytes, link::KIND_RECORDS, 0, &taken.bytes, 1 << 20).unwrap());
     // A connection that never makes its reader wait.

@@ -12,14 +12,14 @@ use tokio::{
 };
 
 use super::*;
-use crate::replication::{inbound::ABANDONED_CHECKS, link};
+use crate::replication::{inbound::CHECKS_UNTIL_ABANDONED, link};
 
 /// Each connection carries this many bytes more than the one before it, so that every frame arrives in the end.
-const MORE_BYTES: u64 = 1500;
+const EXTRA_BYTES_PER_CONNECTION: u64 = 1500;
 
 /// Connects the first node's streams to the second. Connection number `n` breaks after `len_max(n)` bytes. Returns the
 /// number of connections made.
-fn connect(world: &World, len_max: fn(u64) -> u64) -> Arc<AtomicU64> {
+fn connect_with_byte_limits(world: &World, len_max: fn(u64) -> u64) -> Arc<AtomicU64> {
     let (owner, receiver) = (world.id(0), world.0[1].replication.clone());
     let connections = Arc::new(AtomicU64::new(0));
     for stream in world.0[0].replication.streams() {
@@ -34,7 +34,7 @@ fn connect(world: &World, len_max: fn(u64) -> u64) -> Arc<AtomicU64> {
             });
             future::ready(Ok::<_, io::Error>(near))
         };
-        tokio::spawn(link::keep_sending(world.0[0].replication.clone(), stream, dial));
+        tokio::spawn(link::send_with_reconnect(world.0[0].replication.clone(), stream, dial));
     }
     connections
 }
@@ -43,12 +43,12 @@ fn connect(world: &World, len_max: fn(u64) -> u64) -> Arc<AtomicU64> {
 async fn a_stream_survives_connections_that_break() {
     let slot = slot_of(b"{t}");
     let mut world = World::new(2, 1);
-    world.begin(slot);
+    world.assign_slot_to_first_node(slot);
     world.0[0].run("SET {t}a 1");
     let replica = world.id(1);
-    world.0[0].storage.order(slot, Order::Fill(replica));
-    world.0[0].move_all();
-    let connections = connect(&world, |before| MORE_BYTES * (1 + before));
+    world.0[0].storage.execute_order(slot, Order::Fill(replica));
+    world.0[0].finish_slot_copies();
+    let connections = connect_with_byte_limits(&world, |before| EXTRA_BYTES_PER_CONNECTION * (1 + before));
     // Time is virtual here: it advances only while all tasks are idle.
     for number in 0..50 {
         world.0[0].run(&format!("SET {{t}}{number} {}", "v".repeat(3000)));
@@ -57,7 +57,7 @@ async fn a_stream_survives_connections_that_break() {
     sleep(Duration::from_secs(60)).await;
     assert!(connections.load(Ordering::Relaxed) > 5, "{connections:?}");
     world.assert_same(slot, 0, 1, "after many connections");
-    assert_eq!(world.0[0].events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
+    assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
 }
 
 /// Keys of two slots whose effects travel in the same stream.
@@ -71,64 +71,64 @@ fn slots() -> [u16; 2] {
 /// never listed in the slot table.
 fn begin_replicas(world: &mut World, slots: &[u16]) {
     let replica = world.id(1);
-    slots.iter().for_each(|slot| world.0[0].storage.order(*slot, Order::Fill(replica)));
-    world.0[0].move_all();
-    connect(world, |_| u64::MAX);
+    slots.iter().for_each(|slot| world.0[0].storage.execute_order(*slot, Order::Fill(replica)));
+    world.0[0].finish_slot_copies();
+    connect_with_byte_limits(world, |_| u64::MAX);
 }
 
 /// Two nodes. The second has replicas that the slot table does not list.
 async fn with_unlisted_replicas() -> World {
     let mut world = World::new(2, 1);
-    slots().iter().for_each(|slot| world.begin(*slot));
+    slots().iter().for_each(|slot| world.assign_slot_to_first_node(*slot));
     KEYS.iter().for_each(|key| drop(world.0[0].run(&format!("SET {key} 1"))));
     begin_replicas(&mut world, &slots());
-    seconds(&world, 1).await;
+    run_for_seconds(&world, 1).await;
     slots().iter().for_each(|slot| world.assert_same(*slot, 0, 1, "once begun"));
     world
 }
 
 /// Lets this many seconds pass, and does the nodes' work of each second.
-async fn seconds(world: &World, count: u8) {
+async fn run_for_seconds(world: &World, count: u8) {
     for _ in 0..count {
         for node in &world.0 {
-            node.replication.beat(NOW_MS);
-            node.replication.drop_abandoned();
+            node.replication.send_heartbeats(NOW_MS);
+            node.replication.drop_abandoned_replicas();
         }
         sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// The first node believes that the second is dead. The second does not notice that.
-async fn lose_sight(world: &World) {
+async fn declare_replica_dead_at_owner(world: &World) {
     let replica = world.id(1);
     world.0[0].replication.close_peer(&replica);
     sleep(Duration::from_secs(1)).await;
 }
 
 /// How many keys the second node holds of each slot as a replica. 0 if its data is no longer in sync.
-fn held(world: &World) -> [usize; 2] {
+fn replica_key_counts(world: &World) -> [usize; 2] {
     slots().map(|slot| if world.0[1].is_behind(slot) { 0 } else { world.0[1].content(slot).len() })
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_no_row_names_stays_while_its_owner_feeds_it() {
+async fn unlisted_replica_stays_while_its_owner_feeds_it() {
     let mut world = with_unlisted_replicas().await;
     for _ in 0..3 {
-        seconds(&world, ABANDONED_CHECKS).await;
+        run_for_seconds(&world, CHECKS_UNTIL_ABANDONED).await;
         KEYS.iter().for_each(|key| drop(world.0[0].run(&format!("INCR {key}"))));
     }
-    seconds(&world, 1).await;
+    run_for_seconds(&world, 1).await;
     slots().iter().for_each(|slot| world.assert_same(*slot, 0, 1, "much later"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_no_row_names_is_none_a_while_after_its_owner_lost_sight_of_it() {
+async fn unlisted_replica_is_abandoned_after_its_owner_declares_it_dead() {
     let world = with_unlisted_replicas().await;
-    lose_sight(&world).await;
-    seconds(&world, ABANDONED_CHECKS - 1).await;
-    assert_eq!(held(&world), [1, 1], "its owner may come back");
-    seconds(&world, 1).await;
-    assert_eq!(held(&world), [0, 0]);
+    declare_replica_dead_at_owner(&world).await;
+    run_for_seconds(&world, CHECKS_UNTIL_ABANDONED - 1).await;
+    assert_eq!(replica_key_counts(&world), [1, 1], "its owner may come back");
+    run_for_seconds(&world, 1).await;
+    assert_eq!(replica_key_counts(&world), [0, 0]);
     for slot in slots() {
         assert!(!world.0[1].node.cluster.routing.is_replica(slot));
         assert!(world.0[1].is_behind(slot));
@@ -136,39 +136,41 @@ async fn a_replica_that_no_row_names_is_none_a_while_after_its_owner_lost_sight_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_a_row_names_stays_without_its_owner() {
+async fn listed_replica_stays_without_its_owner() {
     let mut world = with_unlisted_replicas().await;
     let owner = world.id(0);
-    world.0[1].storage.order(slots()[0], Order::Follow { epoch: 1, owner: Some(owner), is_replica: true });
-    lose_sight(&world).await;
-    seconds(&world, 3 * ABANDONED_CHECKS).await;
-    assert_eq!(held(&world), [1, 0]);
-    world.0[1].storage.order(slots()[0], Order::Own { epoch: 2, start: Start::Continued, replicas: Vec::new() });
+    world.0[1].storage.execute_order(slots()[0], Order::Follow { epoch: 1, owner: Some(owner), is_replica: true });
+    declare_replica_dead_at_owner(&world).await;
+    run_for_seconds(&world, 3 * CHECKS_UNTIL_ABANDONED).await;
+    assert_eq!(replica_key_counts(&world), [1, 0]);
+    world.0[1]
+        .storage
+        .execute_order(slots()[0], Order::Own { epoch: 2, start: EpochStartData::Continued, replicas: Vec::new() });
     assert_eq!(world.0[1].run(&format!("GET {}", KEYS[0])), "$1|1|");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_comes_back_keeps_only_the_replicas_that_it_begins_anew() {
     let mut world = with_unlisted_replicas().await;
-    lose_sight(&world).await;
+    declare_replica_dead_at_owner(&world).await;
     begin_replicas(&mut world, &slots()[..1]);
-    seconds(&world, 2 * ABANDONED_CHECKS).await;
-    assert_eq!(held(&world), [1, 0]);
+    run_for_seconds(&world, 2 * CHECKS_UNTIL_ABANDONED).await;
+    assert_eq!(replica_key_counts(&world), [1, 0]);
     world.0[0].run(&format!("INCR {}", KEYS[0]));
-    seconds(&world, 1).await;
+    run_for_seconds(&world, 1).await;
     world.assert_same(slots()[0], 0, 1, "begun anew");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_no_row_names_is_none_a_while_after_its_stream_overflowed() {
+async fn unlisted_replica_is_abandoned_after_its_stream_overflows() {
     let mut world = with_unlisted_replicas().await;
     world.0[0].replication.streams().iter().for_each(|stream| stream.discard_unacked());
-    assert_eq!(world.0[0].events().iter().filter(|event| matches!(event, (_, Event::Lost { .. }))).count(), 2);
+    assert_eq!(world.0[0].drain_events().iter().filter(|event| matches!(event, (_, Event::Lost { .. }))).count(), 2);
     let replica = world.id(1);
-    world.0[0].storage.order(slots()[0], Order::Fill(replica));
-    world.0[0].move_all();
-    seconds(&world, ABANDONED_CHECKS - 1).await;
-    assert_eq!(held(&world), [1, 1]);
-    seconds(&world, ABANDONED_CHECKS).await;
-    assert_eq!(held(&world), [1, 0]);
+    world.0[0].storage.execute_order(slots()[0], Order::Fill(replica));
+    world.0[0].finish_slot_copies();
+    run_for_seconds(&world, CHECKS_UNTIL_ABANDONED - 1).await;
+    assert_eq!(replica_key_counts(&world), [1, 1]);
+    run_for_seconds(&world, CHECKS_UNTIL_ABANDONED).await;
+    assert_eq!(replica_key_counts(&world), [1, 0]);
 }

@@ -15,10 +15,10 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use rondache_cluster::{
     member::Addrs,
-    storage::{Data, Event, Order, Start, Storage},
+    storage::{Data, EpochStartData, Event, Order, Storage},
 };
 use rondache_commands::executor::{
-    execute::Tools,
+    execute::ThreadResources,
     harness::{run_on, show_reply},
 };
 use rondache_config::settings::Settings;
@@ -31,13 +31,13 @@ use rondache_protocol::{
     slot::slot_of,
 };
 use rondache_store::{
-    keyspace::{CommandContext, Keyspace, Written},
+    keyspace::{CommandContext, Keyspace, WrittenSlot},
     observer::NoObserver,
-    replicate::testing::{Content, content_of},
+    replicate::testing::{KeyDigests, slot_key_digests},
 };
 
 use super::{
-    Outlets, Replication,
+    Replication, ReplicationReceivers,
     apply::Applier,
     mover::{Mover, Step},
     storage::NodeStorage,
@@ -54,12 +54,12 @@ struct TestNode {
     replication: Arc<Replication>,
     storage: NodeStorage,
     mover: Mover,
-    outlets: Outlets,
+    outlets: ReplicationReceivers,
     session: Session,
-    tools: Tools,
+    tools: ThreadResources,
     /// The streams that the node receives.
     appliers: BTreeMap<(Identity, u16), Applier>,
-    written: Vec<Written>,
+    written: Vec<WrittenSlot>,
 }
 
 impl TestNode {
@@ -69,7 +69,7 @@ impl TestNode {
         assert!(node.store.reseed(7, Default::default()));
         let (replication, outlets) = Replication::new(node.clone(), 2);
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
-        let session = Session::logged_in(node.clients.admit(addr, addr, -1, NOW_MS));
+        let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW_MS));
         Self {
             storage: NodeStorage::with_clock(replication.clone(), || NOW_MS),
             mover: Mover::new(replication.clone(), NOW_MS),
@@ -77,7 +77,7 @@ impl TestNode {
             replication,
             outlets,
             session,
-            tools: Tools::new(seed),
+            tools: ThreadResources::new(seed),
             appliers: BTreeMap::new(),
             written: Vec::new(),
         }
@@ -90,7 +90,8 @@ impl TestNode {
     /// Runs a command at this time. Its words are separated by spaces.
     fn run_at(&mut self, now_ms: u64, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = run_on(&self.node, &mut self.session, &mut self.tools, &words, CommandContext::at(now_ms));
+        let reply =
+            run_on(&self.node, &mut self.session, &mut self.tools, &words, CommandContext::background_at(now_ms));
         show_reply(&reply)
     }
 
@@ -99,32 +100,32 @@ impl TestNode {
     }
 
     /// The node's data of a slot.
-    fn content(&self, slot: u16) -> Content {
-        content_of(&self.node.store, slot)
+    fn content(&self, slot: u16) -> KeyDigests {
+        slot_key_digests(&self.node.store, slot)
     }
 
     fn position(&self, slot: u16) -> SlotPosition {
-        self.storage.held(slot).expect("no lock is held").at
+        self.storage.local_data_state(slot).expect("no lock is held").at
     }
 
     fn is_behind(&self, slot: u16) -> bool {
-        self.storage.held(slot).is_some_and(|held| held.data == Data::Behind)
+        self.storage.local_data_state(slot).is_some_and(|held| held.data == Data::Behind)
     }
 
     /// Makes this node route the slot to `owner`, and discard its own data of the slot.
-    fn forward(&mut self, slot: u16, epoch: u64, owner: Option<Identity>) {
-        self.storage.order(slot, Order::Follow { epoch, owner, is_replica: false });
-        self.storage.order(slot, Order::Discard);
+    fn discard_and_route_to(&mut self, slot: u16, epoch: u64, owner: Option<Identity>) {
+        self.storage.execute_order(slot, Order::Follow { epoch, owner, is_replica: false });
+        self.storage.execute_order(slot, Order::Discard);
     }
 
-    fn events(&mut self) -> Vec<(u16, Event)> {
+    fn drain_events(&mut self) -> Vec<(u16, Event)> {
         self.replication.tick();
         self.replication.forget_lost_replicas(rondache_protocol::slot::SLOTS);
         std::iter::from_fn(|| self.outlets.events.try_recv().ok()).collect()
     }
 
     /// Runs all queued slot copies to completion.
-    fn move_all(&mut self) {
+    fn finish_slot_copies(&mut self) {
         while self.mover.step(0, NOW_MS) != Step::Idle {}
     }
 }
@@ -152,22 +153,24 @@ impl World {
     }
 
     /// Makes the first node the owner of a slot. The others follow it without a replica.
-    fn begin(&mut self, slot: u16) {
+    fn assign_slot_to_first_node(&mut self, slot: u16) {
         let owner = self.id(0);
-        self.0[0].storage.order(slot, Order::Own { epoch: 1, start: Start::Continued, replicas: Vec::new() });
+        self.0[0]
+            .storage
+            .execute_order(slot, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
         for node in &mut self.0[1..] {
-            node.forward(slot, 1, Some(owner));
+            node.discard_and_route_to(slot, 1, Some(owner));
         }
     }
 
     /// Moves the waiting frames of the streams between two nodes, and the acknowledgements back. Returns the number of
     /// frames.
-    fn pump(&mut self, from: usize, to: usize) -> usize {
-        self.carry(from, to, true)
+    fn deliver_frames_and_acks(&mut self, from: usize, to: usize) -> usize {
+        self.deliver_frames(from, to, true)
     }
 
-    /// Like [`Self::pump`]. If `is_answered` is not set, the acknowledgements are lost.
-    fn carry(&mut self, from: usize, to: usize, is_answered: bool) -> usize {
+    /// Like [`Self::deliver_frames_and_acks`]. If `is_answered` is not set, the acknowledgements are lost.
+    fn deliver_frames(&mut self, from: usize, to: usize, is_answered: bool) -> usize {
         let (owner, replica) = (self.id(from), self.id(to));
         let mut moved = 0;
         for stream in self.0[from].replication.streams() {
@@ -186,7 +189,7 @@ impl World {
             for frame in &frames {
                 applier.apply(&frame.bytes, &mut acks).expect("a frame");
             }
-            put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
+            put_ack(&mut acks, &Ack::Applied { position: applier.applied_position() });
             if is_answered {
                 self.0[from].replication.on_acks(&stream, &acks).expect("answers");
             }
@@ -195,12 +198,12 @@ impl World {
     }
 
     /// Moves frames between all nodes until none is left.
-    fn pump_all(&mut self) {
+    fn deliver_all_frames(&mut self) {
         loop {
             let mut moved = 0;
             for from in 0..self.0.len() {
                 for to in (0..self.0.len()).filter(|to| *to != from) {
-                    moved += self.pump(from, to);
+                    moved += self.deliver_frames_and_acks(from, to);
                 }
             }
             if moved == 0 {
@@ -219,8 +222,8 @@ impl World {
                 stream.take_frames(&mut Vec::new(), usize::MAX);
                 let mut first = Vec::new();
                 let applier = self.0[to].appliers.get(&(owner, stream.stream));
-                applier.into_iter().for_each(|applier| applier.put_refusals(&mut first));
-                put_ack(&mut first, &Ack::Applied { position: applier.map_or(0, Applier::applied) });
+                applier.into_iter().for_each(|applier| applier.append_earlier_refusals(&mut first));
+                put_ack(&mut first, &Ack::Applied { position: applier.map_or(0, Applier::applied_position) });
                 self.0[from].replication.on_first_acks(&stream, &first).expect("answers");
             }
         }
@@ -229,36 +232,36 @@ impl World {
     /// Makes a complete replica of a slot on node `to`, and lists it as in sync.
     fn replicate(&mut self, slot: u16, from: usize, to: usize) {
         let replica = self.id(to);
-        self.0[from].storage.order(slot, Order::Fill(replica));
-        self.0[from].move_all();
-        self.pump_all();
-        let events = self.0[from].events();
+        self.0[from].storage.execute_order(slot, Order::Fill(replica));
+        self.0[from].finish_slot_copies();
+        self.deliver_all_frames();
+        let events = self.0[from].drain_events();
         assert!(
             events.iter().any(|event| matches!(event, (_, Event::Synced { to, .. }) if *to == replica)),
             "{events:?}"
         );
         let owner = self.id(from);
         let epoch = self.0[from].position(slot).epoch;
-        self.0[from].storage.order(slot, Order::List(replica));
-        self.0[to].storage.order(slot, Order::Follow { epoch, owner: Some(owner), is_replica: true });
+        self.0[from].storage.execute_order(slot, Order::List(replica));
+        self.0[to].storage.execute_order(slot, Order::Follow { epoch, owner: Some(owner), is_replica: true });
     }
 
     /// Hands a slot off to a replica. The former owner and the nodes in `others` are its replicas afterwards.
     fn hand_off(&mut self, slot: u16, from: usize, to: usize, others: &[usize]) {
         let epoch = self.0[from].position(slot).epoch;
-        self.0[from].storage.order(slot, Order::Park);
-        self.pump_all();
+        self.0[from].storage.execute_order(slot, Order::Park);
+        self.deliver_all_frames();
         let taker = self.id(to);
-        let events = self.0[from].events();
+        let events = self.0[from].drain_events();
         assert!(events.contains(&(slot, Event::CaughtUp { epoch, to: taker })), "{events:?}");
         let replicas = std::iter::once(from).chain(others.iter().copied()).map(|at| self.id(at)).collect();
         let epoch = epoch + 1;
-        self.0[to].storage.order(slot, Order::Own { epoch, start: Start::Continued, replicas });
+        self.0[to].storage.execute_order(slot, Order::Own { epoch, start: EpochStartData::Continued, replicas });
         for at in std::iter::once(from).chain(others.iter().copied()) {
-            self.0[at].storage.order(slot, Order::Follow { epoch, owner: Some(taker), is_replica: true });
+            self.0[at].storage.execute_order(slot, Order::Follow { epoch, owner: Some(taker), is_replica: true });
         }
-        self.pump_all();
-        assert_eq!(self.0[to].events(), []);
+        self.deliver_all_frames();
+        assert_eq!(self.0[to].drain_events(), []);
     }
 
     #[track_caller]
@@ -271,7 +274,7 @@ impl World {
     }
 
     /// Lowers the encoding limits, so that a collection becomes a hash table at its third member.
-    fn use_small_tables(&mut self) {
+    fn lower_encoding_limits(&mut self) {
         for node in &mut self.0 {
             for limit in ["set-max-intset", "set-max-listpack", "zset-max-listpack", "hash-max-listpack"] {
                 node.run(&format!("CONFIG SET {limit}-entries 2"));

@@ -5,10 +5,14 @@ use super::*;
 /// The number of keys on which most commands run. All belong to one slot.
 const KEYS: u64 = 40;
 /// The number of further keys. They make the slot so large that it is copied in several chunks.
-const FILLERS: u64 = 3000;
+const FILLER_KEY_COUNT: u64 = 3000;
 
 fn key(rng: &mut fastrand::Rng) -> String {
-    if rng.u8(..4) == 0 { format!("{{t}}filler{}", rng.u64(..FILLERS)) } else { format!("{{t}}k{}", rng.u64(..KEYS)) }
+    if rng.u8(..4) == 0 {
+        format!("{{t}}filler{}", rng.u64(..FILLER_KEY_COUNT))
+    } else {
+        format!("{{t}}k{}", rng.u64(..KEYS))
+    }
 }
 
 /// A random command on keys of one slot. Many fail because the key has another type.
@@ -58,7 +62,7 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
 }
 
 /// Runs some commands, sometimes as a transaction.
-fn run_some(node: &mut TestNode, rng: &mut fastrand::Rng, now_ms: &mut u64) {
+fn run_random_commands(node: &mut TestNode, rng: &mut fastrand::Rng, now_ms: &mut u64) {
     let is_transaction = rng.u8(..4) == 0;
     if is_transaction {
         node.run_at(*now_ms, "MULTI");
@@ -73,44 +77,44 @@ fn run_some(node: &mut TestNode, rng: &mut fastrand::Rng, now_ms: &mut u64) {
     }
 }
 
-fn fill(node: &mut TestNode) {
-    for index in 0..FILLERS {
+fn add_filler_keys(node: &mut TestNode) {
+    for index in 0..FILLER_KEY_COUNT {
         node.run(&format!("SET {{t}}filler{index} {index}"));
     }
 }
 
 /// Nodes of which the first owns the returned slot. With an odd seed it is the slot of a whole database.
-fn begin(nodes: usize, seed: u64) -> (World, u16) {
+fn world_with_owned_slot(nodes: usize, seed: u64) -> (World, u16) {
     let (mut world, db) = (World::new(nodes, seed), if seed.is_multiple_of(2) { 0 } else { WHOLE_DB });
     world.0.iter_mut().for_each(|node| node.session.db = db);
     let slot = world.0[0].node.store.database(db).slot_of(b"{t}");
-    world.begin(slot);
+    world.assign_slot_to_first_node(slot);
     if seed % 4 >= 2 {
-        world.use_small_tables();
+        world.lower_encoding_limits();
     }
     (world, slot)
 }
 
 fn copy_under_load(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut world, slot) = begin(2, seed);
-    fill(&mut world.0[0]);
+    let (mut world, slot) = world_with_owned_slot(2, seed);
+    add_filler_keys(&mut world.0[0]);
     let mut now_ms = NOW_MS;
     for _ in 0..50 {
-        run_some(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
     }
     let replica = world.id(1);
     // For some seeds, copy the slot together with another slot of its shard, so that they share chunks.
     let mut filled = vec![slot];
     if seed.is_multiple_of(3) {
         filled.insert(0, slot ^ rondache_store::SHARDS as u16);
-        world.begin(filled[0]);
+        world.assign_slot_to_first_node(filled[0]);
     }
-    filled.iter().for_each(|slot| world.0[0].storage.order(*slot, Order::Fill(replica)));
+    filled.iter().for_each(|slot| world.0[0].storage.execute_order(*slot, Order::Fill(replica)));
     loop {
-        run_some(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
         match rng.u8(..4) {
-            0 => drop(world.pump(0, 1)),
+            0 => drop(world.deliver_frames_and_acks(0, 1)),
             1 => world.reconnect(0, 1),
             _ => {
                 if world.0[0].mover.step(0, now_ms) == Step::Idle {
@@ -119,19 +123,19 @@ fn copy_under_load(seed: u64) {
             }
         }
     }
-    world.pump_all();
+    world.deliver_all_frames();
     let synced = Vec::from_iter(filled.iter().map(|slot| (*slot, Event::Synced { epoch: 1, to: replica })));
-    assert_eq!(world.0[0].events(), synced, "seed {seed}: the replica is made, and nothing else");
+    assert_eq!(world.0[0].drain_events(), synced, "seed {seed}: the replica is made, and nothing else");
     world.assert_same(slot, 0, 1, &format!("seed {seed}, after the replica"));
     for _ in 0..20 {
-        run_some(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
         if rng.bool() {
-            world.pump(0, 1);
+            world.deliver_frames_and_acks(0, 1);
         }
     }
-    world.pump_all();
+    world.deliver_all_frames();
     world.assert_same(slot, 0, 1, &format!("seed {seed}, after live effects"));
-    assert_eq!(world.0[0].events(), [], "seed {seed}");
+    assert_eq!(world.0[0].drain_events(), [], "seed {seed}");
 }
 
 #[test]
@@ -141,38 +145,38 @@ fn a_replica_that_is_made_under_load_holds_what_its_owner_holds() {
     }
 }
 
-fn hand_back_and_forth(seed: u64) {
+fn check_repeated_handoffs(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut world, slot) = begin(3, seed);
+    let (mut world, slot) = world_with_owned_slot(3, seed);
     let mut now_ms = NOW_MS;
     for _ in 0..30 {
-        run_some(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
     }
     world.replicate(slot, 0, 1);
     world.replicate(slot, 0, 2);
     let mut owner = 0;
     for round in 0..12 {
         for _ in 0..5 {
-            run_some(&mut world.0[owner], &mut rng, &mut now_ms);
+            run_random_commands(&mut world.0[owner], &mut rng, &mut now_ms);
         }
         let taker = (owner + 1 + rng.usize(..2)) % 3;
         world.hand_off(slot, owner, taker, &[3 - owner - taker]);
         owner = taker;
         for _ in 0..3 {
-            run_some(&mut world.0[owner], &mut rng, &mut now_ms);
+            run_random_commands(&mut world.0[owner], &mut rng, &mut now_ms);
         }
-        world.pump_all();
+        world.deliver_all_frames();
         for other in (0..3).filter(|other| *other != owner) {
             world.assert_same(slot, owner, other, &format!("seed {seed}, round {round}"));
         }
     }
-    assert!(world.0.iter_mut().all(|node| node.events().is_empty()), "seed {seed}");
+    assert!(world.0.iter_mut().all(|node| node.drain_events().is_empty()), "seed {seed}");
 }
 
 #[test]
 fn owners_and_replicas_hold_the_same_through_many_handoffs() {
     for seed in 0..12 {
-        hand_back_and_forth(seed);
+        check_repeated_handoffs(seed);
     }
 }
 
@@ -180,35 +184,35 @@ fn owners_and_replicas_hold_the_same_through_many_handoffs() {
 fn a_flush_reaches_the_replicas_also_while_they_are_made() {
     let slot = slot_of(b"{t}");
     let mut world = World::new(2, 1);
-    world.begin(slot);
-    fill(&mut world.0[0]);
+    world.assign_slot_to_first_node(slot);
+    add_filler_keys(&mut world.0[0]);
     let replica = world.id(1);
-    world.0[0].storage.order(slot, Order::Fill(replica));
+    world.0[0].storage.execute_order(slot, Order::Fill(replica));
     for _ in 0..2 {
         assert_eq!(world.0[0].mover.step(0, NOW_MS), Step::Sent);
     }
     world.0[0].run("FLUSHALL");
     world.0[0].run("SET {t}after 1");
-    world.0[0].move_all();
-    world.pump_all();
+    world.0[0].finish_slot_copies();
+    world.deliver_all_frames();
     assert_eq!(world.0[1].content(slot).len(), 1);
     world.assert_same(slot, 0, 1, "after the flush");
     world.0[0].run("FLUSHDB");
-    world.pump_all();
+    world.deliver_all_frames();
     assert!(world.0[1].content(slot).is_empty());
 }
 
 #[test]
 fn discarded_keys_of_a_large_shard_go_with_a_sweep_or_before_the_next_role() {
     for becomes_owner in [false, true] {
-        let (mut world, slot) = begin(2, 0);
-        fill(&mut world.0[0]);
+        let (mut world, slot) = world_with_owned_slot(2, 0);
+        add_filler_keys(&mut world.0[0]);
         world.replicate(slot, 0, 1);
         let replica = &mut world.0[1];
-        replica.storage.order(slot, Order::Discard);
-        assert_eq!(replica.content(slot).len() as u64, FILLERS);
+        replica.storage.execute_order(slot, Order::Discard);
+        assert_eq!(replica.content(slot).len() as u64, FILLER_KEY_COUNT);
         match becomes_owner {
-            true => replica.node.store.control(slot, |control| control.own(2, true, &[], NOW_MS)),
+            true => replica.node.store.with_slot_control(slot, |control| control.become_owner(2, true, &[], NOW_MS)),
             false => {
                 (0..32).for_each(|turn| replica.mover.maintain(rondache_protocol::slot::SLOTS, turn * 100, NOW_MS))
             }

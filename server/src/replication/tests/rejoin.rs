@@ -10,35 +10,38 @@ fn slot() -> u16 {
 }
 
 /// Node 0 owns the slot and runs the `common` commands. Then node 1 takes it over, and node 0 does not notice.
-fn parted(common: &[&str]) -> World {
+fn split_brain_world(common: &[&str]) -> World {
     let mut world = World::new(2, 1);
-    world.begin(slot());
+    world.assign_slot_to_first_node(slot());
     world.replicate(slot(), 0, 1);
     common.iter().for_each(|line| drop(world.0[0].run(line)));
-    world.pump_all();
+    world.deliver_all_frames();
     let winner = world.id(1);
     world.0[0].replication.close_peer(&winner);
-    world.0[1].storage.order(slot(), Order::Own { epoch: 2, start: Start::Failover, replicas: Vec::new() });
+    world.0[1]
+        .storage
+        .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Failover, replicas: Vec::new() });
     world
 }
 
 /// Rejoins node 0 as a replica of node 1. Returns the number of bytes transferred.
-fn heal(world: &mut World) -> usize {
+fn heal_partition(world: &mut World) -> usize {
     let (loser, winner) = (world.id(0), world.id(1));
-    world.0[0].storage.order(slot(), Order::Yield);
-    let theirs = Arc::new(world.0[0].storage.changes(slot(), 1_000).expect("no lock is held"));
+    world.0[0].storage.execute_order(slot(), Order::Yield);
+    let theirs = Arc::new(world.0[0].storage.change_list(slot(), 1_000).expect("no lock is held"));
     let row = Row { epoch: 2, learners: vec![loser], ..Row::first(slot(), winner, Claim::default()) };
-    world.0[1].storage.order(slot(), Order::Merge(theirs.clone()));
-    world.0[1].storage.order(slot(), Order::Admit { to: loser, theirs, row });
-    world.0[1].move_all();
+    world.0[1].storage.execute_order(slot(), Order::Merge(theirs.clone()));
+    world.0[1].storage.execute_order(slot(), Order::Admit { to: loser, theirs, row });
+    world.0[1].finish_slot_copies();
     let bytes = world.0[1].replication.lag(NOW_MS).bytes;
-    world.pump_all();
+    world.deliver_all_frames();
     bytes
 }
 
-/// For each type: commands that create the key `K`; the loser's writes that outdate it, and those that do not. Writes
-/// with a `!` do the same if the loser lacks the key. `O` is another key of the same type.
-const RESULTS: [(&str, &str, &str); 8] = [
+/// For each type: commands that create the key `K`, writes on the losing side of a partition that make the winner
+/// delete `K`, and writes that do not. A write marked `!` is also tested with `K` missing on the losing side. `O` is
+/// another key of the same type.
+const CONFLICT_CASES_BY_TYPE: [(&str, &str, &str); 8] = [
     (
         "set K 1",
         "!set K 2, !set K 2 xx, !set K 2 ifeq 1, !set K 2 exat 1, !setex K 9 2, !psetex K 9 2, !getset K 2, !mset K 2, \
@@ -82,31 +85,33 @@ const RESULTS: [(&str, &str, &str); 8] = [
     ),
     ("set K 1 ex 99", "", "expire K 999, expire K 9 nx, getex K ex 999"),
 ];
-const OUTDATE_ANY_TYPE: &str = "!del K, !unlink K, !release K all, !set K 2, !expire K 9, !pexpire K 0, !expireat K 1, \
+const GENERIC_INVALIDATING_WRITES: &str = "!del K, !unlink K, !release K all, !set K 2, !expire K 9, !pexpire K 0, !expireat K 1, \
                                 !pexpireat K 1, rename K O, !rename O K, renamenx K O2, !copy O K replace, !flushdb, !flushall";
-const SPARE_ANY_TYPE: &str = "!persist K, !expire K 999 gt, copy O K";
+const GENERIC_NON_INVALIDATING_WRITES: &str = "!persist K, !expire K 999 gt, copy O K";
 /// Writes that this test skips, because they need a payload, another database or several steps.
-const LEFT_OUT: [&str; 4] = ["restore", "move", "swapdb", "invalidate"];
+const SKIPPED_COMMANDS: [&str; 4] = ["restore", "move", "swapdb", "invalidate"];
 
 #[test]
 fn every_write_has_its_result_after_a_partition() {
     let lines = |text: &'static str| text.split(", ").filter(|line| !line.is_empty());
-    let (mut tried, mut wrong) = (LEFT_OUT.to_vec(), Vec::new());
-    for (create, outdating, sparing) in RESULTS {
-        let outdating = lines(outdating).chain(lines(OUTDATE_ANY_TYPE)).map(|line| (line, ":0|"));
-        for (marked, exists) in outdating.chain(lines(sparing).chain(lines(SPARE_ANY_TYPE)).map(|line| (line, ":1|"))) {
+    let (mut tried, mut wrong) = (SKIPPED_COMMANDS.to_vec(), Vec::new());
+    for (create, outdating, sparing) in CONFLICT_CASES_BY_TYPE {
+        let outdating = lines(outdating).chain(lines(GENERIC_INVALIDATING_WRITES)).map(|line| (line, ":0|"));
+        for (marked, exists) in
+            outdating.chain(lines(sparing).chain(lines(GENERIC_NON_INVALIDATING_WRITES)).map(|line| (line, ":1|")))
+        {
             let line = marked.trim_start_matches('!');
             tried.extend(line.split(' ').next());
             for loser_lacks_key in [false, true].into_iter().filter(|lacks| !lacks || marked != line) {
                 let common: &[&str] = if loser_lacks_key { &["{t}o"] } else { &["{t}o", "{t}k"] };
                 let common =
                     Vec::from_iter(common.iter().flat_map(|key| lines(create).map(|line| line.replace('K', key))));
-                let mut world = parted(&Vec::from_iter(common.iter().map(String::as_str)));
+                let mut world = split_brain_world(&Vec::from_iter(common.iter().map(String::as_str)));
                 lines(create)
                     .filter(|_| loser_lacks_key)
                     .for_each(|line| drop(world.0[1].run(&line.replace('K', "{t}k"))));
                 let reply = world.0[0].run(&line.replace('K', "{t}k").replace('O', "{t}o"));
-                heal(&mut world);
+                heal_partition(&mut world);
                 if reply.starts_with('-') || world.0[1].run("EXISTS {t}k") != exists {
                     wrong.push(format!("{line} after {create}, missing: {loser_lacks_key}: {reply}"));
                 } else if !line.starts_with("flush") {
@@ -124,53 +129,55 @@ fn every_write_has_its_result_after_a_partition() {
 #[test]
 fn loser_gets_only_the_keys_that_differ() {
     let common: Vec<String> = (0..500).map(|key| format!("SET {{t}}{key} {}", "v".repeat(100))).collect();
-    let mut world = parted(&Vec::from_iter(common.iter().map(String::as_str)));
+    let mut world = split_brain_world(&Vec::from_iter(common.iter().map(String::as_str)));
     world.0[1].run("SET {t}1 w");
     world.0[1].run("XADD {t}stream 1-1 f v");
     // Besides the two keys the loser gets the winner's change list, with 22 bytes for each entry.
-    assert!(heal(&mut world) < 1_000 + 22 * common.len());
+    assert!(heal_partition(&mut world) < 1_000 + 22 * common.len());
     world.assert_same(slot(), 1, 0, "after the heal");
 }
 
 #[test]
 fn flush_of_the_loser_empties_only_its_database() {
-    let mut world = parted(&["SET {t}k 0", "SELECT 1", "SET {t}k 1"]);
+    let mut world = split_brain_world(&["SET {t}k 0", "SELECT 1", "SET {t}k 1"]);
     world.0[0].run("FLUSHDB");
-    heal(&mut world);
+    heal_partition(&mut world);
     assert_eq!(Vec::from_iter(world.0[1].content(slot()).into_keys()), [(0, b"{t}k".to_vec())]);
 }
 
 #[test]
 fn list_that_overflows_outdates_all_strings() {
-    let mut world = parted(&["SET {t}old 1", "RPUSH {t}list 1"]);
+    let mut world = split_brain_world(&["SET {t}old 1", "RPUSH {t}list 1"]);
     world.0[0].node.store.changes().configure(0, false);
     (0..100).for_each(|key| drop(world.0[0].run(&format!("DEL {{t}}{key}"))));
-    assert!(world.0[0].node.store.changes().bytes() < 1_000);
-    heal(&mut world);
+    assert!(world.0[0].node.store.changes().memory_usage() < 1_000);
+    heal_partition(&mut world);
     assert_eq!(Vec::from_iter(world.0[1].content(slot()).into_keys()), [(0, b"{t}list".to_vec())]);
 }
 
 #[test]
 fn write_that_no_replica_has_confirmed_outdates_nothing() {
-    let mut world = parted(&["SET {t}k 1"]);
+    let mut world = split_brain_world(&["SET {t}k 1"]);
     world.0[0].node.store.changes().configure(1 << 20, true);
     world.0[0].run("SET {t}k 2");
-    let written = Written { slot: slot(), at: world.0[0].position(slot()) };
-    world.0[0].storage.order(slot(), Order::Yield);
-    assert!(!world.0[0].node.store.changes().confirm(written), "nor may it be confirmed later");
-    heal(&mut world);
+    let written = WrittenSlot { slot: slot(), at: world.0[0].position(slot()) };
+    world.0[0].storage.execute_order(slot(), Order::Yield);
+    assert!(!world.0[0].node.store.changes().try_confirm_write(written), "nor may it be confirmed later");
+    heal_partition(&mut world);
     assert_eq!(world.0[1].run("GET {t}k"), "$1|1|");
     world.assert_same(slot(), 1, 0, "after the heal");
 }
 
 #[test]
 fn refusal_of_an_earlier_record_does_not_end_a_rejoin() {
-    let mut world = parted(&["SET {t}old 1"]);
+    let mut world = split_brain_world(&["SET {t}old 1"]);
     let loser = world.id(0);
     // The loser still owns the slot, and refuses the start of this epoch.
-    world.0[1].storage.order(slot(), Order::Own { epoch: 3, start: Start::Continued, replicas: vec![loser] });
-    world.0[1].storage.order(slot(), Order::Stop(loser));
-    heal(&mut world);
-    let events = world.0[1].events();
+    world.0[1]
+        .storage
+        .execute_order(slot(), Order::Own { epoch: 3, start: EpochStartData::Continued, replicas: vec![loser] });
+    world.0[1].storage.execute_order(slot(), Order::Stop(loser));
+    heal_partition(&mut world);
+    let events = world.0[1].drain_events();
     assert!(matches!(events[..], [(_, Event::Synced { .. })]), "{events:?}");
 }

@@ -11,10 +11,10 @@ use crate::remote::{entry::EntryNode, worker::Worker};
 const KEY: &str = "{t}k";
 
 /// The replies to this pipeline if the replica of `{t}k` confirms no write.
-fn unconfirmed(lines: &[&str]) -> String {
+fn replies_without_replica_acks(lines: &[&str]) -> String {
     let slot = slot_of(KEY.as_bytes());
     let mut world = World::new(2, 1);
-    world.begin(slot);
+    world.assign_slot_to_first_node(slot);
     world.replicate(slot, 0, 1);
     let node = world.0[0].node.clone();
     let changed = node.settings.update(|settings| {
@@ -29,14 +29,14 @@ fn unconfirmed(lines: &[&str]) -> String {
     }
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut entry = EntryNode::new(&node, &mut world.0[0].session, &mut worker);
-    let (_, remote) = entry.collect(&mut parser, &requests, &mut 0, &mut out, Instant::now);
+    let (_, remote) = entry.execute_and_collect_remote(&mut parser, &requests, &mut 0, &mut out, Instant::now);
     let mut remote = worker.links.remove(remote.expect("its writes wait for the replica")).unwrap();
     remote.local = out;
     let unacked = std::mem::take(&mut remote.unacked);
     remote.reject_unconfirmed(&unacked);
     let mut replies = Vec::new();
     remote.assemble(&mut replies);
-    world.pump_all();
+    world.deliver_all_frames();
     assert_eq!(world.0[1].position(slot), world.0[0].position(slot), "the replica accepts all effects afterwards");
     show_reply(&replies)
 }
@@ -44,13 +44,13 @@ fn unconfirmed(lines: &[&str]) -> String {
 #[test]
 fn a_transaction_without_a_reply_leaves_the_replies_behind_it_alone() {
     let off = ["CLIENT REPLY OFF", "MULTI", "INCR {t}k", "EXEC", "CLIENT REPLY ON", "ECHO after"];
-    assert_eq!(unconfirmed(&off), "+OK|$5|after|");
-    assert_eq!(unconfirmed(&off[..4]), "");
+    assert_eq!(replies_without_replica_acks(&off), "+OK|$5|after|");
+    assert_eq!(replies_without_replica_acks(&off[..4]), "");
 }
 
 #[test]
 fn a_write_without_a_reply_leaves_the_replies_behind_it_alone() {
-    assert_eq!(unconfirmed(&["CLIENT REPLY SKIP", "INCR {t}k", "ECHO after"]), "$5|after|");
+    assert_eq!(replies_without_replica_acks(&["CLIENT REPLY SKIP", "INCR {t}k", "ECHO after"]), "$5|after|");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn write_that_changes_nothing_waits_for_the_replica() {
         &["EVAL return(redis.call('DEL',KEYS[1])) 1 {t}k"],
     ];
     for pipeline in pipelines {
-        let replies = unconfirmed(pipeline);
+        let replies = replies_without_replica_acks(pipeline);
         let last = replies.split_terminator('|').next_back();
         assert!(last.is_some_and(|reply| reply.starts_with("-UNKNOWN")), "{pipeline:?}: {replies}");
     }

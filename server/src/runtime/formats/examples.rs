@@ -8,12 +8,12 @@ use serde::de::{
 };
 
 /// The number of generated values. It is enough to reach all variants of the most deeply nested enum.
-const ROUNDS: usize = 2000;
+const GENERATED_VALUE_COUNT: usize = 2000;
 
 /// Examples of a type, each with the names of the variants that no earlier one has. The first has the name "".
-pub(super) fn of<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
-    let (mut source, mut seen, mut examples) = (Source::default(), BTreeSet::new(), Vec::new());
-    for _ in 0..ROUNDS {
+pub(super) fn covering_all_variants<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
+    let (mut source, mut seen, mut examples) = (ExampleDeserializer::default(), BTreeSet::new(), Vec::new());
+    for _ in 0..GENERATED_VALUE_COUNT {
         (source.number, source.used) = (0, BTreeSet::from([String::new()]));
         let value = T::deserialize(&mut source).expect("any values fit");
         let new = &source.used - &seen;
@@ -25,22 +25,22 @@ pub(super) fn of<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
 
 /// A deserializer that invents values. Consecutive numbers differ, so that swapped fields are detected.
 #[derive(Default)]
-struct Source {
+struct ExampleDeserializer {
     number: u8,
     /// How often each enum has occurred.
     turns: BTreeMap<&'static [&'static str], usize>,
     used: BTreeSet<String>,
 }
 
-impl Source {
-    fn next(&mut self) -> u8 {
+impl ExampleDeserializer {
+    fn next_number(&mut self) -> u8 {
         self.number = self.number % 100 + 1;
         self.number
     }
 }
 
-/// The number is the length of a sequence, or the index of an enum variant.
-struct Part<'s>(&'s mut Source, usize);
+/// Gives serde access to a generated sequence, map or enum. The number is the remaining length, or the variant's index.
+struct CompoundAccess<'s>(&'s mut ExampleDeserializer, usize);
 
 macro_rules! simple {
     ($($method:ident)+: |$source:ident, $visitor:ident| $body:expr) => {$(
@@ -51,15 +51,15 @@ macro_rules! simple {
     )+};
 }
 
-impl<'de> Deserializer<'de> for &mut Source {
+impl<'de> Deserializer<'de> for &mut ExampleDeserializer {
     type Error = Error;
 
-    simple!(deserialize_bool: |source, visitor| visitor.visit_bool(source.next().is_multiple_of(2)));
-    simple!(deserialize_str deserialize_string: |source, visitor| visitor.visit_string(format!("t{}", source.next())));
+    simple!(deserialize_bool: |source, visitor| visitor.visit_bool(source.next_number().is_multiple_of(2)));
+    simple!(deserialize_str deserialize_string: |source, visitor| visitor.visit_string(format!("t{}", source.next_number())));
     simple!(deserialize_option: |source, visitor| visitor.visit_some(source));
-    simple!(deserialize_seq: |source, visitor| visitor.visit_seq(Part(source, 1)));
-    simple!(deserialize_map: |source, visitor| visitor.visit_map(Part(source, 1)));
-    simple!(deserialize_any deserialize_u128: |source, visitor| visitor.visit_u8(source.next()));
+    simple!(deserialize_seq: |source, visitor| visitor.visit_seq(CompoundAccess(source, 1)));
+    simple!(deserialize_map: |source, visitor| visitor.visit_map(CompoundAccess(source, 1)));
+    simple!(deserialize_any deserialize_u128: |source, visitor| visitor.visit_u8(source.next_number()));
     serde::forward_to_deserialize_any!(i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char bytes byte_buf unit unit_struct identifier ignored_any);
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
@@ -67,7 +67,7 @@ impl<'de> Deserializer<'de> for &mut Source {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Part(self, len))
+        visitor.visit_seq(CompoundAccess(self, len))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, len: usize, visitor: V) -> Result<V::Value, Error> {
@@ -87,7 +87,7 @@ impl<'de> Deserializer<'de> for &mut Source {
         let turn = self.turns.entry(variants).and_modify(|turn| *turn += 1).or_default();
         let index = *turn % variants.len();
         self.used.insert(format!("{name}::{}", variants[index]));
-        visitor.visit_enum(Part(self, index))
+        visitor.visit_enum(CompoundAccess(self, index))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -95,7 +95,7 @@ impl<'de> Deserializer<'de> for &mut Source {
     }
 }
 
-impl<'de> SeqAccess<'de> for Part<'_> {
+impl<'de> SeqAccess<'de> for CompoundAccess<'_> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -105,7 +105,7 @@ impl<'de> SeqAccess<'de> for Part<'_> {
     }
 }
 
-impl<'de> MapAccess<'de> for Part<'_> {
+impl<'de> MapAccess<'de> for CompoundAccess<'_> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -117,7 +117,7 @@ impl<'de> MapAccess<'de> for Part<'_> {
     }
 }
 
-impl<'de> EnumAccess<'de> for Part<'_> {
+impl<'de> EnumAccess<'de> for CompoundAccess<'_> {
     type Error = Error;
     type Variant = Self;
 
@@ -126,7 +126,7 @@ impl<'de> EnumAccess<'de> for Part<'_> {
     }
 }
 
-impl<'de> VariantAccess<'de> for Part<'_> {
+impl<'de> VariantAccess<'de> for CompoundAccess<'_> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {

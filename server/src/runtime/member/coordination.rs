@@ -10,13 +10,13 @@ use std::{
 use rondache_cluster::{
     coordinator::{
         Coordinator, Io,
-        message::{CoordinatorMessage, Outgoing, To},
+        message::{CoordinatorMessage, Outgoing, Recipients},
         placement::Placer,
         settings::Settings,
     },
     member::{Capacity, Member, MemberInfo, Standing, View, WEIGHT_ONE},
     ownership::PartitionPolicy,
-    restart::{RestartMessage, Run},
+    restart::{NodeRun, RestartMessage},
     storage::Event as StorageEvent,
 };
 use rondache_config::{cluster as config, settings::Settings as NodeSettings};
@@ -28,7 +28,7 @@ use rondache_node::{
         problems,
         routing::{Peer, read_routes::ReadRouteInputs},
         shared_catalog::Outbox,
-        thread::net::{Joined, JoinedAs},
+        thread::net::{JoinedAs, JoinedCluster},
         version,
     },
     report::audit::Event,
@@ -38,7 +38,8 @@ use rondache_store::DATABASES;
 use rondache_system::clock;
 
 use super::{
-    departure::Departure, losses::LossCounts, reports::Reports, restart::Restart, stop::Stop, whole_sizes::WholeSizes,
+    departure::Departure, losses::LossCounts, reports::Reports, restart::Restart, stop::ClusterStop,
+    whole_sizes::WholeDatabaseSizes,
 };
 use crate::{
     replication::{Replication, storage::NodeStorage},
@@ -48,21 +49,21 @@ use crate::{
 /// Time between two of the coordinator's ticks.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
 /// The interval, in ticks, of the checks of replication streams.
-const STREAMS_TICKS: u64 = 5;
+const TICKS_PER_STREAM_CHECK: u64 = 5;
 /// The interval, in ticks, of the heartbeats on idle streams, and of other work that is due once a second.
-pub(super) const BEAT_TICKS: u64 = 50;
+pub(super) const TICKS_PER_HEARTBEAT: u64 = 50;
 /// The interval, in ticks, at which the replicas that serve reads are chosen again, and losses are reported.
-const READS_TICKS: u64 = 10;
+const TICKS_PER_READ_ROUTE_UPDATE: u64 = 10;
 /// The interval, in ticks, at which the catalog is compared with that of a random member.
-const CATALOG_TICKS: u64 = 50;
+const TICKS_PER_CATALOG_SYNC: u64 = 50;
 /// How many handoffs may begin in the whole cluster in one tick, if this node is idle.
-const HANDOFFS_IDLE_MAX: usize = 768;
+const HANDOFFS_PER_TICK_WHEN_IDLE: usize = 768;
 /// The handoff limit falls with this node's load: to 1/2 at this many commands per second, to 1/3 at twice as many, and
 /// so on.
-const COMMANDS_PER_STEP: usize = 16;
+const COMMANDS_PER_S_HALVING_HANDOFFS: usize = 16;
 /// The handoff limit per tick on a busy node. It is low because all requests of a pipeline wait for the one whose slot
 /// is in handoff.
-const HANDOFFS_BUSY_MAX: usize = 12;
+const HANDOFFS_PER_TICK_WHEN_BUSY: usize = 12;
 
 /// Something that the caller has to do, in the order given.
 pub(crate) enum Output {
@@ -85,11 +86,11 @@ pub(crate) struct Coordination {
     pub(crate) coordinator: Coordinator,
     pub(super) departure: Option<Departure>,
     pub(super) restart: Restart,
-    pub(super) stop: Stop,
+    pub(super) stop: ClusterStop,
     /// This node's directory id and generation. Needed until the view contains this node.
-    run: Option<Run>,
+    run: Option<NodeRun>,
     pub(super) counted: LossCounts,
-    whole_sizes: WholeSizes,
+    whole_sizes: WholeDatabaseSizes,
     pub(super) reports: Reports,
     /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
     reads_chosen_by: ReadRouteInputs,
@@ -102,7 +103,7 @@ pub(crate) struct Coordination {
     pub(super) ticks: u64,
     /// The end of the latest freeze that the coordinator knows of, by the boot clock.
     gap_end_ms: u64,
-    /// Whether `enter` has applied the cluster's parameters. The cluster thread may have joined earlier.
+    /// Whether `enter_cluster` has applied the cluster's parameters. The cluster thread may have joined earlier.
     pub(crate) has_entered: bool,
     /// The weight, zone and memory that this node has last announced.
     announced: Option<(u32, String, Capacity)>,
@@ -115,7 +116,7 @@ impl Coordination {
         (slots, placer): (u16, Box<dyn Placer>),
         remains: LastRunFiles,
         me: &MemberInfo,
-        joined: Option<(Joined, Arc<View>)>,
+        joined: Option<(JoinedCluster, Arc<View>)>,
     ) -> Self {
         let (node, settings) = (replication.node.clone(), replication.node.settings.load());
         let settings = Settings {
@@ -129,10 +130,10 @@ impl Coordination {
         let mut this = Self {
             announced: None,
             restart: Restart::new(&node, remains),
-            stop: Stop::default(),
-            run: Run::of(me),
+            stop: ClusterStop::default(),
+            run: NodeRun::of(me),
             counted: LossCounts::default(),
-            whole_sizes: WholeSizes::default(),
+            whole_sizes: WholeDatabaseSizes::default(),
             reports: Reports::default(),
             reads_chosen_by: ReadRouteInputs::default(),
             storage: NodeStorage::new(replication.clone()),
@@ -149,17 +150,17 @@ impl Coordination {
         };
         if joined.is_none() || this.restart.may_restore() {
             this.node.cluster.routing.set_clustered(joined.is_none() || !this.restart.is_alone());
-            this.drive(|coordinator, io| coordinator.join(io));
+            this.with_coordinator(|coordinator, io| coordinator.start_as_joiner(io));
             this.storage.publish_routes();
         }
         if let Some((joined, view)) = joined {
-            this.enter(joined, view);
+            this.enter_cluster(joined, view);
         }
         this
     }
 
     /// Applies the cluster's parameters and begins the restart, once the node has joined or started a cluster.
-    pub(crate) fn enter(&mut self, joined: Joined, view: Arc<View>) {
+    pub(crate) fn enter_cluster(&mut self, joined: JoinedCluster, view: Arc<View>) {
         self.has_entered = true;
         let whole = joined.facts.whole_databases;
         if self.node.settings.load().cluster.whole_databases != whole {
@@ -176,10 +177,15 @@ impl Coordination {
             tracing::error!("the node held keys before it was in a cluster; a SCAN may miss some of them");
         }
         let store = &self.node.store;
-        self.coordinator.set_whole_slots((0..DATABASES).filter_map(|db| store.database(db).whole_slot()).collect());
-        self.node.cluster.catalog.enter(joined.facts.id, joined.role != JoinedAs::Member, &self.node.settings);
+        self.coordinator
+            .set_whole_database_slots((0..DATABASES).filter_map(|db| store.database(db).whole_slot()).collect());
+        self.node.cluster.catalog.on_cluster_entered(
+            joined.facts.id,
+            joined.role != JoinedAs::Member,
+            &self.node.settings,
+        );
         self.node.settings_changed.notify_one();
-        self.node.cluster.control.note_own_change();
+        self.node.cluster.control.notify_settings_changed();
         *self.node.cluster.control.membership.lock() = Some((joined.facts.id, self.run, Vec::new()));
         self.begin_restart(joined.facts.id, joined.role);
         self.view_changed(view);
@@ -192,10 +198,10 @@ impl Coordination {
         self.storage.retry_deferred();
         self.storage.publish_routes();
         if self.coordinator.needs_flush() {
-            // Requests wait for this message, so it is sent before the next tick.
-            self.drive(Coordinator::flush);
+            // Client requests wait for a message that the coordinator has buffered. Send it now, not at the next tick.
+            self.with_coordinator(Coordinator::flush);
         }
-        if self.node.activity.is_quiet() && self.has_work() {
+        if self.node.activity.is_quiet_this_round() && self.has_work() {
             self.node.stay_awake();
         }
         std::mem::take(&mut self.outputs)
@@ -206,12 +212,12 @@ impl Coordination {
             || !self.storage.has_no_deferred_orders()
             || !self.restart.is_over()
             || self.node.cluster.control.is_leaving()
-            || !self.node.cluster.catalog.read(Catalog::is_known)
+            || !self.node.cluster.catalog.read(Catalog::is_initialized)
     }
 
     /// Calls the coordinator, and sends the messages that it produces.
-    pub(super) fn drive(&mut self, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
-        if self.stop.is_final() {
+    pub(super) fn with_coordinator(&mut self, act: impl FnOnce(&mut Coordinator, &mut Io<'_>)) {
+        if self.stop.has_stopped_serving() {
             return;
         }
         let now_ms = clock::since(self.started).as_millis() as u64;
@@ -221,18 +227,18 @@ impl Coordination {
         let (gap_end_ms, is_long) = (guard.gap_end_ms(boot_ms), guard.take_long_gap(boot_ms));
         if gap_end_ms > self.gap_end_ms || is_long {
             self.gap_end_ms = gap_end_ms.max(self.gap_end_ms);
-            self.node.memory.grant_bonus();
-            self.coordinator.thaw(io, is_long);
+            self.node.memory.grant_rebalance_bonus();
+            self.coordinator.begin_freeze_recovery(io, is_long);
         }
         act(&mut self.coordinator, io);
         for Outgoing { to, message } in out {
-            self.send(if let To::One(to) = to { Some(to) } else { None }, Control::Coordinator(message));
+            self.send(if let Recipients::One(to) = to { Some(to) } else { None }, Control::Coordinator(message));
         }
     }
 
     /// Queues a message for the member `to`. `None`: for all other live members.
     pub(crate) fn send(&mut self, to: Option<Identity>, message: Control) {
-        let receivers = to.map_or_else(|| others(&self.view, &self.node).collect(), |to| vec![to]);
+        let receivers = to.map_or_else(|| other_live_members(&self.view, &self.node).collect(), |to| vec![to]);
         self.outputs.push(Output::Send(receivers, message));
     }
 
@@ -245,26 +251,26 @@ impl Coordination {
         }
         self.node.stay_awake();
         update_peers_from_view(&view, &self.replication);
-        self.node.cluster.catalog.see(&view);
-        self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| Run::of(&me.info));
+        self.node.cluster.catalog.on_view_change(&view);
+        self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| NodeRun::of(&me.info));
         if let Some((_, me, members)) = &mut *self.node.cluster.control.membership.lock() {
-            (*me, *members) = (self.run, view.live().filter_map(|member| Run::of(&member.info)).collect());
+            (*me, *members) = (self.run, view.live().filter_map(|member| NodeRun::of(&member.info)).collect());
         }
-        let question = Control::Catalog(self.node.cluster.catalog.question());
-        let new = others(&view, &self.node).filter(|identity| !before.is_alive(identity));
+        let question = Control::Catalog(self.node.cluster.catalog.sync_request());
+        let new = other_live_members(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.outputs.push(Output::Send(new.collect(), question));
         if before.live().count().max(1) != view.live().count().max(1) {
-            self.node.memory.grant_bonus();
+            self.node.memory.grant_rebalance_bonus();
         }
-        self.audit(&before, &view);
-        log_members(&before, &view, self.node.cluster.identity);
-        self.drive(|coordinator, io| coordinator.view_changed(io, view));
+        self.audit_membership_changes(&before, &view);
+        log_membership_changes(&before, &view, self.node.cluster.identity);
+        self.with_coordinator(|coordinator, io| coordinator.view_changed(io, view));
         self.publish_write_conditions();
-        self.record_run();
+        self.schedule_run_file_update();
     }
 
     /// Adds other members that have come or gone to the audit log.
-    fn audit(&self, before: &View, view: &View) {
+    fn audit_membership_changes(&self, before: &View, view: &View) {
         let audit = &self.node.records.audit;
         if !audit.is_on() {
             return;
@@ -282,29 +288,29 @@ impl Coordination {
     /// Publishes for the workers whether `partition-policy` allows writes, and whether writes can wait for replicas.
     fn publish_write_conditions(&self) {
         self.node.cluster.routing.set_refuses_writes(!self.coordinator.may_write());
-        self.node.cluster.awaited.set_possible(self.coordinator.replicas_possible());
+        self.node.cluster.awaited.set_possible_replica_count(self.coordinator.achievable_replica_count());
     }
 
-    pub(crate) fn storage_event(&mut self, (slot, event): (u16, StorageEvent)) {
+    pub(crate) fn on_storage_event(&mut self, (slot, event): (u16, StorageEvent)) {
         self.node.stay_awake();
-        self.drive(|coordinator, io| coordinator.storage_event(io, slot, event));
+        self.with_coordinator(|coordinator, io| coordinator.on_storage_event(io, slot, event));
     }
 
-    pub(crate) fn message(&mut self, from: Identity, message: Control) {
+    pub(crate) fn on_control_message(&mut self, from: Identity, message: Control) {
         match message {
             Control::Coordinator(message) => {
                 if !matches!(message, CoordinatorMessage::Digest(_)) {
                     self.node.stay_awake();
                 }
-                self.drive(|coordinator, io| coordinator.message(io, from, message));
+                self.with_coordinator(|coordinator, io| coordinator.on_message(io, from, message));
             }
             Control::Catalog(message) => {
                 let before = self.node.settings.load();
                 let replies = self.node.cluster.catalog.on_message(from, message, &self.node.settings);
                 self.send_catalog(replies);
-                self.follow_catalog(&before);
+                self.apply_catalog_changes(&before);
             }
-            Control::Report(report) => self.reports.note(from, *report, &self.view),
+            Control::Report(report) => self.reports.store_peer_report(from, *report, &self.view),
             #[cfg(feature = "testing")]
             Control::Next => tracing::info!("a message of version 3 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
@@ -312,11 +318,11 @@ impl Coordination {
                 self.node.cluster.control.stops_all.store(true, Relaxed);
                 self.node.cluster.control.request_leave();
             }
-            Control::Restart(RestartMessage::Ready) => self.on_stopping(from, None),
-            Control::Restart(RestartMessage::Parked(positions)) => self.on_stopping(from, Some(positions)),
-            Control::Restart(RestartMessage::Offer(offer)) => self.on_offer(from, *offer),
-            Control::Restart(RestartMessage::Opened(offer)) => self.on_opened(from, &offer),
-            Control::Restart(RestartMessage::Outdated) => self.on_outdated(),
+            Control::Restart(RestartMessage::Ready) => self.on_member_stopping(from, None),
+            Control::Restart(RestartMessage::Parked(positions)) => self.on_member_stopping(from, Some(positions)),
+            Control::Restart(RestartMessage::Offer(offer)) => self.on_snapshot_offer(from, *offer),
+            Control::Restart(RestartMessage::Opened(offer)) => self.on_member_restart_complete(from, &offer),
+            Control::Restart(RestartMessage::Outdated) => self.on_snapshots_outdated(),
             // The cluster thread handles these.
             Control::Members(_) | Control::DatagramKeys(_) | Control::Kill(_) | Control::Busy => {}
             Control::Datagram(_) | Control::Doubt(_) | Control::Yield(_) => {}
@@ -338,33 +344,33 @@ impl Coordination {
 
     /// Raises the cluster version if that is due, and applies the settings that have changed since `before`. Shuts the
     /// node down if this program does not support the cluster version.
-    fn follow_catalog(&mut self, before: &Arc<NodeSettings>) {
-        self.node.cluster.catalog.raise_version(&self.view, &self.node.settings);
+    fn apply_catalog_changes(&mut self, before: &Arc<NodeSettings>) {
+        self.node.cluster.catalog.raise_version_if_due(&self.view, &self.node.settings);
         let cluster = &self.node.settings.load().cluster;
         // The cluster version may have been raised while this node was joining.
-        if let (1.., Err(reason)) = (cluster.version, version::check(cluster.version, cluster.versions)) {
+        if let (1.., Err(reason)) = (cluster.version, version::check_compatible(cluster.version, cluster.versions)) {
             tracing::error!("{reason}");
             self.node.cluster.control.loss.get_or_init(|| reason);
             return self.node.shutdown.cancel();
         }
-        let differing = self.node.cluster.catalog.agree(&self.view, &self.node.settings);
+        let differing = self.node.cluster.catalog.apply_agreed_config(&self.view, &self.node.settings);
         if !differing.is_empty() {
             self.node.cluster.problems.raise(
-                problems::SHOW_ONGOING_FOR,
+                problems::ONGOING_PROBLEM_TTL,
                 format!("this node's configuration differs from that of other members in: {differing}"),
                 "the cluster's values apply until all members are alive and have the same: reload or restart the others with it, or use CONFIG \
                  SET, ACL SETUSER or SHIELD SET",
             );
         }
         if !Arc::ptr_eq(before, &self.node.settings.load()) {
-            self.node.enforce_users(&before.users);
+            self.node.enforce_acl_on_connections(&before.users);
             self.node.apply_settings();
             self.apply_settings();
         }
     }
 
     pub(crate) fn handle_control_requests(&mut self) {
-        self.outputs.extend(self.node.cluster.control.take_forgotten().into_iter().map(Output::Forget));
+        self.outputs.extend(self.node.cluster.control.take_forget_requests().into_iter().map(Output::Forget));
         self.apply_settings();
         self.begin_departure();
     }
@@ -372,20 +378,20 @@ impl Coordination {
     fn apply_settings(&mut self) {
         let settings = self.node.settings.load();
         let (replicas, policy) = (settings.cluster.replicas, policy_of(&settings));
-        self.drive(|coordinator, io| {
+        self.with_coordinator(|coordinator, io| {
             coordinator.set_replicas(io.now_ms, replicas);
             coordinator.set_policy(policy);
         });
-        self.announce();
+        self.announce_placement_inputs();
     }
 
     /// Gossips this node's weight, zone and capacity for the placement, if they have changed.
-    fn announce(&mut self) {
+    fn announce_placement_inputs(&mut self) {
         let settings = self.node.settings.load();
         let capacity = Capacity {
             bytes: settings.maxmemory_bytes,
             sets_weight: settings.cluster.weight.is_none(),
-            whole_databases: self.whole_sizes.announced(),
+            whole_databases: self.whole_sizes.announced_sizes(),
         };
         let own = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone(), capacity);
         if self.announced.replace(own.clone()).as_ref() != Some(&own) {
@@ -395,44 +401,50 @@ impl Coordination {
 
     pub(crate) fn tick(&mut self) {
         // An idle node has one tick a second, in which everything is due.
-        self.ticks = (self.ticks + 1).next_multiple_of(if self.node.activity.is_idle() { BEAT_TICKS } else { 1 });
+        self.ticks =
+            (self.ticks + 1).next_multiple_of(if self.node.activity.is_idle() { TICKS_PER_HEARTBEAT } else { 1 });
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
-        let handoffs_max = (HANDOFFS_IDLE_MAX / (1 + commands_per_s / COMMANDS_PER_STEP)).max(HANDOFFS_BUSY_MAX);
+        let handoffs_max = (HANDOFFS_PER_TICK_WHEN_IDLE / (1 + commands_per_s / COMMANDS_PER_S_HALVING_HANDOFFS))
+            .max(HANDOFFS_PER_TICK_WHEN_BUSY);
         self.coordinator.set_handoffs_max(handoffs_max);
         let awaited = self.node.cluster.awaited.slots();
-        self.drive(|coordinator, io| coordinator.replicate_first(io, &awaited));
-        self.drive(|coordinator, io| coordinator.tick(io));
+        self.with_coordinator(|coordinator, io| coordinator.prioritize_replication(io, &awaited));
+        self.with_coordinator(|coordinator, io| coordinator.tick(io));
         // A node that found no cluster at its seeds may have missed one. Keep all its changes, which a later merge
         // would need.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
         self.storage.maintain_change_lists(self.coordinator.is_stable() && !may_merge);
-        if self.ticks.is_multiple_of(STREAMS_TICKS) {
+        if self.ticks.is_multiple_of(TICKS_PER_STREAM_CHECK) {
             self.replication.tick();
         }
-        if self.ticks.is_multiple_of(BEAT_TICKS) {
-            self.replication.beat(clock::unix_ms());
+        if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
+            self.replication.send_heartbeats(clock::unix_ms());
             #[cfg(any(test, feature = "next-version"))]
             self.send(None, Control::Next);
             self.whole_sizes.measure(&self.node);
-            self.announce();
-            self.record_run();
+            self.announce_placement_inputs();
+            self.schedule_run_file_update();
         }
         let catalog = &self.node.cluster.catalog;
-        if self.ticks.is_multiple_of(if catalog.read(Catalog::is_known) { CATALOG_TICKS } else { STREAMS_TICKS }) {
-            let peer = fastrand::choice(others(&self.view, &self.node).collect::<Vec<_>>());
-            self.outputs.push(Output::Send(Vec::from_iter(peer), Control::Catalog(catalog.question())));
-            self.follow_catalog(&self.node.settings.load());
+        if self.ticks.is_multiple_of(if catalog.read(Catalog::is_initialized) {
+            TICKS_PER_CATALOG_SYNC
+        } else {
+            TICKS_PER_STREAM_CHECK
+        }) {
+            let peer = fastrand::choice(other_live_members(&self.view, &self.node).collect::<Vec<_>>());
+            self.outputs.push(Output::Send(Vec::from_iter(peer), Control::Catalog(catalog.sync_request())));
+            self.apply_catalog_changes(&self.node.settings.load());
         }
         self.publish_write_conditions();
-        if self.ticks.is_multiple_of(READS_TICKS) {
-            self.choose_reads();
+        if self.ticks.is_multiple_of(TICKS_PER_READ_ROUTE_UPDATE) {
+            self.update_read_routes();
             self.report_losses(false);
         }
         if !self.coordinator.is_thawing() && self.storage.has_no_deferred_orders() {
-            if !self.node.cluster.guard.may_run(clock::boot_ms()) && !self.stop.is_final() {
+            if !self.node.cluster.guard.may_run_requests(clock::boot_ms()) && !self.stop.has_stopped_serving() {
                 tracing::warn!("the node was frozen; it has checked its slots and continues");
             }
-            self.node.cluster.guard.open(self.gap_end_ms);
+            self.node.cluster.guard.reopen_after_gap(self.gap_end_ms);
         }
         self.tick_restart();
         self.begin_departure();
@@ -440,15 +452,15 @@ impl Coordination {
     }
 
     /// Chooses the replicas that serve reads, if anything has changed.
-    fn choose_reads(&mut self) {
+    fn update_read_routes(&mut self) {
         let read_from = self.node.settings.load().cluster.read_from;
         let sources = (self.coordinator.table(), self.view.as_ref());
-        self.reads_chosen_by.look(&self.node.cluster, sources, read_from);
+        self.reads_chosen_by.recompute_routes_if_changed(&self.node.cluster, sources, read_from);
     }
 }
 
 /// Logs the members that have died or are back, and the loss or return of the quorum.
-fn log_members(before: &View, view: &View, me: Identity) {
+fn log_membership_changes(before: &View, view: &View, me: Identity) {
     for (Member { info, .. }, standing) in view.standings().filter(|(member, _)| member.info.identity != me) {
         let (member, address) = (&info.name, info.addrs.client);
         match (before.is_alive(&info.identity), standing) {
@@ -463,7 +475,7 @@ fn log_members(before: &View, view: &View, me: Identity) {
             tracing::warn!(member = info.name, "a dead member is forgotten: no slot waits for it any more");
         }
     }
-    let (live, members) = (view.live().count(), view.counted());
+    let (live, members) = (view.live().count(), view.quorum_population());
     match (before.has_quorum() || before.members.is_empty(), view.has_quorum()) {
         (true, false) => tracing::warn!(live, members, "this node has no quorum; see 'rondache status'"),
         (false, true) => tracing::info!(live, members, "this node has a quorum again"),
@@ -472,7 +484,7 @@ fn log_members(before: &View, view: &View, me: Identity) {
 }
 
 /// The live members without this node.
-fn others<'a>(view: &'a View, node: &Node) -> impl Iterator<Item = Identity> + use<'a> {
+fn other_live_members<'a>(view: &'a View, node: &Node) -> impl Iterator<Item = Identity> + use<'a> {
     let me = node.cluster.identity;
     view.live().map(|member| member.info.identity).filter(move |identity| *identity != me)
 }
@@ -501,10 +513,10 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
         replication.close_peer(&peer.identity);
     }
     // Wakes requests that wait for an owner's return or death.
-    routing.publish();
+    routing.notify_routes_changed();
     if view.live().count() > 1 {
         if !routing.is_clustered() {
-            node.cluster.problems.obstacles.raise_all();
+            node.cluster.problems.obstacles.report_all_as_problems();
         }
         routing.set_clustered(true);
         node.cluster.guard.arm(node.settings.load().cluster.suspicion_ms / 2, clock::boot_ms());

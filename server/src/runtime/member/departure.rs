@@ -13,7 +13,7 @@ use std::{
 
 use rondache_cluster::{
     member::{Member, Standing},
-    restart::{RestartMessage, Run},
+    restart::{NodeRun, RestartMessage},
 };
 use rondache_config::sizes::human_size;
 use rondache_node::state::snapshots::ClusterExit;
@@ -24,12 +24,12 @@ use super::coordination::{Coordination, Output};
 /// A leave gives up if no slot and no byte has moved for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The load balancer is assumed to have noticed the leave once no client has connected for this long.
-const NO_NEW_CLIENTS_FOR: Duration = Duration::from_secs(2);
+const DRAIN_QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// A load balancer that polls `/readyz` must also have seen this many failed checks. That is the default of HAProxy and
 /// Kubernetes.
-const CHECKS_TO_NOTICE: u64 = 3;
+const READYZ_FAILURE_THRESHOLD: u64 = 3;
 /// The longest wait for the load balancer, counted from the start of the leave.
-const DRAIN_MAX: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A count, and when it last changed.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub(super) struct Departure {
     began: Instant,
     /// The number of slots that need this node, and the bytes that members have sent to new replicas.
     progress: WatchedCount<(usize, u64)>,
-    /// The number of accepted connections, and of failed `/readyz` checks up to `CHECKS_TO_NOTICE`.
+    /// The number of accepted connections, and of failed `/readyz` checks up to `READYZ_FAILURE_THRESHOLD`.
     visits: WatchedCount<(u64, u64)>,
 }
 
@@ -62,7 +62,7 @@ impl Coordination {
         if self.departure.is_some() || !self.node.cluster.control.is_leaving() || awaits_proof() {
             return;
         }
-        let (held, began) = (self.coordinator.slots_held(), clock::instant());
+        let (held, began) = (self.coordinator.count_slots_blocking_leave(), clock::instant());
         let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
         if stops_all {
             self.broadcast(RestartMessage::Stop);
@@ -71,7 +71,8 @@ impl Coordination {
         }
         // With at most `replicas + 1` nodes, the other nodes already hold every key.
         let needs_room = self.view.live().count() > self.node.settings.load().cluster.replicas + 1;
-        if let Some(bytes) = self.reports.lacking_bytes(self.node.cluster.identity).filter(|_| needs_room && !stops_all)
+        if let Some(bytes) =
+            self.reports.memory_shortfall_without(self.node.cluster.identity).filter(|_| needs_room && !stops_all)
         {
             tracing::warn!(
                 "the other nodes lack about {} for this node's keys, so keys will be evicted or lost",
@@ -82,30 +83,30 @@ impl Coordination {
             Some(Departure { began, progress: WatchedCount((held, 0), began), visits: WatchedCount((0, 0), began) });
         self.outputs.push(Output::Change(Box::new(|me| me.is_leaving = true)));
         if !stops_all {
-            self.drive(|coordinator, io| coordinator.leave(io));
+            self.with_coordinator(|coordinator, io| coordinator.begin_leaving(io));
         }
     }
 
     /// Advances a leave. Ends the node when its slots and clients have moved, or when the transfers are stuck. If no
     /// member stays, runs the stop of the whole cluster instead.
     pub(super) fn tick_departure(&mut self) {
-        // Return early unless the node is leaving, because `slots_held` scans every slot.
+        // Return early unless the node is leaving, because `count_slots_blocking_leave` scans every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };
-        let (me, held) = (self.node.cluster.identity, self.coordinator.slots_held());
+        let (me, held) = (self.node.cluster.identity, self.coordinator.count_slots_blocking_leave());
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
         let stayed: Vec<_> =
-            self.view.live().filter(|member| stays(member)).map(|member| Run::of(&member.info)).collect();
+            self.view.live().filter(|member| stays(member)).map(|member| NodeRun::of(&member.info)).collect();
         // A member that is frozen or cut off may come back, and needs this node's changes then.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
-        let checks = self.node.cluster.control.readyz_refusals.load(Relaxed).min(CHECKS_TO_NOTICE);
+        let checks = self.node.cluster.control.readyz_refusals.load(Relaxed).min(READYZ_FAILURE_THRESHOLD);
         let visits = (self.node.stats.connections.load(Relaxed), checks);
-        let is_quiet =
-            departure.visits.unchanged_for(visits) >= NO_NEW_CLIENTS_FOR && [0, CHECKS_TO_NOTICE].contains(&checks);
-        let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_MAX };
+        let is_quiet = departure.visits.unchanged_for(visits) >= DRAIN_QUIET_PERIOD
+            && [0, READYZ_FAILURE_THRESHOLD].contains(&checks);
+        let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_TIMEOUT };
         let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
         let is_last = stayed.is_empty() && (!misses_members || is_done && self.view.has_quorum());
-        if is_last || self.stop.is_final() {
+        if is_last || self.stop.has_stopped_serving() {
             if !self.tick_stop() {
                 return;
             }
@@ -129,7 +130,7 @@ impl Coordination {
             self.node.cluster.control.loss.get_or_init(|| loss);
         }
         self.report_losses(true);
-        self.coordinator.depart();
+        self.coordinator.stop_accepting_slots();
         self.outputs.push(Output::Depart);
     }
 }

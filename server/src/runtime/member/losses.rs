@@ -3,7 +3,7 @@
 use std::{mem::replace, sync::atomic::Ordering::Relaxed};
 
 use rondache_cluster::coordinator::progress::Failovers;
-use rondache_node::peers::problems::Loss;
+use rondache_node::peers::problems::DataLossKind;
 
 use super::coordination::Coordination;
 
@@ -40,19 +40,19 @@ impl Coordination {
         let begun_empty = begun_empty.min(self.coordinator.table().slots().into());
         let problems = &self.node.cluster.problems;
         problems.raise_loss(
-            Loss::EmptySlots,
+            DataLossKind::EmptySlots,
             begun_empty,
             &format!("{begun_empty} of 16384 slots began empty, because no node with their latest keys could be reached"),
             "expect more loads, unless such a node comes back; raise 'replicas', or spread the nodes over more machines",
         );
         problems.raise_loss(
-            Loss::OldDatabases,
+            DataLossKind::OldDatabases,
             unproven,
             &format!("{unproven} whole databases went on with data that may be old, after a freeze of this node"),
             "jobs of that time may be lost or run again; check your queues",
         );
         problems.raise_loss(
-            Loss::DoubtfulKeys,
+            DataLossKind::DoubtfulKeys,
             doubtful,
             &format!("{doubtful} keys were deleted, because a node has served apart from this one, and cannot list its changes"),
             "expect more loads; in a partition 'partition-policy majority' avoids that, and in a restart a longer restore-wait",

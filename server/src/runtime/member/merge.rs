@@ -1,6 +1,6 @@
 //! Merges two clusters that should have been one: a first start on a slow network can make several.
 //!
-//! The cluster with the lower [rank](Introduction::rank) merges into the other. Each of its nodes
+//! The cluster with the lower [rank](Introduction::merge_priority) merges into the other. Each of its nodes
 //!
 //! 1. stops serving,
 //! 2. sends its change lists to the other cluster, which deletes the strings and hashes that they outdate,
@@ -19,13 +19,13 @@ use rondache_node::{
     Node,
     peers::{
         bus::{
-            control::{Answer, Control, Introduction, Outdated, Question},
+            control::{Answer, ClusterDescription, Control, OutdatedKeys, Question},
             credentials::{AddressCheck, Credentials},
             dial::ask,
         },
         problems, saved,
         saved::{SavedCluster, SavedMember},
-        thread::net::{ClusterNet, Merge},
+        thread::net::{ClusterMergeStep, ClusterNet},
     },
 };
 use rondache_protocol::{bus::changes::Change, slot::SLOTS};
@@ -38,31 +38,31 @@ use tokio::{
 };
 
 /// The pause that lets a message reach the other members. Also the pause between two rounds of sending changes.
-const PAUSE: Duration = Duration::from_millis(200);
+const MERGE_MESSAGE_DELAY: Duration = Duration::from_millis(200);
 /// A node gives up if the other cluster accepts none of its changes for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of slots per message, and the approximate maximum number of changes.
-const SLOTS_AT_ONCE: usize = 256;
-const CHANGES_AT_ONCE: usize = 50_000;
+const SLOTS_PER_MESSAGE_MAX: usize = 256;
+const CHANGES_PER_MESSAGE_MAX: usize = 50_000;
 
 /// Handles merge events from the cluster thread. The winning side deletes outdated keys. The losing side notifies its
 /// members, and shuts this node down.
-pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Receiver<Merge>) {
+pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Receiver<ClusterMergeStep>) {
     while let Some(merge) = merges.recv().await {
         match merge {
-            Merge::Outdate(outdated, answer) => {
+            ClusterMergeStep::Outdate(outdated, answer) => {
                 let node = node.clone();
-                // Use another thread: `delete` waits for shard locks, and gossip runs on this thread.
-                if let Ok(slots) = spawn_blocking(move || delete(&node, &outdated)).await {
+                // Use another thread: deleting the keys waits for shard locks, and gossip runs on this thread.
+                if let Ok(slots) = spawn_blocking(move || delete_outdated_keys(&node, &outdated)).await {
                     let _ = answer.send(Answer::Outdated(slots));
                 }
             }
-            Merge::Yield(winner) if !node.settings.load().cluster.is_saved => node.cluster.problems.raise(
-                problems::SHOW_EVENT_FOR,
+            ClusterMergeStep::Yield(winner) if !node.settings.load().cluster.is_saved => node.cluster.problems.raise(
+                problems::ONE_TIME_PROBLEM_TTL,
                 format!("this node's cluster has to merge into {}", winner.facts.id),
                 "restart the service that embeds this node",
             ),
-            Merge::Yield(winner) => {
+            ClusterMergeStep::Yield(winner) => {
                 tracing::warn!(
                     into = %winner.facts.id,
                     "this node's cluster merges into a larger or older one: the node drops its keys, and starts again"
@@ -70,7 +70,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
                 let (me, view) = (node.cluster.identity, net.view());
                 let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
                 net.links.send_all(others, &Control::Yield(Box::new(winner.clone())));
-                sleep(PAUSE).await;
+                sleep(MERGE_MESSAGE_DELAY).await;
                 node.cluster.control.winner.get_or_init(|| winner);
                 return node.shutdown.cancel();
             }
@@ -80,19 +80,24 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
 
 /// Deletes the outdated keys in the slots that this node owns, and returns those slots. If it deletes any key, it
 /// invalidates all client-side caches.
-fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
+fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
     let (mut slots, mut keys) = (Vec::new(), 0);
     for (slot, changes) in outdated.slots.iter().filter(|(slot, _)| *slot < SLOTS) {
-        node.store.control(*slot, |control| {
+        node.store.with_slot_control(*slot, |control| {
             if control.role() == Role::Owner {
-                keys += control.merge_other_cluster(outdated.hash_seed, changes, clock::unix_ms(), clock::boot_ms());
+                keys += control.merge_other_cluster_changes(
+                    outdated.hash_seed,
+                    changes,
+                    clock::unix_ms(),
+                    clock::boot_ms(),
+                );
                 slots.push(*slot);
             }
         });
     }
     node.cluster.replication_stats.outdated_keys.fetch_add(keys as u64, Relaxed);
-    if keys > 0 && node.hub.interest().tracking() {
-        node.hub.invalidated_all(0, None);
+    if keys > 0 && node.hub.interest().is_tracking() {
+        node.hub.on_all_invalidated(0, None);
     }
     slots
 }
@@ -102,13 +107,23 @@ fn delete(node: &Node, outdated: &Outdated) -> Vec<u16> {
 ///
 /// # Errors
 /// The file in which the node saves its cluster cannot be replaced.
-pub(super) fn finish(node: &Node, winner: &Introduction, admits: AddressCheck) -> io::Result<()> {
+pub(super) fn switch_to_winning_cluster(
+    node: &Node,
+    winner: &ClusterDescription,
+    admits: AddressCheck,
+) -> io::Result<()> {
     let settings = node.settings.load();
     let credentials = Credentials::new(node.cluster.identity, &settings.cluster.name, &settings.cluster.secret, admits);
-    let changes_of =
-        |slot| (slot, node.store.control(slot, |control| control.changes_for_other_cluster(clock::boot_ms())));
+    let changes_of = |slot| {
+        (slot, node.store.with_slot_control(slot, |control| control.changes_for_other_cluster(clock::boot_ms())))
+    };
     let mut left: Vec<_> = (0..SLOTS).map(changes_of).filter(|(_, changes)| !changes.is_empty()).collect();
-    node.memory.runtime()?.block_on(send(&mut left, node.store.seed(), winner, &credentials));
+    node.memory.build_metered_runtime()?.block_on(send_changes_to_winner(
+        &mut left,
+        node.store.seed(),
+        winner,
+        &credentials,
+    ));
     if !left.is_empty() {
         tracing::error!(
             slots = left.len(),
@@ -135,7 +150,12 @@ pub(super) fn finish(node: &Node, winner: &Introduction, admits: AddressCheck) -
 
 /// Sends the changes to each member in turn, and removes from `left` the slots that the member owns. Each round
 /// refreshes the member list, because nodes that merged earlier join meanwhile and get slots.
-async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Introduction, credentials: &Credentials) {
+async fn send_changes_to_winner(
+    left: &mut Vec<(u16, Vec<Change>)>,
+    hash_seed: u64,
+    winner: &ClusterDescription,
+    credentials: &Credentials,
+) {
     let mut deadline = Instant::now() + STALL_TIMEOUT;
     let mut members = winner.members.clone();
     while !left.is_empty() && Instant::now() < deadline {
@@ -151,11 +171,12 @@ async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Intro
                 let mut count = 0;
                 let has_room = |(_, changes): &&(u16, Vec<Change>)| {
                     count += changes.len();
-                    count - changes.len() < CHANGES_AT_ONCE
+                    count - changes.len() < CHANGES_PER_MESSAGE_MAX
                 };
-                let slots: Vec<_> = left[at..].iter().take(SLOTS_AT_ONCE).take_while(has_room).cloned().collect();
+                let slots: Vec<_> =
+                    left[at..].iter().take(SLOTS_PER_MESSAGE_MAX).take_while(has_room).cloned().collect();
                 let (end, len) = (at + slots.len(), left.len());
-                let answer = ask(Question::Outdate(Outdated { hash_seed, slots })).await;
+                let answer = ask(Question::Outdate(OutdatedKeys { hash_seed, slots })).await;
                 let Ok((_, Answer::Outdated(done))) = answer else { break };
                 left.retain(|(slot, _)| !done.contains(slot));
                 at = end.saturating_sub(len - left.len());
@@ -164,6 +185,6 @@ async fn send(left: &mut Vec<(u16, Vec<Change>)>, hash_seed: u64, winner: &Intro
                 }
             }
         }
-        sleep(PAUSE).await;
+        sleep(MERGE_MESSAGE_DELAY).await;
     }
 }

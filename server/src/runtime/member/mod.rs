@@ -88,13 +88,13 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
 }
 
 /// Which nodes may be members, by the current settings.
-fn admits(node: &Arc<Node>) -> AddressCheck {
+fn member_address_check(node: &Arc<Node>) -> AddressCheck {
     let node = node.clone();
-    Arc::new(move |addr| node.settings.load().admits_node(addr))
+    Arc::new(move |addr| node.settings.load().check_peer_allowed(addr))
 }
 
 /// Updates the secrets and the cluster version for node connections whenever the settings change.
-fn follow_settings(node: &Node, net: &ClusterNet) {
+fn keep_credentials_updated(node: &Node, net: &ClusterNet) {
     // A weak reference avoids a cycle, because the credentials hold the node.
     let (credentials, links) = (Arc::downgrade(&net.credentials), net.links.clone());
     node.settings.on_change(move |settings| {
@@ -108,12 +108,12 @@ fn follow_settings(node: &Node, net: &ClusterNet) {
 }
 
 /// Adds refused connections to the audit log.
-fn on_refusal(node: &Node) -> OnRefusal {
+fn refusal_audit_callback(node: &Node) -> OnRefusal {
     let audit = node.records.audit.clone();
     Arc::new(move |from, reason| audit.add(&Event::MemberRefused { address: from.to_string(), reason }))
 }
 
-fn tuning(settings: &ClusterSettings) -> GossipSettings {
+fn gossip_settings(settings: &ClusterSettings) -> GossipSettings {
     let forget_after = match settings.forget_after_ms {
         // 0 means never. A year is longer than a node runs.
         0 => Duration::from_secs(365 * 24 * 3600),
@@ -147,25 +147,25 @@ pub(crate) fn start(
         cluster_name: settings.cluster.name.clone(),
         secret: settings.cluster.secret.clone(),
         search: ClusterSearch { seeds, saved, nodes_expected, whole_databases },
-        tuning: tuning(&settings.cluster),
+        tuning: gossip_settings(&settings.cluster),
         sockets,
-        admits: admits(node),
-        on_stream: streams::on_stream(&replication, workers),
-        on_refusal: on_refusal(node),
+        admits: member_address_check(node),
+        on_stream: streams::incoming_stream_handler(&replication, workers),
+        on_refusal: refusal_audit_callback(node),
         stats: node.cluster.gossip_stats.clone(),
         problems: node.cluster.problems.clone(),
         memory: node.memory.clone(),
         shutdown: node.shutdown.clone(),
     })?;
-    follow_settings(node, &started.net);
+    keep_credentials_updated(node, &started.net);
     node.survey.set_links(started.net.links.clone());
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(ClusterFile { path, before }) = file {
         let name = settings.cluster.name.clone();
-        started.runtime.spawn(saved::keep(started.net.clone(), me.clone(), name, path, before));
+        started.runtime.spawn(saved::keep_file_updated(started.net.clone(), me.clone(), name, path, before));
     }
-    started.runtime.spawn(threads::beat(node.clone()));
+    started.runtime.spawn(threads::run_freeze_guard_heartbeat(node.clone()));
     started.runtime.spawn(scripts::run(node.clone(), started.net.clone(), started.scripts));
     started.runtime.spawn(merge::run(node.clone(), started.net.clone(), started.merges));
     let joined = *started.net.joined.borrow();
@@ -173,16 +173,16 @@ pub(crate) fn start(
     let mut coordination =
         Coordination::new(replication.clone(), (SLOTS, Box::new(BalancedPlacer)), remains, &me, joined);
     if !coordination.has_entered {
-        coordination.publish(&mut Default::default(), &started.net);
+        coordination.publish_report_and_status(&mut Default::default(), &started.net);
     }
-    let runtime = node.memory.runtime()?;
-    started.runtime.spawn(streams::carry(
+    let runtime = node.memory.build_metered_runtime()?;
+    started.runtime.spawn(streams::spawn_stream_senders(
         replication.clone(),
         started.net.credentials.clone(),
         workers.clone(),
         outlets.opened,
     ));
-    let coordinator = node.memory.spawn("coordinator", move || {
+    let coordinator = node.memory.spawn_metered_thread("coordinator", move || {
         runtime.block_on(coordination.run(started.net, started.control, outlets.events))
     })?;
     Ok(vec![started.thread, coordinator, Mover::spawn(replication)?])
@@ -195,6 +195,6 @@ pub(crate) fn start(
 /// The file in which the node saves its cluster cannot be replaced.
 pub fn finish_merge(node: &Arc<Node>) -> io::Result<bool> {
     let Some(winner) = node.cluster.control.winner.get() else { return Ok(false) };
-    merge::finish(node, winner, admits(node))?;
+    merge::switch_to_winning_cluster(node, winner, member_address_check(node))?;
     Ok(!node.cluster.control.is_leaving())
 }

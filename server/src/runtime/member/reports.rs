@@ -9,29 +9,29 @@ use std::{
 use rondache_cluster::member::View;
 use rondache_node::{
     Node,
-    peers::status::{MemberStatus, Report},
+    peers::status::{MemberReport, MemberStatus},
 };
 use rondache_protocol::bus::identity::Identity;
 use rondache_system::clock;
 
 use crate::replication::Replication;
 
-/// How often members report in clusters of up to [`EAGER_MEMBERS_MAX`]. Each report goes to all members, so in larger
-/// clusters the interval grows with the square root of the size: to 2 s with 32 members, and 11 s with 1,000.
+/// How often members report in clusters of up to [`FULL_REPORT_RATE_MEMBERS_MAX`]. Each report goes to all members, so
+/// in larger clusters the interval grows with the square root of the size: to 2 s with 32 members, and 11 s with 1,000.
 const INTERVAL: Duration = Duration::from_secs(1);
-const EAGER_MEMBERS_MAX: usize = 8;
+const FULL_REPORT_RATE_MEMBERS_MAX: usize = 8;
 
-fn own_report(node: &Node, replication: &Replication) -> Report {
+fn own_report(node: &Node, replication: &Replication) -> MemberReport {
     let now_ms = clock::unix_ms();
-    Report {
+    MemberReport {
         keys: node.count_keys().owned,
-        reads: node.reads(),
+        reads: node.hits_and_misses(),
         memory_bytes: node.memory.used_bytes(),
         memory_bytes_max: node.settings.load().maxmemory_bytes,
         saved_bytes: node.store.savings().saved_bytes(),
         lag_ms: replication.lag(now_ms).ms,
         copied_bytes: replication.stats.copied_bytes.load(Relaxed),
-        has_dropped_changes: node.store.changes().has_dropped(),
+        has_dropped_changes: node.store.changes().has_dropped_changes(),
         now_ms,
         pulse: *node.survey.pulse.lock(),
     }
@@ -41,14 +41,20 @@ fn own_report(node: &Node, replication: &Replication) -> Report {
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     /// Each report, and by how many ms the member's clock was ahead of this node's when it arrived.
-    latest: HashMap<Identity, (Report, i64)>,
+    latest: HashMap<Identity, (MemberReport, i64)>,
     built_at: Option<Instant>,
 }
 
 impl Reports {
     /// Builds and stores this node's own report, if one is due. Also drops the reports of dead members then.
-    pub(super) fn due(&mut self, node: &Node, replication: &Replication, view: &View) -> Option<Report> {
-        let interval = INTERVAL.mul_f64((view.live().count() as f64 / EAGER_MEMBERS_MAX as f64).sqrt().max(1.0));
+    pub(super) fn build_own_if_due(
+        &mut self,
+        node: &Node,
+        replication: &Replication,
+        view: &View,
+    ) -> Option<MemberReport> {
+        let interval =
+            INTERVAL.mul_f64((view.live().count() as f64 / FULL_REPORT_RATE_MEMBERS_MAX as f64).sqrt().max(1.0));
         if self.built_at.is_some_and(|built_at| built_at.elapsed() < interval) {
             return None;
         }
@@ -64,7 +70,7 @@ impl Reports {
     }
 
     /// Stores another member's report, unless that member counts as dead.
-    pub(super) fn note(&mut self, from: Identity, report: Report, view: &View) {
+    pub(super) fn store_peer_report(&mut self, from: Identity, report: MemberReport, view: &View) {
         if view.is_alive(&from) {
             let skew_ms = report.now_ms.cast_signed().saturating_sub(clock::unix_ms().cast_signed());
             self.latest.insert(from, (report, skew_ms));
@@ -77,7 +83,7 @@ impl Reports {
     }
 
     /// Adds the reported values to a member's status.
-    pub(super) fn complete(&self, identity: &Identity, member: &mut MemberStatus) {
+    pub(super) fn fill_member_status(&self, identity: &Identity, member: &mut MemberStatus) {
         if let Some((report, skew_ms)) = self.latest.get(identity) {
             member.keys = Some(report.keys);
             member.reads = Some(report.reads);
@@ -92,9 +98,9 @@ impl Reports {
 
     /// How much memory the other members lack to take over all data of `me`. `None`: they have enough, or have no
     /// limit.
-    pub(super) fn lacking_bytes(&self, me: Identity) -> Option<u64> {
+    pub(super) fn memory_shortfall_without(&self, me: Identity) -> Option<u64> {
         let others = self.latest.iter().filter(|(identity, _)| **identity != me).map(|(_, (report, _))| report);
-        let free = |report: &Report| {
+        let free = |report: &MemberReport| {
             Some(report.memory_bytes_max).filter(|max| *max > 0).map(|max| max.saturating_sub(report.memory_bytes))
         };
         self.latest.get(&me)?.0.memory_bytes.checked_sub(others.map(free).sum::<Option<u64>>()?)

@@ -10,16 +10,16 @@ use std::{
 };
 
 use rondache_cluster::{
-    coordinator::Founding,
-    proof::{Doubt, Facts, File, Verdict, prove},
-    restart::{Offer, RestartMessage, RestoreSources, Run, SlotBits},
+    coordinator::FirstClaimKind,
+    proof::{FreshnessEvidence, SnapshotFile, StalenessReason, Verdict, judge_freshness},
+    restart::{NodeRun, Offer, RestartMessage, RestoreSources, SlotBits},
     storage::{Order, Storage},
 };
 use rondache_node::{
     Node,
     peers::{
         catalog::Catalog,
-        problems::{self, Loss},
+        problems::{self, DataLossKind},
         thread::net::JoinedAs,
     },
     report::logging,
@@ -41,7 +41,7 @@ use crate::runtime::snapshots::{
 };
 
 /// The interval at which a node broadcasts its offer, which lists the slots in its snapshot.
-const OFFER_EVERY: Duration = Duration::from_millis(200);
+const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node waits for former members if it knows of no snapshot, because they may have started at the same time.
 /// Also the delay before it reports a longer wait, and before it sends `Opened`.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
@@ -50,7 +50,8 @@ const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 /// those keys.
 const OUTDATED_SLOT_WAIT: Duration = Duration::from_secs(10);
 
-const IMPORT: &str = "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
+const REFUSED_SNAPSHOT_HINT: &str =
+    "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
 
 /// The state of a restart.
 #[derive(Debug)]
@@ -67,14 +68,14 @@ pub(super) struct Restart {
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
     /// The shutdown snapshot that this node has loaded.
-    loaded: Option<File>,
+    loaded: Option<SnapshotFile>,
     /// Set if the loaded snapshots have proved outdated: the slots that this node has not flushed, and when it flushed
     /// the last one.
     outdated: Option<(BTreeSet<u16>, Instant)>,
     /// The generations of all members since the start. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
     /// The run recorded in the `.run` file, and whether the file marks it as having no quorum.
-    recorded: Arc<Mutex<Option<(Run, bool)>>>,
+    recorded: Arc<Mutex<Option<(NodeRun, bool)>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +91,7 @@ impl Restart {
     pub(super) fn new(node: &Node, remains: LastRunFiles) -> Self {
         node.snapshots.is_restarting.store(true, Relaxed);
         node.snapshots.is_loading.store(remains.is_alone && remains.snapshot.is_some(), Relaxed);
-        node.snapshots.state.lock().run_at_start = LastRun::on_disk(&node.settings.load());
+        node.snapshots.state.lock().run_at_start = LastRun::read_recorded_run(&node.settings.load());
         Self {
             remains,
             is_founder: false,
@@ -131,9 +132,9 @@ impl Coordination {
         }
         restart.remains.cluster = Some(cluster);
         restart.offers.insert(self.node.cluster.identity, restart.remains.offer.clone());
-        self.judge_snapshot(true);
+        self.discard_snapshot_if_unsafe(true);
         if role != JoinedAs::Member && !self.restart.may_restore() {
-            self.claim(&SlotBits::of(|slot| slot < self.coordinator.table().slots()), false);
+            self.claim_vacant_slots(&SlotBits::from_predicate(|slot| slot < self.coordinator.table().slots()), false);
         }
     }
 
@@ -148,35 +149,37 @@ impl Coordination {
         restart.phase == Phase::Vacant && has_keys && may_have_begun
     }
 
-    pub(super) fn on_offer(&mut self, from: Identity, offer: Offer) {
-        self.check_late_run(&offer);
+    pub(super) fn on_snapshot_offer(&mut self, from: Identity, offer: Offer) {
+        self.check_if_member_outdates_snapshot(&offer);
         if self.restart.phase == Phase::Vacant && self.restart.offers.insert(from, offer).is_none() {
             self.restart.last_offer_at = clock::instant();
         }
     }
 
-    pub(super) fn on_opened(&mut self, from: Identity, offer: &Offer) {
-        self.check_late_run(offer);
+    pub(super) fn on_member_restart_complete(&mut self, from: Identity, offer: &Offer) {
+        self.check_if_member_outdates_snapshot(offer);
         self.restart.offers.remove(&from);
     }
 
     /// Checks whether a late member has served clients on its own since the stop. If so, the loaded snapshots are
     /// outdated, and all members begin to delete their strings and hashes.
-    fn check_late_run(&mut self, offer: &Offer) {
+    fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
-        let verdict = |file| prove(Facts::Saved { file, cluster, offers, is_vacant: true, awaits_members: false });
+        let verdict = |file| {
+            judge_freshness(FreshnessEvidence::Saved { file, cluster, offers, is_vacant: true, awaits_members: false })
+        };
         if !was_here && matches!(self.restart.loaded.as_ref().map(verdict), Some(Verdict::Flush(_))) {
             self.broadcast(RestartMessage::Outdated);
-            self.on_outdated();
+            self.on_snapshots_outdated();
         }
     }
 
-    pub(super) fn on_outdated(&mut self) {
+    pub(super) fn on_snapshots_outdated(&mut self) {
         self.restart.loaded = None;
         let whole = (0..DATABASES).filter_map(|db| self.node.store.database(db).whole_slot());
         self.node.cluster.problems.raise_loss(
-            Loss::OldDatabases,
+            DataLossKind::OldDatabases,
             whole.filter(|slot| self.node.cluster.routing.is_mine(*slot)).count() as u64,
             "a late member showed that it has served clients after the snapshots, so whole databases may be old",
             "check your queues; the strings and hashes of the other databases are deleted",
@@ -185,7 +188,7 @@ impl Coordination {
     }
 
     pub(super) fn tick_restart(&mut self) {
-        self.delete_outdated();
+        self.delete_outdated_keys();
         let restart = &mut self.restart;
         restart.generations.extend(self.view.live().map(|member| member.info.identity.generation));
         // A node that ends before it has served keeps its snapshot.
@@ -194,9 +197,10 @@ impl Coordination {
         }
         // A standalone node loads all slots from its dump.rdb, which an offer cannot describe. It sends no offer, so
         // that a joining node waits.
-        let has_all = restart.remains.has_dump() || restart.remains.is_alone && restart.loading.is_some();
+        let has_all =
+            restart.remains.has_standalone_dump_to_load() || restart.remains.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;
-        if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= OFFER_EVERY) {
+        if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= SNAPSHOT_OFFER_INTERVAL) {
             restart.offered = Some(clock::instant());
             self.broadcast(RestartMessage::Offer(Box::new(self.restart.remains.offer.clone())));
         }
@@ -209,13 +213,13 @@ impl Coordination {
             return;
         }
         match restart.phase {
-            Phase::Vacant if self.coordinator.table().is_complete() => self.open(),
+            Phase::Vacant if self.coordinator.table().is_complete() => self.complete_restart(),
             Phase::Vacant => {
                 restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
                 let is_member_wait_over = self.is_member_wait_over();
-                self.judge_snapshot(!is_member_wait_over);
+                self.discard_snapshot_if_unsafe(!is_member_wait_over);
                 if is_member_wait_over {
-                    self.claim_share();
+                    self.load_or_claim_own_slots();
                 }
             }
             Phase::Opened(at) if clock::since(at) >= BRIEF_MEMBER_WAIT => {
@@ -231,11 +235,11 @@ impl Coordination {
     fn is_member_wait_over(&self) -> bool {
         let (restart, node) = (&self.restart, &self.node);
         let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
-        if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_known) {
+        if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_initialized) {
             return false;
         }
-        let awaited = RestoreSources::of(&restart.offers).missing(&self.view);
-        let patience = match (self.view.counted() == self.view.live().count(), awaited.is_empty()) {
+        let awaited = RestoreSources::of(&restart.offers).missing_members(&self.view);
+        let patience = match (self.view.quorum_population() == self.view.live().count(), awaited.is_empty()) {
             (true, true) => Duration::ZERO,
             (_, true) => BRIEF_MEMBER_WAIT,
             (_, false) => Duration::from_millis(node.settings.load().snapshots.restore_wait_ms),
@@ -245,7 +249,7 @@ impl Coordination {
         node.snapshots.awaits_members.store(awaits_members, Relaxed);
         if awaits_members && waited >= BRIEF_MEMBER_WAIT {
             node.cluster.problems.raise(
-                OFFER_EVERY,
+                SNAPSHOT_OFFER_INTERVAL,
                 format!("requests wait for {} more nodes, which may have keys from before the restart", awaited.len()),
                 "start these nodes; the cluster goes on without them after restore-wait, or after 'rondache forget --force'",
             );
@@ -255,23 +259,27 @@ impl Coordination {
 
     /// Begins to load the unowned slots that this node's snapshot provides. If there are none, claims this node's share
     /// of the slots that are in no snapshot.
-    fn claim_share(&mut self) {
+    fn load_or_claim_own_slots(&mut self) {
         let (me, table, sources) =
             (self.node.cluster.identity, self.coordinator.table(), RestoreSources::of(&self.restart.offers));
         let remains = &mut self.restart.remains;
-        let has_all = remains.has_dump();
+        let has_all = remains.has_standalone_dump_to_load();
         let share = |has_keys: bool| {
             let is_mine = |slot| if has_all { has_keys } else { sources.claimant(slot) == Some((me, has_keys)) };
-            SlotBits::of(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
+            SlotBits::from_predicate(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
         };
         let (filled, empty) = (share(true), share(false));
         let Some(found) = remains.snapshot.take_if(|_| filled.iter().next().is_some()) else {
-            return self.claim(&SlotBits::of(|slot| filled.contains(slot) || empty.contains(slot)), false);
+            return self.claim_vacant_slots(
+                &SlotBits::from_predicate(|slot| filled.contains(slot) || empty.contains(slot)),
+                false,
+            );
         };
-        self.restart.loaded = (found.usage() == LoadScope::Once).then(|| found.file.clone());
+        self.restart.loaded = (found.load_scope() == LoadScope::Once).then(|| found.file.clone());
         self.node.snapshots.is_loading.store(true, Relaxed);
         let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
-        self.outputs.push(Output::Job(Box::new(move || _ = done.send(load(&node, &found, &slots)))));
+        self.outputs
+            .push(Output::Job(Box::new(move || _ = done.send(load_slots_from_snapshot(&node, &found, &slots)))));
         self.restart.loading = Some((filled, outcome));
     }
 
@@ -280,19 +288,22 @@ impl Coordination {
             return;
         }
         let is_dropped = |slot: &u16| !is_loaded || self.coordinator.table().owner(*slot).is_some();
-        slots.iter().filter(is_dropped).for_each(|slot| self.node.store.control(slot, |control| control.unload()));
+        slots
+            .iter()
+            .filter(is_dropped)
+            .for_each(|slot| self.node.store.with_slot_control(slot, |control| control.drop_unused_snapshot_keys()));
         self.restart.loaded.take_if(|_| !is_loaded);
-        self.claim(slots, is_loaded);
+        self.claim_vacant_slots(slots, is_loaded);
         self.node.snapshots.is_loading.store(self.restart.is_alone(), Relaxed);
     }
 
     /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports refused
     /// snapshots and empty slots as losses. `has_keys`: the slots were loaded from a snapshot.
-    fn claim(&mut self, slots: &SlotBits, has_keys: bool) {
+    fn claim_vacant_slots(&mut self, slots: &SlotBits, has_keys: bool) {
         let (count, remains) = (slots.iter().count() as u64, &mut self.restart.remains);
         let problems = self.node.cluster.problems.clone();
         for refusal in remains.refusals.drain(..) {
-            problems.raise_loss(Loss::RefusedSnapshots, 1, &refusal, IMPORT);
+            problems.raise_loss(DataLossKind::RefusedSnapshots, 1, &refusal, REFUSED_SNAPSHOT_HINT);
         }
         let was_keeping_keys = !self.restart.is_founder
             && (!remains.is_alone || files::stop_snapshot_path(&self.node.settings.load()).is_some());
@@ -304,29 +315,29 @@ impl Coordination {
         }
         if was_keeping_keys && !has_keys {
             problems.raise_loss(
-                Loss::EmptySlots,
+                DataLossKind::EmptySlots,
                 count,
                 &format!("{count} of 16384 slots began empty at a restart, because no usable snapshot had them"),
                 "expect more loads; keys outlast a planned stop if all nodes have a 'dir', and are back in time",
             );
         }
         let founding = match has_keys {
-            _ if self.restart.is_founder => Founding::First,
-            true => Founding::Restored,
-            false => Founding::Again,
+            _ if self.restart.is_founder => FirstClaimKind::First,
+            true => FirstClaimKind::Restored,
+            false => FirstClaimKind::Again,
         };
-        self.drive(|coordinator, io| coordinator.claim_vacant(io, slots.iter(), founding));
+        self.with_coordinator(|coordinator, io| coordinator.claim_vacant(io, slots.iter(), founding));
     }
 
     /// Completes the restart and begins to serve. Called once every slot has an owner.
-    fn open(&mut self) {
+    fn complete_restart(&mut self) {
         self.restart.phase = Phase::Opened(clock::instant());
         self.restart.offers.clear();
         self.node.snapshots.awaits_members.store(false, Relaxed);
-        self.judge_snapshot(false);
+        self.discard_snapshot_if_unsafe(false);
         // Do not count a refused snapshot as a loss here: other members have its keys, or have reported the loss.
         for refusal in self.restart.remains.refusals.drain(..) {
-            self.node.cluster.problems.raise(problems::SHOW_EVENT_FOR, refusal, IMPORT);
+            self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
         }
         self.begin_serving();
         if self.node.snapshots.is_loading.swap(false, Relaxed) {
@@ -335,28 +346,28 @@ impl Coordination {
     }
 
     /// Lets another thread write the `.run` file, if the node serves and the file is not up to date.
-    pub(super) fn record_run(&mut self) {
-        let job = self.recording();
+    pub(super) fn schedule_run_file_update(&mut self) {
+        let job = self.run_file_update_job();
         self.outputs.extend(job.map(|job| Output::Job(Box::new(job))));
     }
 
     /// The job that updates the `.run` file. `None` if the file is up to date, the node does not serve, or an earlier
     /// job still runs, which may be for as long as a disk hangs.
-    fn recording(&mut self) -> Option<impl FnOnce() + Send + use<>> {
+    fn run_file_update_job(&mut self) -> Option<impl FnOnce() + Send + use<>> {
         let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
         let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
         let mut recorded = self.restart.recorded.clone().try_lock_owned().ok()?;
-        let serves = !node.snapshots.is_restarting.load(Relaxed) && !self.stop.is_final();
+        let serves = !node.snapshots.is_restarting.load(Relaxed) && !self.stop.has_stopped_serving();
         (serves && *recorded != Some((run, is_cut_off))).then_some(move || {
             let _alone = node.snapshots.recording.lock();
-            // After shutdown, `saving::finish` writes the final content, which this job must not overwrite.
+            // After shutdown, `saving::save_at_shutdown` writes the final content, which this job must not overwrite.
             if node.shutdown.is_cancelled() {
                 return;
             }
             match (LastRun { cluster, run, is_cut_off, ended: None }).write(&node.settings.load()) {
                 Ok(()) => *recorded = Some((run, is_cut_off)),
                 Err(failure) => node.cluster.problems.raise(
-                    problems::SHOW_ONGOING_FOR,
+                    problems::ONGOING_PROBLEM_TTL,
                     failure,
                     "a restart of all nodes may use outdated keys: make room in 'dir', or let this node write there",
                 ),
@@ -371,7 +382,7 @@ impl Coordination {
             return;
         }
         // Write the `.run` file synchronously before serving. Later updates run in the background.
-        self.recording().into_iter().for_each(|job| job());
+        self.run_file_update_job().into_iter().for_each(|job| job());
         let node = self.node.clone();
         let remove = move || {
             let _no_save = node.snapshots.saving.lock();
@@ -391,13 +402,19 @@ impl Coordination {
     }
 
     /// Discards the snapshot if it can no longer be proved safe to load.
-    fn judge_snapshot(&mut self, awaits_members: bool) {
+    fn discard_snapshot_if_unsafe(&mut self, awaits_members: bool) {
         let Restart { remains, offers, phase, .. } = &mut self.restart;
         let Some(found) = remains.snapshot.take() else { return };
         let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *phase == Phase::Vacant);
-        match prove(Facts::Saved { file: &found.file, cluster: remains.cluster, offers, is_vacant, awaits_members }) {
+        match judge_freshness(FreshnessEvidence::Saved {
+            file: &found.file,
+            cluster: remains.cluster,
+            offers,
+            is_vacant,
+            awaits_members,
+        }) {
             Verdict::Serve(_) | Verdict::Wait => remains.snapshot = Some(found),
-            Verdict::Flush(doubt @ Doubt::NotVacant) => {
+            Verdict::Flush(doubt @ StalenessReason::NotVacant) => {
                 tracing::info!("{} is not loaded: {doubt}", found.path.display())
             }
             Verdict::Flush(doubt) => remains.refuse(&self.node.settings.load(), &found.path, &doubt),
@@ -406,13 +423,13 @@ impl Coordination {
 
     /// After loading outdated snapshots, deletes the strings and hashes of each slot once this node owns it. Runs on
     /// every tick, because slots move when the late member joins.
-    fn delete_outdated(&mut self) {
+    fn delete_outdated_keys(&mut self) {
         let Some((pending, active)) = &mut self.restart.outdated else { return };
         let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };
         let (list, now) = (Arc::new(ChangeList { changes: vec![flush], ..ChangeList::default() }), clock::instant());
         let is_next = |slot: &u16| self.node.cluster.routing.is_mine(*slot) && clock::since(now) < TICK;
         for slot in pending.extract_if(.., is_next) {
-            self.storage.order(slot, Order::Merge(list.clone()));
+            self.storage.execute_order(slot, Order::Merge(list.clone()));
             *active = now;
         }
         if self.restart.phase == Phase::Vacant {
@@ -424,16 +441,16 @@ impl Coordination {
 
 /// Loads `slots` from the snapshot, and returns whether that succeeded. A node that is alone exits if its `dump.rdb`
 /// cannot be loaded, or if it would have to drop keys that its policy keeps.
-fn load(node: &Arc<Node>, found: &FoundSnapshot, slots: &SlotBits) -> bool {
+fn load_slots_from_snapshot(node: &Arc<Node>, found: &FoundSnapshot, slots: &SlotBits) -> bool {
     let Err(error) = loading::load(node, found, slots) else {
-        if found.usage() == LoadScope::InPart {
+        if found.load_scope() == LoadScope::InPart {
             let whole = (0..DATABASES).filter_map(|db| node.store.database(db).whole_slot());
             let (whole, all) = (whole.filter(|slot| slots.contains(*slot)).count(), slots.iter().count());
             let what = format!(
                 "{all} of 16384 slots began with only their whole databases and restore-prefixes, from {}, which may be old",
                 found.path.display()
             );
-            for (loss, count) in [(Loss::EmptySlots, all), (Loss::OldDatabases, whole)] {
+            for (loss, count) in [(DataLossKind::EmptySlots, all), (DataLossKind::OldDatabases, whole)] {
                 node.cluster.problems.raise_loss(loss, count as u64, &what, "expect more loads, and check your queues");
             }
         }
@@ -442,11 +459,16 @@ fn load(node: &Arc<Node>, found: &FoundSnapshot, slots: &SlotBits) -> bool {
     let failure = format!("cannot load {}: {error}", found.path.display());
     if node.shutdown.is_cancelled() {
         tracing::info!("{} stays for the next start", found.path.display());
-    } else if found.usage() == LoadScope::Alone || matches!(error, LoadError::Memory(_)) {
+    } else if found.load_scope() == LoadScope::Alone || matches!(error, LoadError::Memory(_)) {
         node.cluster.control.loss.get_or_init(|| failure);
         node.shutdown.cancel();
     } else {
-        node.cluster.problems.raise_loss(Loss::RefusedSnapshots, 1, &failure, "its slots begin empty; check the disk");
+        node.cluster.problems.raise_loss(
+            DataLossKind::RefusedSnapshots,
+            1,
+            &failure,
+            "its slots begin empty; check the disk",
+        );
         files::set_stop_snapshot_aside(&node.settings.load());
     }
     false

@@ -11,7 +11,9 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     peers::{
-        catalog::{Change, Configured, Kind, SavedCatalog, configured_in, put_user, version_in},
+        catalog::{
+            Change, ConfiguredHashes, Kind, SavedCatalog, cluster_version_in, explicitly_configured_items, put_user,
+        },
         saved::{ClusterFile, catalog_path},
         version,
     },
@@ -25,13 +27,13 @@ pub(in crate::runtime) struct Content {
     /// The cluster's version when the file was written.
     cluster_version: u16,
     /// The configuration, when it was last applied.
-    configured: Configured,
+    configured: ConfiguredHashes,
     changes: Vec<Change>,
 }
 
 /// The part of the file that every release can read.
 #[derive(Deserialize)]
-struct Head {
+struct VersionHeader {
     /// The cluster's version when the file was written.
     cluster_version: u16,
 }
@@ -54,9 +56,10 @@ fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(&error)),
     };
-    let Head { cluster_version } = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
+    let VersionHeader { cluster_version } = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
     // Accept a saved version that is too low for this program, because the cluster may have been upgraded since.
-    version::check(cluster_version.max(versions.0), versions).map_err(|reason| format!("{path}: {reason}"))?;
+    version::check_compatible(cluster_version.max(versions.0), versions)
+        .map_err(|reason| format!("{path}: {reason}"))?;
     serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))
 }
 
@@ -75,7 +78,7 @@ impl CatalogFile {
         };
         let written = read(&path, settings.cluster.versions)?;
         let changes = written.as_ref().map(|content| content.changes.clone()).unwrap_or_default();
-        let now = configured_in(settings);
+        let now = explicitly_configured_items(settings);
         let before = written.as_ref().map_or(&now, |content| &content.configured);
         let edited = before.iter().chain(&now).filter(|named| before.contains(named) != now.contains(named));
         let edited = edited.map(|(item, _)| item.clone()).collect();
@@ -88,18 +91,18 @@ impl CatalogFile {
         let Some(remembered) = self.remembered.take() else { return };
         let Ok(()) = node.settings.update(|settings| {
             // An old default user without a password must not admit clients that the configuration keeps out.
-            if settings.users.are_unrestricted() {
+            if settings.users.allow_everything_without_login() {
                 let users = remembered.changes.iter().filter(|change| change.item.0 == Kind::User);
                 // The error is logged when the catalog applies the user.
                 users.for_each(|user| drop(put_user(settings, &user.item.1, user.value.as_deref())));
             }
             Ok::<(), std::convert::Infallible>(())
         });
-        node.cluster.catalog.remember(remembered);
+        node.cluster.catalog.stash_saved_catalog(remembered);
     }
 
     /// Keeps the file up to date until the node shuts down.
-    pub(crate) async fn keep(mut self, node: Arc<Node>) {
+    pub(crate) async fn save_on_changes(mut self, node: Arc<Node>) {
         loop {
             let is_last = node.shutdown.is_cancelled();
             if let Err(error) = self.write(&node).await {
@@ -119,22 +122,25 @@ impl CatalogFile {
         let shared = &node.cluster.catalog;
         let (is_known, configured, changes) = shared.read(|catalog| {
             let changes = catalog.changes().filter(|change| change.item.0 != Kind::Script);
-            (catalog.is_known(), catalog.configured().clone(), Vec::from_iter(changes.cloned()))
+            (catalog.is_initialized(), catalog.configured_hashes().clone(), Vec::from_iter(changes.cloned()))
         });
         let is_default = changes.iter().all(|change| change.version.time == 1 && change.item.0 != Kind::Configured);
         if !is_known || is_default && self.written.is_none() {
             return Ok(());
         }
         let unapplied = self.written.as_ref().filter(|_| {
-            !shared.is_founder() && shared.read(|catalog| catalog.pending().count() + catalog.removed().count() > 0)
+            !shared.is_founder()
+                && shared.read(|catalog| {
+                    catalog.unagreed_config_items().count() + catalog.items_removed_from_config().count() > 0
+                })
         });
         let configured = unapplied.map_or(configured, |old| old.configured.clone());
-        let cluster_version = version_in(changes.iter()).unwrap_or(version::FIRST);
+        let cluster_version = cluster_version_in(changes.iter()).unwrap_or(version::FIRST_VERSION);
         let content = Content { cluster_version, configured, changes };
         if self.written.as_ref() != Some(&content) {
             let (path, text) = (self.path.clone(), serde_json::to_string_pretty(&content)?);
             // Write in another thread, because a slow disk must not delay expiry and eviction on this one.
-            tokio::task::spawn_blocking(move || disk::replace_text(path.as_ref(), &text)).await??;
+            tokio::task::spawn_blocking(move || disk::replace_text_atomically(path.as_ref(), &text)).await??;
             self.written = Some(content);
         }
         Ok(())

@@ -16,7 +16,7 @@ use tracing::field;
 const TICK: Duration = Duration::from_millis(100);
 
 /// A member counts as busy for this long after its last message.
-const BUSY_FOR: Duration = Duration::from_millis(500);
+const BUSY_NOTICE_TTL: Duration = Duration::from_millis(500);
 
 /// Exchanges `Busy` and `Kill` messages, and marks busy members in the routing. Runs as long as the cluster thread.
 pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Receiver<(Identity, Control)>) {
@@ -29,10 +29,10 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
     let mut ticks = node.activity.ticks(TICK);
     loop {
         tokio::select! {
-            kills = node.cluster.control.take_kills() => kills.into_iter().map(Control::Kill).for_each(tell_others),
+            kills = node.cluster.control.wait_for_kill_requests() => kills.into_iter().map(Control::Kill).for_each(tell_others),
             Some((from, message)) = messages.recv() => match message {
-                Control::Kill(kind) => node.scripts.busy.kill_before_command(kind),
-                _ => if busy_until.insert(from, Instant::now() + BUSY_FOR).is_none() {
+                Control::Kill(kind) => node.scripts.busy.kill_on_cluster_message(kind),
+                _ => if busy_until.insert(from, Instant::now() + BUSY_NOTICE_TTL).is_none() {
                     let address = net.view().members.get(&from.id).map(|member| field::display(member.info.addrs.client));
                     tracing::warn!(address, "a member is busy running a script; SCRIPT KILL or FUNCTION KILL ends it");
                 },
@@ -47,6 +47,6 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
         if !busy_until.is_empty() {
             node.stay_awake();
         }
-        node.cluster.routing.set_busy(busy_until.keys());
+        node.cluster.routing.set_peers_with_busy_script(busy_until.keys());
     }
 }

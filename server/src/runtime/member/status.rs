@@ -11,14 +11,14 @@ use rondache_cluster::{
     coordinator::{Coordinator, placement::Placement, progress::Progress},
     member::{Health, Member, Standing, View},
     placement::memory,
-    table::epoch_count,
+    table::epoch_counter,
 };
 use rondache_node::{
     Node,
     peers::{
         catalog::Catalog,
         sentinel,
-        status::{ClusterStatus, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange, Takeovers},
+        status::{ClusterStatus, FailoverCounts, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange},
     },
 };
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
@@ -104,14 +104,14 @@ impl StatusPublisher {
         let is_known = shown_versions == self.shown_versions && self.slots.are_settled;
         (self.shown_versions, self.built_at) = (shown_versions, Some(Instant::now()));
         if !is_known {
-            self.slots = SlotSummary::walk(view, coordinator);
+            self.slots = SlotSummary::from_slot_table(view, coordinator);
         }
-        self.log_orphans();
-        let status = self.make(node, view, (replication, reports), cluster_id);
+        self.log_unowned_slots();
+        let status = self.build_status(node, view, (replication, reports), cluster_id);
         // The store divides cluster-wide limits by the number of owners.
-        node.store.set_owners(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
+        node.store.set_owner_count(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         let settings = node.settings.load();
-        let master = sentinel::servers(&status, &settings).first().map(|(_, addr)| *addr);
+        let master = sentinel::usable_members_master_first(&status, &settings).first().map(|(_, addr)| *addr);
         node.cluster.status.publish(status);
         if let Some(new) = master
             && let Some(old) = self.master.replace(new).filter(|old| *old != new)
@@ -123,7 +123,7 @@ impl StatusPublisher {
     }
 
     /// Logs the number of slots without an owner, if it has grown and then stopped changing.
-    fn log_orphans(&mut self) {
+    fn log_unowned_slots(&mut self) {
         let orphans = self.slots.progress.orphans;
         if std::mem::replace(&mut self.orphans_seen, orphans) == orphans
             && std::mem::replace(&mut self.orphans_logged, orphans) < orphans
@@ -135,7 +135,7 @@ impl StatusPublisher {
         }
     }
 
-    fn make(
+    fn build_status(
         &mut self,
         node: &Arc<Node>,
         view: &View,
@@ -144,17 +144,18 @@ impl StatusPublisher {
     ) -> ClusterStatus {
         let now_ms = clock::unix_ms();
         let settings = node.settings.load();
-        let alone = node.cluster.alone(&settings);
+        let alone = node.cluster.standalone_status(&settings);
         if view.members.is_empty() {
             // The node is still looking for its cluster.
             return ClusterStatus { is_warm: false, is_settled: false, ..alone };
         }
         let progress = self.slots.progress;
-        let rebalancing = self.rebalancing(node, progress.copying, progress.owned + progress.copied);
-        let places = places(view);
+        let rebalancing = self.update_rebalancing_progress(node, progress.copying, progress.owned + progress.copied);
+        let places = member_indexes(view);
         self.first_seen_ms.retain(|identity, _| places.contains_key(identity));
         let live: Vec<_> = view.live().map(|member| &member.info).collect();
-        let weights: HashMap<_, _> = live.iter().map(|info| info.identity).zip(memory::weights(&live)).collect();
+        let weights: HashMap<_, _> =
+            live.iter().map(|info| info.identity).zip(memory::effective_weights(&live)).collect();
         let mut members: Vec<MemberStatus> = Vec::new();
         for ((member, standing), share) in view.standings().zip(&self.slots.shares) {
             self.first_seen_ms.entry(member.info.identity).or_insert(now_ms);
@@ -180,7 +181,7 @@ impl StatusPublisher {
                 clock_skew_ms: None,
                 pulse: None,
             };
-            reports.complete(&member.info.identity, &mut shown);
+            reports.fill_member_status(&member.info.identity, &mut shown);
             members.push(shown);
         }
         let takeovers = progress.failovers;
@@ -192,7 +193,7 @@ impl StatusPublisher {
             myself: places.get(&node.cluster.identity).copied().unwrap_or_default(),
             is_clustered: node.cluster.routing.is_clustered(),
             has_majority: view.has_quorum(),
-            is_warm: self.has_been_warm && node.cluster.catalog.read(Catalog::is_known),
+            is_warm: self.has_been_warm && node.cluster.catalog.read(Catalog::is_initialized),
             is_settled: self.slots.are_settled,
             live_members: view.live().count() as u32,
             epoch: self.slots.epoch_max,
@@ -201,7 +202,11 @@ impl StatusPublisher {
             members,
             ranges: self.slots.ranges.clone(),
             rebalancing,
-            takeovers: Takeovers { firm: takeovers.firm, provisional: takeovers.provisional, cold: takeovers.cold },
+            takeovers: FailoverCounts {
+                firm: takeovers.firm,
+                provisional: takeovers.provisional,
+                cold: takeovers.cold,
+            },
             headroom_bytes: reports.headroom_bytes(view),
             links: self.links(replication, node.cluster.identity, view, now_ms),
             ..alone
@@ -210,7 +215,7 @@ impl StatusPublisher {
 
     /// Estimates the progress of a rebalancing, and logs its end. `copying` and `held` count the slots that this node
     /// is copying, and that it owns or replicates.
-    fn rebalancing(&mut self, node: &Node, copying: usize, held: usize) -> Rebalancing {
+    fn update_rebalancing_progress(&mut self, node: &Node, copying: usize, held: usize) -> Rebalancing {
         let slots_left = self.slots.left;
         if slots_left == 0 {
             if let Some(begun) = self.rebalancing.take() {
@@ -257,16 +262,16 @@ impl StatusPublisher {
 }
 
 impl SlotSummary {
-    fn walk(view: &View, coordinator: &Coordinator) -> Self {
-        let places = places(view);
+    fn from_slot_table(view: &View, coordinator: &Coordinator) -> Self {
+        let places = member_indexes(view);
         let mut shares = vec![SlotCounts::default(); places.len()];
         let ranges = ranges(coordinator, &places, &mut shares);
-        let left = slots_left(coordinator, view);
+        let left = slots_left_to_rebalance(coordinator, view);
         let progress = coordinator.progress();
         Self {
             ranges,
             shares,
-            epoch_max: (0..SLOTS).map(|slot| epoch_count(coordinator.table().epoch(slot))).max().unwrap_or(0),
+            epoch_max: (0..SLOTS).map(|slot| epoch_counter(coordinator.table().epoch(slot))).max().unwrap_or(0),
             left,
             are_settled: progress.is_warm && left == 0 && progress.open == 0,
             progress,
@@ -275,19 +280,19 @@ impl SlotSummary {
 }
 
 /// Maps each member to its index in the status.
-fn places(view: &View) -> HashMap<Identity, u16> {
+fn member_indexes(view: &View) -> HashMap<Identity, u16> {
     view.members.values().map(|member| member.info.identity).zip(0..).collect()
 }
 
 /// Which members own and replicate each range of slots. Also counts the slots of each member.
 fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &mut [SlotCounts]) -> Vec<SlotRange> {
-    let survey = coordinator.survey();
+    let survey = coordinator.placement_diff();
     let places: Vec<Option<u16>> = survey.nodes().iter().map(|node| places.get(node).copied()).collect();
     let place_of = |node: u32| places.get(node as usize).copied().flatten();
     let mut ranges: Vec<SlotRange> = Vec::new();
     let mut replicas: Vec<u16> = Vec::new();
     for slot in 0..SLOTS {
-        let mut nodes = survey.holders(slot);
+        let mut nodes = survey.current_holders(slot);
         let owner = nodes.next().and_then(place_of);
         replicas.clear();
         replicas.extend(nodes.filter_map(place_of));
@@ -299,7 +304,7 @@ fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &m
             Some(range) if range.owner == owner && range.replicas == replicas => range.last = slot,
             _ => ranges.push(SlotRange { first: slot, last: slot, owner, replicas: replicas.clone() }),
         }
-        let planned = survey.planned(slot).chain(survey.holders(slot)).next();
+        let planned = survey.planned_holders(slot).chain(survey.current_holders(slot)).next();
         if let Some(place) = planned.and_then(place_of) {
             shares[usize::from(place)].planned += 1;
         }
@@ -309,18 +314,18 @@ fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &m
 
 /// Counts the slots whose owner or replicas differ from the placement. All slots count while there is no placement for
 /// the current members.
-fn slots_left(coordinator: &Coordinator, view: &View) -> u32 {
+fn slots_left_to_rebalance(coordinator: &Coordinator, view: &View) -> u32 {
     let table = coordinator.table();
     let Some(placement) = coordinator.placement() else {
         let unowned = (0..SLOTS).filter(|slot| table.owner(*slot).is_none()).count() as u32;
         return if view.live().count() > 1 { u32::from(SLOTS) } else { unowned };
     };
     let counts = |info: &rondache_cluster::member::MemberInfo| !info.is_leaving && info.weight > 0;
-    if view.live().any(|member| counts(&member.info) && !placement.names(&member.info.identity)) {
+    if view.live().any(|member| counts(&member.info) && !placement.includes_node(&member.info.identity)) {
         // The placement that assigns slots to this member does not exist yet.
         return u32::from(SLOTS);
     }
-    coordinator.survey().slots_left() as u32
+    coordinator.placement_diff().slots_left() as u32
 }
 
 /// Whether this dead member was restarted at the same address. If the later run has died too, the status shows only
@@ -352,7 +357,7 @@ mod tests {
 
     use super::*;
 
-    const OWNER: SlotCounts = SlotCounts { owned: 1, planned: 0, copied: 0 };
+    const ONE_OWNED_SLOT: SlotCounts = SlotCounts { owned: 1, planned: 0, copied: 0 };
 
     fn dead(is_leaving: bool) -> Member {
         Member { info: MemberInfo { is_leaving, ..info(1, 1) }, health: Health::Dead }
@@ -361,13 +366,13 @@ mod tests {
     #[test]
     fn member_that_handed_over_all_slots_before_it_ended_has_left() {
         assert_eq!(state(&dead(true), false, SlotCounts::default()), MemberState::Left);
-        assert_eq!(state(&dead(true), false, OWNER), MemberState::Dead);
+        assert_eq!(state(&dead(true), false, ONE_OWNED_SLOT), MemberState::Dead);
         assert_eq!(state(&dead(false), false, SlotCounts::default()), MemberState::Dead);
     }
 
     #[test]
     fn replaced_dead_member_is_shown_as_dead_while_it_owns_slots() {
-        assert_eq!(state(&dead(false), true, OWNER), MemberState::Dead);
+        assert_eq!(state(&dead(false), true, ONE_OWNED_SLOT), MemberState::Dead);
         assert_eq!(state(&dead(false), true, SlotCounts::default()), MemberState::Left);
     }
 }

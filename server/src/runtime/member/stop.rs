@@ -13,8 +13,8 @@ use std::{
 
 use rondache_cluster::{
     member::Standing,
-    proof::{Facts, Verdict, prove},
-    restart::{RestartMessage, Run},
+    proof::{FreshnessEvidence, Verdict, judge_freshness},
+    restart::{NodeRun, RestartMessage},
     storage::{Data, Order, Storage},
 };
 use rondache_node::state::snapshots::{ClusterExit, Stopped};
@@ -31,11 +31,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the current step's message is repeated.
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the node stays after parking, so that its last message is sent.
-const PAUSE: Duration = Duration::from_millis(100);
+const LINGER_AFTER_PARKING: Duration = Duration::from_millis(100);
 
 /// The state of a stop.
 #[derive(Debug, Default)]
-pub(super) struct Stop {
+pub(super) struct ClusterStop {
     /// This node's step, and when it began.
     step: Option<(Step, Instant)>,
     sent: Option<Instant>,
@@ -44,9 +44,9 @@ pub(super) struct Stop {
     is_cut_off: bool,
     /// Set if the node had no quorum when it parked: the members whose processes had ended. They may have served
     /// without this node before.
-    ended: Option<Vec<Run>>,
+    ended: Option<Vec<NodeRun>>,
     /// The members that are ready, and whether each has parked.
-    ready_members: BTreeMap<Identity, (Option<Run>, bool)>,
+    ready_members: BTreeMap<Identity, (Option<NodeRun>, bool)>,
     /// The final replication positions of the other members' slots.
     positions: BTreeMap<u16, SlotPosition>,
 }
@@ -59,9 +59,9 @@ enum Step {
     Parked,
 }
 
-impl Stop {
+impl ClusterStop {
     /// Whether the node has stopped serving. Its coordinator gets no further input then.
-    pub(super) fn is_final(&self) -> bool {
+    pub(super) fn has_stopped_serving(&self) -> bool {
         self.step.is_some_and(|(step, _)| step >= Step::Draining)
     }
 
@@ -74,8 +74,8 @@ impl Stop {
 impl Coordination {
     /// Records another member's progress in the stop. `positions` is `None` if the member is ready but has not parked
     /// yet.
-    pub(super) fn on_stopping(&mut self, from: Identity, positions: Option<Vec<(u16, SlotPosition)>>) {
-        let run = self.view.get(&from).and_then(|member| Run::of(&member.info));
+    pub(super) fn on_member_stopping(&mut self, from: Identity, positions: Option<Vec<(u16, SlotPosition)>>) {
+        let run = self.view.get(&from).and_then(|member| NodeRun::of(&member.info));
         self.stop.ready_members.entry(from).or_insert((run, false)).1 |= positions.is_some();
         for (slot, at) in positions.into_iter().flatten().filter(|(slot, _)| *slot < SLOTS) {
             let known = self.stop.positions.entry(slot).or_insert(at);
@@ -94,7 +94,7 @@ impl Coordination {
             Step::Settling => (!self.coordinator.is_handing_off(), Some(Step::Ready)),
             Step::Ready => (others().all(|node| self.stop.ready_members.contains_key(&node)), Some(Step::Draining)),
             Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
-            Step::Parked => (have_parked && clock::since(began) >= PAUSE, None),
+            Step::Parked => (have_parked && clock::since(began) >= LINGER_AFTER_PARKING, None),
         };
         if self.stop.sent.is_none_or(|at| clock::since(at) >= RESEND_INTERVAL) && self.send_step(step) {
             self.stop.sent = Some(now);
@@ -104,7 +104,7 @@ impl Coordination {
             return false;
         }
         let Some(next) = next else {
-            self.end_stop(have_parked);
+            self.record_stop_outcome(have_parked);
             return true;
         };
         (self.stop.step, self.stop.sent) = (Some((next, now)), None);
@@ -113,8 +113,8 @@ impl Coordination {
             self.stop.is_cut_off = self.is_cut_off();
             let ended = self.view.standings().filter(|(_, standing)| *standing == Standing::Ended);
             self.stop.ended =
-                (!self.view.has_quorum()).then(|| ended.filter_map(|(member, _)| Run::of(&member.info)).collect());
-            (0..self.coordinator.table().slots()).for_each(|slot| self.storage.order(slot, Order::Park));
+                (!self.view.has_quorum()).then(|| ended.filter_map(|(member, _)| NodeRun::of(&member.info)).collect());
+            (0..self.coordinator.table().slots()).for_each(|slot| self.storage.execute_order(slot, Order::Park));
         }
         false
     }
@@ -125,8 +125,9 @@ impl Coordination {
             Step::Settling => {}
             Step::Ready | Step::Draining => self.broadcast(RestartMessage::Ready),
             Step::Parked => {
-                let held: Option<Vec<_>> =
-                    (0..self.coordinator.table().slots()).map(|slot| Some((slot, self.storage.held(slot)?))).collect();
+                let held: Option<Vec<_>> = (0..self.coordinator.table().slots())
+                    .map(|slot| Some((slot, self.storage.local_data_state(slot)?)))
+                    .collect();
                 let Some(held) = held else { return false };
                 let is_own = |slot, data| data == Data::Own && !self.coordinator.is_disputed(slot);
                 let own = held.into_iter().filter(|(slot, held)| is_own(*slot, held.data));
@@ -138,14 +139,16 @@ impl Coordination {
 
     /// Records which members have stopped together, so that the node saves a snapshot. Only logs a warning if that
     /// snapshot could be outdated.
-    fn end_stop(&mut self, have_all_parked: bool) {
+    fn record_stop_outcome(&mut self, have_all_parked: bool) {
         let (is_cut_off, awaits_proof) = (self.stop.is_cut_off, self.coordinator.awaits_proof());
-        if let Verdict::Flush(doubt) = prove(Facts::Stopping { have_all_parked, is_cut_off, awaits_proof }) {
+        if let Verdict::Flush(doubt) =
+            judge_freshness(FreshnessEvidence::Stopping { have_all_parked, is_cut_off, awaits_proof })
+        {
             return tracing::warn!("this node saves no snapshot, because {doubt}");
         }
-        self.node.cluster.routing.close();
-        let me = self.view.get(&self.node.cluster.identity).and_then(|me| Run::of(&me.info));
-        let Stop { ready_members, ended, positions, .. } = &self.stop;
+        self.node.cluster.routing.mark_cluster_stopped();
+        let me = self.view.get(&self.node.cluster.identity).and_then(|me| NodeRun::of(&me.info));
+        let ClusterStop { ready_members, ended, positions, .. } = &self.stop;
         let runs = |parked: bool| {
             ready_members.values().filter_map(move |(run, is_parked)| run.filter(|_| *is_parked == parked))
         };

@@ -22,12 +22,12 @@ use crate::{
 };
 
 /// How many connections of other nodes this node relays at once.
-const RELAYED_MAX: usize = 256;
+const RELAYED_CONNECTIONS_MAX: usize = 256;
 
 /// Passes the streams that arrive at the bus port to the workers.
-pub(super) fn on_stream(replication: &Arc<Replication>, workers: &Workers) -> OnStream {
+pub(super) fn incoming_stream_handler(replication: &Arc<Replication>, workers: &Workers) -> OnStream {
     let (replication, workers) = (replication.clone(), workers.clone());
-    let passed_on = Arc::new(Semaphore::new(RELAYED_MAX));
+    let passed_on = Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX));
     Arc::new(move |peer: Peer, stream: DetachedStream, credentials: &Arc<Credentials>| match peer.purpose {
         Purpose::Replicate { stream: number, session, .. } => {
             let receiving = receive(replication.clone(), peer.identity, (number, session), stream);
@@ -64,7 +64,8 @@ async fn relay_connection(
     let (routing, shutdown) = (&replication.node.cluster.routing, replication.node.shutdown.clone());
     let member = routing.index_of(&to).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead);
     let Some(member) = member else { return };
-    let passing_on = async { relay::relay_connection(stream.attach_bare()?, member.addrs.bus, &credentials).await };
+    let passing_on =
+        async { relay::relay_connection(stream.attach_as_raw_tcp()?, member.addrs.bus, &credentials).await };
     tokio::select! {
         ended = passing_on => if let Err(error) = ended {
             tracing::debug!(?to, %error, "a connection that was passed on ended");
@@ -85,7 +86,7 @@ async fn receive(replication: Arc<Replication>, from: Identity, (number, session
 }
 
 /// Assigns each new stream to a worker, until the node shuts down.
-pub(super) async fn carry(
+pub(super) async fn spawn_stream_senders(
     replication: Arc<Replication>,
     credentials: Arc<Credentials>,
     workers: Workers,
@@ -97,7 +98,7 @@ pub(super) async fn carry(
         workers
             .spawn(
                 turn,
-                link::keep_sending(replication.clone(), outgoing, move |outgoing| {
+                link::send_with_reconnect(replication.clone(), outgoing, move |outgoing| {
                     connect(replication.clone(), credentials.clone(), outgoing)
                 }),
             )

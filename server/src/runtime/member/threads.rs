@@ -5,7 +5,7 @@ use std::{iter::from_fn, sync::Arc, time::Duration};
 use rondache_cluster::storage::Event;
 use rondache_node::{
     Node,
-    peers::{bus::control::Control, routing::guard::BEAT_INTERVAL_MS, thread::net::ClusterNet},
+    peers::{bus::control::Control, routing::guard::HEARTBEAT_INTERVAL_MS, thread::net::ClusterNet},
     state::progress::StallWatch,
 };
 use rondache_protocol::bus::identity::Identity;
@@ -13,7 +13,7 @@ use rondache_system::clock;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{
-    coordination::{BEAT_TICKS, Coordination, Output, TICK},
+    coordination::{Coordination, Output, TICK, TICKS_PER_HEARTBEAT},
     status::StatusPublisher,
 };
 use crate::runtime::limits;
@@ -35,15 +35,15 @@ impl Coordination {
             let joined = tokio::select! {
                 () = node.shutdown.cancelled() => return,
                 // No other node knows this one yet, so it can simply end.
-                () = ordered_to_leave(&node) => return node.shutdown.cancel(),
+                () = wait_for_leave_request(&node) => return node.shutdown.cancel(),
                 joined = net.joined.wait_for(Option::is_some) => joined.ok().and_then(|joined| *joined),
             };
             let Some(joined) = joined else { return };
-            self.enter(joined, net.view());
+            self.enter_cluster(joined, net.view());
         }
         let mut tick = node.activity.ticks(TICK);
         loop {
-            self.carry_out(&net).await;
+            self.execute_outputs(&net).await;
             if node.shutdown.is_cancelled() {
                 return;
             }
@@ -52,36 +52,36 @@ impl Coordination {
                 Ok(()) = net.view.changed() => self.view_changed(net.view()),
                 Some(first) = events.recv() => {
                     let batch = [first].into_iter().chain(from_fn(|| events.try_recv().ok()));
-                    batch.take(INPUTS_PER_TURN).for_each(|event| self.storage_event(event));
+                    batch.take(INPUTS_PER_TURN).for_each(|event| self.on_storage_event(event));
                 }
                 Some(first) = control.recv() => {
                     let batch = [first].into_iter().chain(from_fn(|| control.try_recv().ok()));
                     let mut sent = clock::instant();
                     for (from, message) in batch.take(INPUTS_PER_TURN) {
-                        self.message(from, message);
+                        self.on_control_message(from, message);
                         // Send the replies so far during a long batch, because one message can cover up to a thousand
                         // slots.
                         if clock::since(sent) >= TICK {
-                            self.carry_out(&net).await;
+                            self.execute_outputs(&net).await;
                             sent = clock::instant();
                         }
                     }
                 }
-                () = node.cluster.control.changed() => self.handle_control_requests(),
+                () = node.cluster.control.wait_for_request_or_settings_change() => self.handle_control_requests(),
                 () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_outgoing()),
                 () = tick.tick() => {
                     self.tick();
-                    self.publish(&mut statuses, &net);
+                    self.publish_report_and_status(&mut statuses, &net);
                 }
             }
         }
     }
 
-    async fn carry_out(&mut self, net: &ClusterNet) {
+    async fn execute_outputs(&mut self, net: &ClusterNet) {
         for output in self.finish_batch() {
             match output {
                 Output::Send(to, message) => _ = net.links.send_all(to, &message),
-                Output::Change(change) => net.change(change).await,
+                Output::Change(change) => net.update_own_info(change).await,
                 Output::Forget(member) => net.forget(member).await,
                 Output::Job(job) => drop(tokio::task::spawn_blocking(job)),
                 Output::Depart => {
@@ -94,12 +94,12 @@ impl Coordination {
     }
 
     /// Checks the resource limits, sends the report to the other members, and publishes the status, each if it is due.
-    pub(super) fn publish(&mut self, statuses: &mut StatusPublisher, net: &ClusterNet) {
-        if self.ticks.is_multiple_of(BEAT_TICKS) {
-            limits::raise_problems(&self.node, self.view.live().count());
+    pub(super) fn publish_report_and_status(&mut self, statuses: &mut StatusPublisher, net: &ClusterNet) {
+        if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
+            limits::report_resource_problems(&self.node, self.view.live().count());
         }
         if let Some(report) =
-            self.has_entered.then(|| self.reports.due(&self.node, &self.replication, &self.view)).flatten()
+            self.has_entered.then(|| self.reports.build_own_if_due(&self.node, &self.replication, &self.view)).flatten()
         {
             self.send(None, Control::Report(Box::new(report)));
         }
@@ -108,22 +108,23 @@ impl Coordination {
     }
 }
 
-async fn ordered_to_leave(node: &Node) {
+async fn wait_for_leave_request(node: &Node) {
     while !node.cluster.control.is_leaving() {
-        node.cluster.control.changed().await;
+        node.cluster.control.wait_for_request_or_settings_change().await;
     }
 }
 
 /// Sends the cluster thread's heartbeats to the guard against freezes. Blocks that thread while the node is stalled, so
 /// that the other members declare the node dead.
-pub(super) async fn beat(node: Arc<Node>) {
+pub(super) async fn run_freeze_guard_heartbeat(node: Arc<Node>) {
     let mut stalls = StallWatch::default();
-    let period = Duration::from_millis(BEAT_INTERVAL_MS);
+    let period = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
     let mut ticks = node.activity.ticks(period);
     loop {
         stalls.block_while_stalled(&node);
-        node.beat_guard();
-        // The guard of a single node is off. A new member wakes the node before the guard is turned on.
+        node.record_freeze_guard_heartbeat();
+        // An idle node without other members may tick slowly, because its freeze guard is off. A new member wakes the
+        // node before the guard is turned on.
         if node.activity.is_idle() && !node.cluster.routing.is_clustered() {
             ticks.tick().await;
         } else {

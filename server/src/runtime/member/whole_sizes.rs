@@ -6,26 +6,26 @@ use rondache_node::Node;
 use rondache_store::{DATABASES, SHARDS};
 
 /// A size is announced again when it has changed by `maxmemory` divided by this. Each announcement may move slots.
-const STEP_SHARE: u64 = 12;
+const REANNOUNCE_MAXMEMORY_DIVISOR: u64 = 12;
 /// How long the measurement waits for shards that commands have locked.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Size {
+struct DatabaseSize {
     slot: u16,
     /// A moving average of the estimates, because each comes from a sample.
     bytes: u64,
     announced_bytes: u64,
 }
 
-/// The size of each database.
+/// The estimated size of each whole database (one whose keys are all in one slot), by database number.
 #[derive(Debug, Default)]
-pub(super) struct WholeSizes([Size; DATABASES]);
+pub(super) struct WholeDatabaseSizes([DatabaseSize; DATABASES]);
 
-impl WholeSizes {
+impl WholeDatabaseSizes {
     /// Updates the size estimates. Call it about once a second.
     pub(super) fn measure(&mut self, node: &Node) {
-        let step = node.settings.load().maxmemory_bytes / STEP_SHARE;
+        let step = node.settings.load().maxmemory_bytes / REANNOUNCE_MAXMEMORY_DIVISOR;
         let (deadline, mut rng) = (Instant::now() + LOCK_TIMEOUT, fastrand::Rng::new());
         for (db, size) in self.0.iter_mut().enumerate().filter(|_| step > 0) {
             let Some(slot) = node.store.database(db).whole_slot() else { continue };
@@ -39,7 +39,7 @@ impl WholeSizes {
     }
 
     /// The slots and bytes of the large databases.
-    pub(super) fn announced(&self) -> Vec<(u16, u64)> {
+    pub(super) fn announced_sizes(&self) -> Vec<(u16, u64)> {
         self.0.iter().map(|size| (size.slot, size.announced_bytes)).filter(|(_, bytes)| *bytes > 0).collect()
     }
 }

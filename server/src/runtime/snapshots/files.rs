@@ -16,8 +16,8 @@ use std::{
 };
 
 use rondache_cluster::{
-    proof::{self, Facts, Proof, Verdict, prove},
-    restart::{Header, Offer, Run},
+    proof::{self, FreshnessEvidence, FreshnessProof, Verdict, judge_freshness},
+    restart::{NodeRun, Offer, SnapshotHeader},
 };
 use rondache_config::settings::Settings;
 use rondache_node::peers::{
@@ -31,10 +31,10 @@ use serde::{Deserialize, Serialize};
 use super::loading;
 
 /// The extensions of the files that are named after the bus port. `cluster` comes last, so that it is renamed last.
-const EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
+const NODE_FILE_EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
 
 /// The extension of a snapshot that was refused.
-const UNUSED: &str = "unused.rdb";
+const REFUSED_SNAPSHOT_EXTENSION: &str = "unused.rdb";
 
 /// The number of attempts to take the shared lock on `dir` at startup, and the pause between them.
 const LOCK_ATTEMPTS: usize = 20;
@@ -44,11 +44,11 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LastRun {
     pub(crate) cluster: ClusterId,
-    pub(crate) run: Run,
+    pub(crate) run: NodeRun,
     /// Whether the node had no quorum when it wrote the file.
     pub(crate) is_cut_off: bool,
     /// When the run ended gracefully (Unix time in ms), and the members that stayed.
-    pub(crate) ended: Option<(u64, Vec<Run>)>,
+    pub(crate) ended: Option<(u64, Vec<NodeRun>)>,
 }
 
 impl LastRun {
@@ -57,15 +57,15 @@ impl LastRun {
     }
 
     /// Reads the run that the `.run` file records.
-    pub(crate) fn on_disk(settings: &Settings) -> Option<Run> {
-        Some(Self::read(&own_path(settings, "run")?)?.run)
+    pub(crate) fn read_recorded_run(settings: &Settings) -> Option<NodeRun> {
+        Some(Self::read(&node_file_path(settings, "run")?)?.run)
     }
 
     /// Writes the file, if the node has one.
     pub(crate) fn write(&self, settings: &Settings) -> Result<(), String> {
-        let Some(path) = own_path(settings, "run") else { return Ok(()) };
+        let Some(path) = node_file_path(settings, "run") else { return Ok(()) };
         let text = serde_json::to_string(self).map_err(io::Error::from);
-        let written = text.and_then(|text| disk::replace_text(&path, &text));
+        let written = text.and_then(|text| disk::replace_text_atomically(&path, &text));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 }
@@ -77,7 +77,7 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
 
 /// The path of `rondache-PORT.extension`. `None`: the node has no `dir` of its own. A folder with this node's `.run`
 /// file counts as its `dir` even if not configured, or the files there would become outdated.
-fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
+fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));
     let has_dir = || settings.cluster.configured.contains(&"dir") || path.with_extension("run").exists();
@@ -87,17 +87,17 @@ fn own_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
 /// The path for the snapshot of a planned stop. `None`: the node writes none.
 pub(crate) fn stop_snapshot_path(settings: &Settings) -> Option<PathBuf> {
     let is_refused = settings.snapshots.points.is_empty() && settings.cluster.configured.contains(&"save");
-    own_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
+    node_file_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
 }
 
 /// Locks `dir`, and first takes over the files that another node has left there, unless a node is running there. The
 /// caller holds the returned shared lock while the node runs. `None`: the node keeps no files, or got no lock.
 pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
-    let (own, dir) = (own_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
+    let (own, dir) = (node_file_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
     if !own.exists()
         && dir.try_lock().is_ok()
-        && let Err(error) = adopt(settings, &own)
+        && let Err(error) = adopt_previous_nodes_files(settings, &own)
     {
         tracing::warn!("cannot take over the files of the node that had this dir: {error}");
     }
@@ -111,7 +111,7 @@ pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
 
 /// The snapshots in `dir`, if this node has never served there on its current port. One of them may be its own.
 fn snapshots_of_other_ports(settings: &Settings) -> Vec<PathBuf> {
-    let is_new = own_path(settings, "run").is_some_and(|path| !disk::exists(&path));
+    let is_new = node_file_path(settings, "run").is_some_and(|path| !disk::exists(&path));
     if is_new { files_of_nodes(settings, "rdb") } else { Vec::new() }
 }
 
@@ -126,7 +126,7 @@ fn files_of_nodes(settings: &Settings, extension: &str) -> Vec<PathBuf> {
 
 /// Renames the previous node's files to this node's port, if only one node has used `dir`. A node with seeds does not
 /// adopt the files of a standalone node, which is probably its seed and about to start.
-fn adopt(settings: &Settings, own: &Path) -> io::Result<()> {
+fn adopt_previous_nodes_files(settings: &Settings, own: &Path) -> io::Result<()> {
     let [other] = &files_of_nodes(settings, "cluster")[..] else { return Ok(()) };
     let was_alone = SavedCluster::read(other).ok().flatten().is_none_or(|saved| saved.members.is_empty());
     // A node without a configured `dir` has no `.run` file and holds no lock, so it may still be running.
@@ -134,7 +134,7 @@ fn adopt(settings: &Settings, own: &Path) -> io::Result<()> {
         return Ok(());
     }
     tracing::info!("this node takes the place of the one that has written {}", other.display());
-    let mut extensions = EXTENSIONS.into_iter().filter(|extension| other.with_extension(extension).exists());
+    let mut extensions = NODE_FILE_EXTENSIONS.into_iter().filter(|extension| other.with_extension(extension).exists());
     extensions.try_for_each(|extension| fs::rename(other.with_extension(extension), own.with_extension(extension)))
 }
 
@@ -154,11 +154,11 @@ pub(crate) enum LoadScope {
 #[derive(Debug)]
 pub(crate) struct FoundSnapshot {
     pub(crate) path: PathBuf,
-    pub(crate) file: proof::File,
+    pub(crate) file: proof::SnapshotFile,
 }
 
 impl FoundSnapshot {
-    pub(crate) fn usage(&self) -> LoadScope {
+    pub(crate) fn load_scope(&self) -> LoadScope {
         self.file
             .header
             .as_ref()
@@ -193,7 +193,7 @@ impl LastRunFiles {
         if !settings.cluster.is_saved {
             return Ok(remains);
         }
-        let last = own_path(settings, "run").and_then(|path| LastRun::read(&path));
+        let last = node_file_path(settings, "run").and_then(|path| LastRun::read(&path));
         if let Some(LastRun { run, is_cut_off, ended, .. }) = last.filter(|last| Some(last.cluster) == remains.cluster)
         {
             (remains.offer.served, remains.offer.was_cut_off) = (Some(run), is_cut_off);
@@ -201,15 +201,15 @@ impl LastRunFiles {
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
             // back, and count for the quorum.
             for SavedMember { info, .. } in before.into_iter().flat_map(|before| &mut before.members) {
-                info.is_leaving &= Run::of(info).is_none_or(|run| !stayed.contains(&run));
+                info.is_leaving &= NodeRun::of(info).is_none_or(|run| !stayed.contains(&run));
             }
             remains.offer.stayed = if is_fresh(settings, at_ms) { stayed } else { Vec::new() };
         }
         let modified = |path: &PathBuf| disk::metadata(path).ok().map(|file| file.modified_us);
         let dump = dump_path(settings);
-        if let Some(stop) = own_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
+        if let Some(stop) = node_file_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
             let has_successor = is_alone && modified(&dump) > modified(&stop);
-            remains.consider(settings, &stop, has_successor)?;
+            remains.accept_or_refuse_snapshot(settings, &stop, has_successor)?;
             if !has_successor {
                 if is_alone && disk::exists(&dump) {
                     tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
@@ -226,14 +226,23 @@ impl LastRunFiles {
                      'touch {dump}' to load it"
                 ));
             }
-            remains.consider(settings, &dump, own_path(settings, UNUSED).iter().any(is_newer))?;
+            remains.accept_or_refuse_snapshot(
+                settings,
+                &dump,
+                node_file_path(settings, REFUSED_SNAPSHOT_EXTENSION).iter().any(is_newer),
+            )?;
         }
         Ok(remains)
     }
 
     /// Accepts a snapshot file for loading, or records why it is refused. `has_successor`: a newer snapshot exists.
     /// Fails if the file is the `dump.rdb` of a node that is alone, and cannot be read as such.
-    fn consider(&mut self, settings: &Settings, path: &Path, has_successor: bool) -> Result<(), String> {
+    fn accept_or_refuse_snapshot(
+        &mut self,
+        settings: &Settings,
+        path: &Path,
+        has_successor: bool,
+    ) -> Result<(), String> {
         let is_dump = path == dump_path(settings);
         let is_required = is_dump && self.is_alone;
         let header = match loading::read_header(path) {
@@ -245,21 +254,21 @@ impl LastRunFiles {
             read => read.map_err(|error| error.to_string()),
         };
         let header = match header {
-            Ok(header) => header.map(|header| Header { is_of_stop: header.is_of_stop && !is_dump, ..header }),
+            Ok(header) => header.map(|header| SnapshotHeader { is_of_stop: header.is_of_stop && !is_dump, ..header }),
             Err(reason) if is_required => return Err(format!("cannot load {}: {reason}", path.display())),
             Err(reason) => {
                 self.refuse(settings, path, &reason);
                 return Ok(());
             }
         };
-        let mut file = proof::File {
+        let mut file = proof::SnapshotFile {
             is_too_old: header.as_ref().is_some_and(|header| !is_fresh(settings, header.saved_ms)),
             header,
             has_successor,
             is_node_alone: self.is_alone,
             has_save_points: !settings.snapshots.points.is_empty(),
         };
-        match prove(Facts::Saved {
+        match judge_freshness(FreshnessEvidence::Saved {
             file: &file,
             cluster: self.cluster,
             offers: &[],
@@ -267,12 +276,12 @@ impl LastRunFiles {
             awaits_members: false,
         }) {
             // The operator has brought a newer `dump.rdb`, so nothing is lost.
-            Verdict::Flush(proof::Doubt::NewerFile) if !is_dump => set_stop_snapshot_aside(settings),
+            Verdict::Flush(proof::StalenessReason::NewerFile) if !is_dump => set_stop_snapshot_aside(settings),
             Verdict::Flush(doubt) => self.refuse(settings, path, &doubt),
             verdict => {
                 file.header
                     .iter_mut()
-                    .for_each(|header| header.is_of_stop = verdict == Verdict::Serve(Proof::Restored));
+                    .for_each(|header| header.is_of_stop = verdict == Verdict::Serve(FreshnessProof::Restored));
                 (self.offer.snapshot, self.snapshot) =
                     (file.header.clone(), Some(FoundSnapshot { path: path.to_owned(), file }));
             }
@@ -287,8 +296,8 @@ impl LastRunFiles {
     }
 
     /// Whether the snapshot is the `dump.rdb` of a node that is alone, and still has to be loaded.
-    pub(crate) fn has_dump(&self) -> bool {
-        self.snapshot.as_ref().is_some_and(|found| found.usage() == LoadScope::Alone)
+    pub(crate) fn has_standalone_dump_to_load(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|found| found.load_scope() == LoadScope::Alone)
     }
 }
 
@@ -298,13 +307,13 @@ fn is_fresh(settings: &Settings, saved_ms: u64) -> bool {
 
 /// Deletes the snapshot of the last stop, so that no later start uses it.
 pub(crate) fn remove_stop_snapshot(settings: &Settings) -> io::Result<()> {
-    own_path(settings, "rdb").map_or(Ok(()), |path| disk::remove(&path))
+    node_file_path(settings, "rdb").map_or(Ok(()), |path| disk::remove(&path))
 }
 
 /// Renames an unusable shutdown snapshot to `*.unused.rdb`, and replaces any earlier file of that name.
 pub(crate) fn set_stop_snapshot_aside(settings: &Settings) {
-    let Some(path) = own_path(settings, "rdb") else { return };
-    let aside = path.with_extension(UNUSED);
+    let Some(path) = node_file_path(settings, "rdb") else { return };
+    let aside = path.with_extension(REFUSED_SNAPSHOT_EXTENSION);
     if disk::rename(&path, &aside).is_ok() {
         tracing::info!("{} is kept as {}", path.display(), aside.display());
     }

@@ -7,12 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_cluster::restart::{Header, SlotBits};
+use rondache_cluster::restart::{SlotBits, SnapshotHeader};
 use rondache_commands::handlers::scripting::run::load_libraries;
 use rondache_config::{settings::Settings, sizes::human_size};
 use rondache_node::{
     Node,
-    peers::{catalog::Kind, problems::Loss},
+    peers::{catalog::Kind, problems::DataLossKind},
 };
 use rondache_protocol::slot::SLOTS;
 use rondache_store::{
@@ -21,11 +21,11 @@ use rondache_store::{
     keyspace::{CommandContext, ExpiryRole, Keyspace, Options, Ttl},
     observer::NoObserver,
     rdb::{
-        Restored,
-        file::{self, FileError, Record, shown},
+        RestoredValue,
+        file::{self, FileError, Record, quote_key},
     },
     replicate::Role,
-    snapshot::{MARKS_FIELD, marks_of},
+    snapshot::{MARKS_FIELD, decode_marks},
     types::limits::EncodingLimits,
 };
 use rondache_system::{
@@ -41,14 +41,14 @@ use super::{
 /// The time between two lines of progress in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// The memory is measured after this many keys, and before each long string.
-const KEYS_PER_CHECK: u64 = 64;
+const KEYS_PER_MEMORY_CHECK: u64 = 64;
 const LONG_STRING_LEN: usize = 4096;
 /// The approximate bytes per key in a table, and the minimum in a file. It bounds preallocation, so that a corrupt key
 /// count cannot exhaust the memory.
 const BYTES_PER_KEY_MIN: u64 = 8;
 /// The TTL given to a loaded value that the shield protects and that has none. Only a value with a TTL can become due
 /// for reloading.
-const SHIELDED_TTL_MS: u64 = 3_600_000;
+const SHIELDED_DEFAULT_TTL_MS: u64 = 3_600_000;
 
 /// Why a snapshot cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +73,7 @@ pub(crate) enum LoadError {
 }
 
 /// The header of a member's snapshot. `None`: a standalone node or another program has written the file.
-pub(super) fn read_header(path: &Path) -> Result<Option<Header>, LoadError> {
+pub(super) fn read_header(path: &Path) -> Result<Option<SnapshotHeader>, LoadError> {
     let mut header = None;
     let read = file::read(&mut disk::open(path)?, &EncodingLimits::default(), |record| match record {
         Record::Aux { name, value } if name == HEADER_FIELD.as_bytes() => {
@@ -97,7 +97,7 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
     let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
     node.snapshots.bytes_total.store(len, Relaxed);
-    let circumstances = CommandContext { role: ExpiryRole::Replica, ..CommandContext::at(clock::unix_ms()) };
+    let circumstances = CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_ms()) };
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
     let ks = Keyspace::with_options(&node.store, &NoObserver, circumstances, options);
     let room = if node.memory.is_limited() { len.min(settings.maxmemory_bytes / 8) } else { len };
@@ -112,23 +112,23 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
         is_compression_helpful: true,
         counts: Counts::default(),
     };
-    let mut source = Source { file, node, path: &found.path, logged_at: began };
-    file::read(&mut source, &settings.encoding, |record| loader.take(record))?;
-    (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink());
-    node.memory.note_uncompressed_copies(&node.store);
+    let mut source = ProgressReader { file, node, path: &found.path, logged_at: began };
+    file::read(&mut source, &settings.encoding, |record| loader.load_record(record))?;
+    (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink_tables());
+    node.memory.raise_limit_for_uncompressed_keys(&node.store);
     let Counts { loaded, expired, left_out, libraries } = loader.counts;
     for text in &libraries {
         let names = load_libraries(node, &[text], None, true).map_err(|error| LoadError::Library(error.to_string()))?;
-        names.into_iter().for_each(|name| node.cluster.catalog.note_code((Kind::Library, name), Some(text)));
+        names.into_iter().for_each(|name| node.cluster.catalog.record_code_change((Kind::Library, name), Some(text)));
     }
     if left_out > 0 {
         node.cluster.problems.raise_loss(
-            Loss::RefusedSnapshots,
+            DataLossKind::RefusedSnapshots,
             1,
             &format!("{left_out} keys of {path} were left out, because maxmemory was reached"),
             "raise maxmemory, or start more nodes",
         );
-        if policy_keeps_keys(&settings) {
+        if policy_restricts_eviction(&settings) {
             files::set_stop_snapshot_aside(&settings);
         }
     }
@@ -139,19 +139,19 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
 }
 
 /// Whether `maxmemory-policy` forbids evicting some or all keys.
-fn policy_keeps_keys(settings: &Settings) -> bool {
+fn policy_restricts_eviction(settings: &Settings) -> bool {
     !settings.maxmemory_policy.name().starts_with("allkeys")
 }
 
 /// A reader of the snapshot file that reports its progress.
-struct Source<'a> {
+struct ProgressReader<'a> {
     file: Box<dyn Read>,
     node: &'a Node,
     path: &'a Path,
     logged_at: Instant,
 }
 
-impl Read for Source<'_> {
+impl Read for ProgressReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.node.shutdown.is_cancelled() {
             return Err(io::Error::other(LoadError::Ended));
@@ -193,19 +193,21 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    fn take(&mut self, record: Record<'_>) -> Result<(), LoadError> {
+    fn load_record(&mut self, record: Record<'_>) -> Result<(), LoadError> {
         match record {
-            Record::Key { db, key, .. } if db >= DATABASES => return Err(LoadError::Database { key: shown(key), db }),
-            Record::Key { db, key, deadline_ms, value } => return self.put(db, key, deadline_ms, value),
-            Record::Aux { name, value } if name == MARKS_FIELD.as_bytes() => self.marks = marks_of(value),
-            Record::Size { db, keys } if db < DATABASES && self.found.usage() != LoadScope::InPart => {
+            Record::Key { db, key, .. } if db >= DATABASES => {
+                return Err(LoadError::Database { key: quote_key(key), db });
+            }
+            Record::Key { db, key, deadline_ms, value } => return self.load_key(db, key, deadline_ms, value),
+            Record::Aux { name, value } if name == MARKS_FIELD.as_bytes() => self.marks = decode_marks(value),
+            Record::Size { db, keys } if db < DATABASES && self.found.load_scope() != LoadScope::InPart => {
                 self.reserve(db, keys)
             }
             // A member gets its functions from the catalog.
-            Record::Library(text) if self.found.usage() == LoadScope::Alone => {
+            Record::Library(text) if self.found.load_scope() == LoadScope::Alone => {
                 self.counts.libraries.push(text.to_vec())
             }
-            Record::Module { name, key: Some(key) } => return Err(LoadError::Module { key: shown(key), name }),
+            Record::Module { name, key: Some(key) } => return Err(LoadError::Module { key: quote_key(key), name }),
             Record::Module { name, key: None } => {
                 tracing::warn!("{}: the module's data of the type '{name}' is left out", self.found.path.display());
             }
@@ -226,14 +228,20 @@ impl Loader<'_> {
         }
     }
 
-    fn put(&mut self, db: usize, name: &[u8], deadline_ms: Option<u64>, value: Restored<'_>) -> Result<(), LoadError> {
+    fn load_key(
+        &mut self,
+        db: usize,
+        name: &[u8],
+        deadline_ms: Option<u64>,
+        value: RestoredValue<'_>,
+    ) -> Result<(), LoadError> {
         let (mut marks, now_ms) = (std::mem::replace(&mut self.marks, Marks::empty()), self.ks.now_ms());
-        self.ks.select(db);
+        self.ks.select_db(db);
         let key = self.ks.key(name);
         let is_named =
             || self.settings.snapshots.restore_prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
         let is_wanted =
-            self.found.usage() != LoadScope::InPart || self.ks.database().whole_slot().is_some() || is_named();
+            self.found.load_scope() != LoadScope::InPart || self.ks.database().whole_slot().is_some() || is_named();
         if !self.slots.contains(key.slot) || !is_wanted {
             return Ok(());
         }
@@ -241,9 +249,9 @@ impl Loader<'_> {
             self.counts.expired += 1;
             return Ok(());
         }
-        let is_long = matches!(&value, Restored::String(bytes) if bytes.len() > LONG_STRING_LEN);
+        let is_long = matches!(&value, RestoredValue::String(bytes) if bytes.len() > LONG_STRING_LEN);
         let is_full = self.counts.left_out > 0
-            || (is_long || self.counts.loaded.is_multiple_of(KEYS_PER_CHECK)) && !self.has_room(name)?;
+            || (is_long || self.counts.loaded.is_multiple_of(KEYS_PER_MEMORY_CHECK)) && !self.has_room(name)?;
         if is_full && !self.settings.keep.has(db, name) {
             self.counts.left_out += 1;
             return Ok(());
@@ -251,15 +259,15 @@ impl Loader<'_> {
         let mut ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
         // Applications could not invalidate values while the cache was down. So mark shielded values as in doubt: their
         // first reader reloads them from the origin.
-        let may_be_due = matches!(value, Restored::String(_)) && !marks.contains(Marks::NEVER_DUE);
-        if may_be_due && self.settings.shield.protecting(name).is_some() {
-            (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_TTL_MS)));
+        let may_be_due = matches!(value, RestoredValue::String(_)) && !marks.contains(Marks::NEVER_DUE);
+        if may_be_due && self.settings.shield.protecting_rule(name).is_some() {
+            (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS)));
         }
-        self.ks.hold_one(key.shard());
+        self.ks.hold_shard(key.shard());
         if self.ks.shard_mut(key.shard()).role(key.slot) == Role::Nothing {
             self.ks.put_restored(&key, value, ttl);
             if !marks.is_empty() {
-                self.ks.mark(&key, marks);
+                self.ks.set_marks(&key, marks);
             }
             self.counts.loaded += 1;
         }
@@ -274,17 +282,17 @@ impl Loader<'_> {
         if !memory.is_limited() {
             return Ok(true);
         }
-        memory.publish();
+        memory.publish_thread_usage();
         while self.node.store.trim_small_queue() {}
         // Wait for compression: the file has uncompressed values, and may be several times as large as the memory.
         if self.is_compression_helpful || memory.compaction.may_free_memory.load(Relaxed) {
             self.is_compression_helpful = memory.await_compression();
         }
-        match !policy_keeps_keys(self.settings) {
-            true => Ok(!memory.exceeds_limit_by(64)),
-            false if !memory.exceeds_limit_by(8) => Ok(true),
-            false if self.found.usage() == LoadScope::Alone || !self.node.cluster.routing.is_clustered() => {
-                Err(LoadError::Memory(shown(key)))
+        match !policy_restricts_eviction(self.settings) {
+            true => Ok(!memory.exceeds_limit_by_one_nth(64)),
+            false if !memory.exceeds_limit_by_one_nth(8) => Ok(true),
+            false if self.found.load_scope() == LoadScope::Alone || !self.node.cluster.routing.is_clustered() => {
+                Err(LoadError::Memory(quote_key(key)))
             }
             false => Ok(false),
         }

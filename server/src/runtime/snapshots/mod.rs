@@ -12,5 +12,5 @@ pub(crate) mod files;
 pub(crate) mod loading;
 pub(crate) mod saving;
 
-/// The auxiliary field with the [`Header`](rondache_cluster::restart::Header) of a member's snapshot, as JSON.
+/// The auxiliary field with the [`Header`](rondache_cluster::restart::SnapshotHeader) of a member's snapshot, as JSON.
 pub(super) const HEADER_FIELD: &str = "rondache";

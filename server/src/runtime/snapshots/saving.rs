@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_cluster::restart::{Header, SlotBits};
+use rondache_cluster::restart::{SlotBits, SnapshotHeader};
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
@@ -21,13 +21,13 @@ use rondache_request::REDIS_VERSION;
 use rondache_store::{
     rdb::{
         Format,
-        file::{Records, Writer},
+        file::{RecordBuffer, Writer},
     },
     replicate::Role,
 };
 use rondache_system::{
     clock,
-    disk::{self, NewFile},
+    disk::{self, WritableFile},
 };
 
 use super::{
@@ -40,11 +40,11 @@ const TICK: Duration = Duration::from_secs(1);
 /// After a failure, the next automatic save begins at least this long after the failed one began, as in Redis.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Automatic saves begin at least this many times the last save's duration apart, so that the disk is mostly idle.
-const REST_FACTOR: u32 = 4;
+const SAVE_INTERVAL_TO_DURATION_RATIO: u32 = 4;
 /// The bytes that are written at once.
 const WRITE_LEN: usize = 128 * 1024;
 /// The file is synced after this many bytes. Dirty pages count against a container's memory limit.
-const SYNC_LEN: usize = 32 * 1024 * 1024;
+const BYTES_PER_FSYNC: usize = 32 * 1024 * 1024;
 /// The time between two lines of progress in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -68,22 +68,26 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Whether a save is requested or due, and allowed. Also reports the last failure as a problem.
 fn is_save_due(node: &Node) -> bool {
-    let (settings, changes, state) = (node.settings.load(), node.changes(), node.snapshots.state.lock());
+    let (settings, changes, state) = (node.settings.load(), node.key_change_count(), node.snapshots.state.lock());
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
     let is_reached =
         |&(seconds, count): &(u64, u64)| since_s >= seconds && changes.abs_diff(state.saved_changes) >= count;
-    let rest = if state.failure.is_some() { RETRY_AFTER } else { state.took.unwrap_or_default() * REST_FACTOR };
+    let rest = if state.failure.is_some() {
+        RETRY_AFTER
+    } else {
+        state.took.unwrap_or_default() * SAVE_INTERVAL_TO_DURATION_RATIO
+    };
     let is_due = settings.snapshots.points.iter().any(is_reached) && state.began.is_none_or(|at| at.elapsed() >= rest);
     if let Some(failure) = &state.failure {
         let remedy = "the last good snapshot is unchanged; correct that, or make room in 'dir', and try BGSAVE";
-        node.cluster.problems.raise(problems::SHOW_ONGOING_FOR, failure.clone(), remedy);
+        node.cluster.problems.raise(problems::ONGOING_PROBLEM_TTL, failure.clone(), remedy);
     }
     (state.wanted > state.begun || is_due) && node.check_may_save().is_ok()
 }
 
 /// Writes `dump.rdb`. A member writes the slots that it owns.
 fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
-    let (snapshots, changes, began) = (&node.snapshots, node.changes(), Instant::now());
+    let (snapshots, changes, began) = (&node.snapshots, node.key_change_count(), Instant::now());
     let _alone = snapshots.saving.lock();
     {
         let state = &mut *snapshots.state.lock();
@@ -91,8 +95,8 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
     }
     let member = node.cluster.control.membership().filter(|_| node.cluster.routing.is_clustered());
     let header = member.map(|(cluster, _, members)| {
-        let owned = SlotBits::of(|slot| node.cluster.routing.is_mine(slot));
-        Header {
+        let owned = SlotBits::from_predicate(|slot| node.cluster.routing.is_mine(slot));
+        SnapshotHeader {
             cluster,
             saved_ms: clock::unix_ms(),
             is_of_stop: false,
@@ -134,7 +138,7 @@ fn member_with_same_dump(node: &Node) -> Option<String> {
 ///
 /// # Errors
 /// The reason why its keys could not be saved.
-pub(crate) fn finish(node: &Node) -> Result<(), String> {
+pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     let (settings, snapshots) = (node.settings.load(), &node.snapshots);
     let Some((cluster, me, _)) = node.cluster.control.membership() else { return Ok(()) };
     if snapshots.is_restarting.load(Relaxed) || node.cluster.control.winner.get().is_some() {
@@ -145,7 +149,7 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
         // The change counter ignores functions. So skip the final save only right after another save, such as
         // SHUTDOWN's own.
         let is_recent = state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
-        (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.changes())
+        (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())
     };
     let is_alone = !node.cluster.routing.is_clustered();
     let has_dump = is_alone && saves.unwrap_or(!settings.snapshots.points.is_empty());
@@ -164,8 +168,9 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
                     "the keys are not saved: that needs --dir, and neither NOSAVE nor an empty 'save'"
                 );
             }
-            let saved =
-                path.map_or(Ok(()), |path| save(node, &path, Some(&stop_header(node, cluster, &stopped)), true));
+            let saved = path.map_or(Ok(()), |path| {
+                save(node, &path, Some(&shutdown_snapshot_header(node, cluster, &stopped)), true)
+            });
             (stopped.members, saved)
         }
     };
@@ -173,7 +178,7 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
     // Check for another node with the same `dir` only after saving, because that node may have begun to serve
     // meanwhile.
     let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
-    if me.and(LastRun::on_disk(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
+    if me.and(LastRun::read_recorded_run(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
         tracing::warn!(
             "no snapshot of this stop is kept: another node has the same dir and port; give each its own dir"
         );
@@ -190,17 +195,21 @@ pub(crate) fn finish(node: &Node) -> Result<(), String> {
 
 /// Builds the header of a shutdown snapshot. A replicated slot is included only if it has reached its owner's final
 /// position.
-fn stop_header(node: &Node, cluster: ClusterId, stopped: &Stopped) -> Header {
+fn shutdown_snapshot_header(node: &Node, cluster: ClusterId, stopped: &Stopped) -> SnapshotHeader {
     let store = &node.store;
-    let owned = SlotBits::of(|slot| {
-        store.control(slot, |control| matches!(control.role(), Role::Owner | Role::Parked) && !control.is_sealed())
+    let owned = SlotBits::from_predicate(|slot| {
+        store.with_slot_control(slot, |control| {
+            matches!(control.role(), Role::Owner | Role::Parked) && !control.is_sealed()
+        })
     });
     let is_in_sync = |slot| {
-        store.control(slot, |it| it.role() == Role::Replica && Some(&it.position()) == stopped.positions.get(&slot))
+        store.with_slot_control(slot, |it| {
+            it.role() == Role::Replica && Some(&it.position()) == stopped.positions.get(&slot)
+        })
     };
-    let held = SlotBits::of(|slot| owned.contains(slot) || is_in_sync(slot));
+    let held = SlotBits::from_predicate(|slot| owned.contains(slot) || is_in_sync(slot));
     let (members, absent) = (stopped.members.clone(), stopped.absent.clone());
-    Header { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
+    SnapshotHeader { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
 }
 
 /// The temporary file of a save. Its name contains the port, because nodes may share a `dir`.
@@ -210,16 +219,16 @@ fn temporary_path(settings: &Settings) -> PathBuf {
 }
 
 /// Writes a snapshot to `path`. `is_last`: this is the final save of a stopped node. A shutdown aborts any other save.
-fn save(node: &Node, path: &Path, header: Option<&Header>, is_last: bool) -> Result<(), String> {
+fn save(node: &Node, path: &Path, header: Option<&SnapshotHeader>, is_last: bool) -> Result<(), String> {
     let (temporary, began) = (temporary_path(&node.settings.load()), Instant::now());
-    let saved = disk::replace(path, &temporary, |file| write(node, file, header, is_last));
+    let saved = disk::replace_atomically(path, &temporary, |file| write(node, file, header, is_last));
     let keys = saved.map_err(|error| format!("cannot save {}: {error}", path.display()))?;
     tracing::info!(keys, took_ms = began.elapsed().as_millis() as u64, "{} is saved", path.display());
     Ok(())
 }
 
 /// Writes the snapshot's content. Returns the number of keys.
-fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool) -> io::Result<u64> {
+fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, is_last: bool) -> io::Result<u64> {
     let format = node.settings.load().as_redis.as_ref().map_or(Format::Valkey, |redis| redis.format);
     let mut snapshot = node
         .keyspace()
@@ -229,14 +238,19 @@ fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool
         state.fixed = state.begun;
     }
     let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
-    let (mut records, mut ahead) = (Records::default(), Records::default());
-    records.aux("redis-ver", REDIS_VERSION.as_bytes());
-    records.aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
+    let (mut records, mut ahead) = (RecordBuffer::default(), RecordBuffer::default());
+    records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
+    records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
     if let Some(header) = header {
-        records.aux(HEADER_FIELD, &serde_json::to_vec(header)?);
+        records.push_aux(HEADER_FIELD, &serde_json::to_vec(header)?);
     }
-    node.scripts.libraries.all().libraries().for_each(|library| records.library(&library.text));
-    snapshot.sizes.iter().enumerate().filter(|(_, keys)| **keys > 0).for_each(|(db, keys)| records.size(db, *keys));
+    node.scripts.libraries.all().libraries().for_each(|library| records.push_library(&library.text));
+    snapshot
+        .sizes
+        .iter()
+        .enumerate()
+        .filter(|(_, keys)| **keys > 0)
+        .for_each(|(db, keys)| records.push_db_size(db, *keys));
     let total = snapshot.sizes.iter().sum::<usize>() as u64;
     node.snapshots.keys_total.store(total, Relaxed);
     let (mut unsynced, mut logged_at, mut has_more) = (0, Instant::now(), true);
@@ -247,21 +261,21 @@ fn write(node: &Node, file: &dyn NewFile, header: Option<&Header>, is_last: bool
         if !is_last && node.shutdown.is_cancelled() {
             return Err(io::Error::other("the node is shutting down"));
         }
-        snapshot.take_ahead(&mut ahead);
+        snapshot.take_saved_old_values(&mut ahead);
         unsynced += records.bytes_len() + ahead.bytes_len();
         writer.write(&mut records)?;
         writer.write(&mut std::mem::take(&mut ahead))?;
-        node.memory.publish();
-        node.snapshots.keys_saved.store(writer.keys(), Relaxed);
-        if unsynced >= SYNC_LEN {
+        node.memory.publish_thread_usage();
+        node.snapshots.keys_saved.store(writer.key_count(), Relaxed);
+        if unsynced >= BYTES_PER_FSYNC {
             unsynced = 0;
             file.sync()?;
         }
         if logged_at.elapsed() >= LOG_INTERVAL {
             logged_at = Instant::now();
-            tracing::info!("saving: {} of {total} keys", writer.keys());
+            tracing::info!("saving: {} of {total} keys", writer.key_count());
         }
     }
-    let keys = writer.keys();
+    let keys = writer.key_count();
     writer.finish().map(|_| keys)
 }

@@ -14,13 +14,13 @@ use rondache_protocol::{
 
 /// The subject of one history: a key, a hash's field, or a pair of keys that are always changed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::simulation) struct Subject {
+pub(in crate::simulation) struct CheckedKey {
     pub(in crate::simulation) slot: u16,
-    key: Key,
+    key: KeyKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+enum KeyKind {
     /// A key that clients use all the time.
     Hot,
     Pair,
@@ -28,20 +28,20 @@ enum Key {
     Cold(u8),
 }
 
-impl Subject {
+impl CheckedKey {
     pub(super) fn hot(slot: u16) -> Self {
-        Self { slot, key: Key::Hot }
+        Self { slot, key: KeyKind::Hot }
     }
 
     /// The cold keys of a slot.
-    pub(super) fn cold(slot: u16) -> impl ExactSizeIterator<Item = Self> {
-        (0..COLD_KEYS).map(move |number| Self { slot, key: Key::Cold(number) })
+    pub(super) fn cold_keys(slot: u16) -> impl ExactSizeIterator<Item = Self> {
+        (0..COLD_KEYS_PER_SLOT).map(move |number| Self { slot, key: KeyKind::Cold(number) })
     }
 
     /// Builds a command on this key: `for_hash` with a field if the key is a hash, or else `for_string`.
     fn command(self, for_string: &str, for_hash: &str) -> String {
         match self.key {
-            Key::Cold(number) if number % 2 == 1 => format!("{for_hash} {} f", self.name()),
+            KeyKind::Cold(number) if number % 2 == 1 => format!("{for_hash} {} f", self.name()),
             _ => format!("{for_string} {}", self.name()),
         }
     }
@@ -49,14 +49,14 @@ impl Subject {
     /// The name of its key, or of the first of a pair.
     pub(super) fn name(self) -> String {
         match self.key {
-            Key::Hot => tag_of(self.slot).to_owned(),
-            Key::Pair => format!("{}a", tag_of(self.slot)),
-            Key::Cold(number) => format!("{}{number}", tag_of(self.slot)),
+            KeyKind::Hot => hash_tag_of(self.slot).to_owned(),
+            KeyKind::Pair => format!("{}a", hash_tag_of(self.slot)),
+            KeyKind::Cold(number) => format!("{}{number}", hash_tag_of(self.slot)),
         }
     }
 
     /// The command that reads its value.
-    pub(in crate::simulation) fn read(self) -> String {
+    pub(in crate::simulation) fn read_command(self) -> String {
         self.command("GET", "HGET")
     }
 }
@@ -64,10 +64,10 @@ impl Subject {
 /// A command or transaction on the keys of some slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::simulation) enum ClientRequest {
-    Get(Subject),
-    Set(Subject, i64),
-    Increment(Subject),
-    Delete(Subject),
+    Get(CheckedKey),
+    Set(CheckedKey, i64),
+    Increment(CheckedKey),
+    Delete(CheckedKey),
     /// RPUSH to a slot's list.
     Push(u16, i64),
     /// BLPOP from the lists of some slots.
@@ -113,22 +113,22 @@ pub(in crate::simulation) struct Call {
 /// The TTLs of keys.
 const TTL_MS: std::ops::Range<u64> = 300..20_000;
 /// Half of the commands use the hot key of one of the first slots. This is the number of those slots.
-const HOT_KEYS: u16 = 4;
+const HOT_SLOT_COUNT: u16 = 4;
 /// The number of cold keys in each slot.
-const COLD_KEYS: u8 = 16;
+const COLD_KEYS_PER_SLOT: u8 = 16;
 /// The number of slots in one command, and of commands in one pipeline.
-const SEVERAL: std::ops::Range<usize> = 2..6;
+const BATCH_LEN_RANGE: std::ops::Range<usize> = 2..6;
 
-/// Chooses a slot: half of the time one of the first `HOT_KEYS` slots, otherwise any.
-pub(super) fn draw_slot(random: &mut fastrand::Rng, slots: u16) -> u16 {
-    if random.bool() { random.u16(..HOT_KEYS) } else { random.u16(..slots) }
+/// Chooses a slot: half of the time one of the first `HOT_SLOT_COUNT` slots, otherwise any.
+pub(super) fn random_slot(random: &mut fastrand::Rng, slots: u16) -> u16 {
+    if random.bool() { random.u16(..HOT_SLOT_COUNT) } else { random.u16(..slots) }
 }
 
 impl ClientRequest {
     /// Chooses a command on one key. `value` must be unique.
-    pub(super) fn draw(random: &mut fastrand::Rng, slot: u16, value: i64) -> Self {
-        let cold = random.choice(Subject::cold(slot)).filter(|_| slot >= HOT_KEYS && random.bool());
-        let subject = cold.unwrap_or(Subject::hot(slot));
+    pub(super) fn random_single_key(random: &mut fastrand::Rng, slot: u16, value: i64) -> Self {
+        let cold = random.choice(CheckedKey::cold_keys(slot)).filter(|_| slot >= HOT_SLOT_COUNT && random.bool());
+        let subject = cold.unwrap_or(CheckedKey::hot(slot));
         match random.u8(..20) {
             0..=8 => Self::Get(subject),
             9..=12 => Self::Set(subject, value),
@@ -139,9 +139,13 @@ impl ClientRequest {
     }
 
     /// Chooses a command or transaction on several keys, or a pipeline. `value` returns unique values.
-    pub(super) fn draw_several(random: &mut fastrand::Rng, slots: u16, mut value: impl FnMut() -> i64) -> Vec<Self> {
-        let slot = draw_slot(random, slots);
-        let count = random.usize(SEVERAL);
+    pub(super) fn random_multi_key_or_pipeline(
+        random: &mut fastrand::Rng,
+        slots: u16,
+        mut value: impl FnMut() -> i64,
+    ) -> Vec<Self> {
+        let slot = random_slot(random, slots);
+        let count = random.usize(BATCH_LEN_RANGE);
         let some = |random: &mut fastrand::Rng| random.choose_multiple(0..slots, count);
         let ask = match random.u8(..20) {
             0..=2 => Self::GetSome(some(random)),
@@ -151,11 +155,11 @@ impl ClientRequest {
             8..=10 => Self::IncrementPair(slot),
             11 | 12 => Self::GetPair(slot),
             13 | 14 => Self::GetPairInMulti(slot),
-            15..=17 => return (0..count).map(|_| Self::draw(random, slot, value())).collect(),
+            15..=17 => return (0..count).map(|_| Self::random_single_key(random, slot, value())).collect(),
             _ => {
                 let draw = |_| {
-                    let slot = draw_slot(random, slots);
-                    Self::draw(random, slot, value())
+                    let slot = random_slot(random, slots);
+                    Self::random_single_key(random, slot, value())
                 };
                 return (0..count).map(draw).collect();
             }
@@ -164,45 +168,45 @@ impl ClientRequest {
     }
 
     /// The commands as text.
-    fn lines(&self) -> Vec<String> {
-        let tags = |slots: &[u16]| slots.iter().map(|slot| tag_of(*slot)).collect::<Vec<_>>().join(" ");
+    fn command_lines(&self) -> Vec<String> {
+        let tags = |slots: &[u16]| slots.iter().map(|slot| hash_tag_of(*slot)).collect::<Vec<_>>().join(" ");
         let in_turn = |name: &str, tag| {
             ["MULTI", &format!("{name} {tag}a"), &format!("{name} {tag}b"), "EXEC"].map(str::to_owned).to_vec()
         };
         let line = match self {
-            Self::Get(subject) => subject.read(),
+            Self::Get(subject) => subject.read_command(),
             Self::Set(subject, value) => format!("{} {value}", subject.command("SET", "HSET")),
             Self::Increment(subject) => format!("{} 1", subject.command("INCRBY", "HINCRBY")),
             Self::Delete(subject) => subject.command("DEL", "HDEL"),
-            Self::Push(slot, value) => format!("RPUSH {} {value}", queue_of(*slot)),
+            Self::Push(slot, value) => format!("RPUSH {} {value}", list_key_of(*slot)),
             Self::Pop(slots) => {
-                slots.iter().fold("BLPOP".to_owned(), |line, slot| format!("{line} {}", queue_of(*slot))) + " 1"
+                slots.iter().fold("BLPOP".to_owned(), |line, slot| format!("{line} {}", list_key_of(*slot))) + " 1"
             }
-            Self::SetFor(slot, value, ttl_ms) => format!("SET {}ttl {value} PX {ttl_ms}", tag_of(*slot)),
+            Self::SetFor(slot, value, ttl_ms) => format!("SET {}ttl {value} PX {ttl_ms}", hash_tag_of(*slot)),
             Self::GetSome(slots) => format!("MGET {}", tags(slots)),
             Self::SetSome(slots, value) => {
-                slots.iter().fold("MSET".to_owned(), |line, slot| format!("{line} {} {value}", tag_of(*slot)))
+                slots.iter().fold("MSET".to_owned(), |line, slot| format!("{line} {} {value}", hash_tag_of(*slot)))
             }
             Self::DeleteSome(slots) => format!("DEL {}", tags(slots)),
-            Self::SetPair(slot, value) => format!("MSET {0}a {value} {0}b {value}", tag_of(*slot)),
-            Self::GetPair(slot) => format!("MGET {0}a {0}b", tag_of(*slot)),
-            Self::IncrementPair(slot) => return in_turn("INCR", tag_of(*slot)),
-            Self::GetPairInMulti(slot) => return in_turn("GET", tag_of(*slot)),
+            Self::SetPair(slot, value) => format!("MSET {0}a {value} {0}b {value}", hash_tag_of(*slot)),
+            Self::GetPair(slot) => format!("MGET {0}a {0}b", hash_tag_of(*slot)),
+            Self::IncrementPair(slot) => return in_turn("INCR", hash_tag_of(*slot)),
+            Self::GetPairInMulti(slot) => return in_turn("GET", hash_tag_of(*slot)),
         };
         vec![line]
     }
 
     /// Appends the commands in RESP.
-    fn put(&self, request: &mut Vec<u8>) {
-        for line in self.lines() {
+    fn encode_into(&self, request: &mut Vec<u8>) {
+        for line in self.command_lines() {
             let words: Vec<&str> = line.split(' ').collect();
-            request.extend(rondache_protocol::resp::client::request(&words));
+            request.extend(rondache_protocol::resp::client::encode_request(&words));
         }
     }
 
     /// The number of replies. Only the last one shows the result.
-    pub(super) fn replies(&self) -> usize {
-        self.lines().len()
+    pub(super) fn reply_count(&self) -> usize {
+        self.command_lines().len()
     }
 
     pub(in crate::simulation) fn slots(&self) -> Vec<u16> {
@@ -227,9 +231,9 @@ impl ClientRequest {
     }
 
     /// The effects on keys according to the last reply.
-    pub(super) fn done(&self, reply: &Value) -> Vec<(Subject, Action)> {
-        let key = |slot: &u16| Subject::hot(*slot);
-        let pair = |slot: &u16| Subject { slot: *slot, key: Key::Pair };
+    pub(super) fn actions_from_reply(&self, reply: &Value) -> Vec<(CheckedKey, Action)> {
+        let key = |slot: &u16| CheckedKey::hot(*slot);
+        let pair = |slot: &u16| CheckedKey { slot: *slot, key: KeyKind::Pair };
         match (self, reply) {
             (Self::Get(subject), found) => vec![(*subject, Action::Read(value_of(found)))],
             (Self::Set(subject, value), _) => vec![(*subject, Action::Write(*value))],
@@ -266,9 +270,9 @@ impl ClientRequest {
     }
 
     /// The effects that are possible if it is unknown whether the request was, or will be, executed.
-    pub(super) fn unknown(&self) -> Vec<(Subject, Action)> {
-        let key = |slot: &u16| Subject::hot(*slot);
-        let pair = |slot: &u16| Subject { slot: *slot, key: Key::Pair };
+    pub(super) fn possible_actions_without_reply(&self) -> Vec<(CheckedKey, Action)> {
+        let key = |slot: &u16| CheckedKey::hot(*slot);
+        let pair = |slot: &u16| CheckedKey { slot: *slot, key: KeyKind::Pair };
         match self {
             Self::Set(subject, value) => vec![(*subject, Action::Write(*value))],
             Self::Increment(subject) => vec![(*subject, Action::IncrementUnseen)],
@@ -286,7 +290,7 @@ impl Call {
     /// The requests in RESP.
     pub(super) fn request(&self) -> Vec<u8> {
         let mut request = Vec::new();
-        self.asks.iter().for_each(|ask| ask.put(&mut request));
+        self.asks.iter().for_each(|ask| ask.encode_into(&mut request));
         request
     }
 }
@@ -301,8 +305,8 @@ pub(in crate::simulation) fn value_of(found: &Value) -> Option<i64> {
 }
 
 /// The name of a slot's list.
-pub(in crate::simulation) fn queue_of(slot: u16) -> String {
-    format!("{}list", tag_of(slot))
+pub(in crate::simulation) fn list_key_of(slot: u16) -> String {
+    format!("{}list", hash_tag_of(slot))
 }
 
 pub(super) fn number_of(text: &Bytes) -> i64 {
@@ -310,7 +314,7 @@ pub(super) fn number_of(text: &Bytes) -> i64 {
 }
 
 /// Parses all replies of a call.
-pub(in crate::simulation) fn replies_of(mut bytes: &[u8]) -> Vec<Value> {
+pub(in crate::simulation) fn parse_replies(mut bytes: &[u8]) -> Vec<Value> {
     let mut decoder = ReplyDecoder::new(ReplyLimits::default());
     let mut replies = Vec::new();
     while !bytes.is_empty() {
@@ -322,13 +326,13 @@ pub(in crate::simulation) fn replies_of(mut bytes: &[u8]) -> Vec<Value> {
 }
 
 /// The largest number of slots in a simulation.
-const TAGGED: usize = 64;
+const SIMULATED_SLOTS_MAX: usize = 64;
 
 /// Returns a hash tag whose keys belong to the slot.
-pub(in crate::simulation) fn tag_of(slot: u16) -> &'static str {
+pub(in crate::simulation) fn hash_tag_of(slot: u16) -> &'static str {
     static TAGS: OnceLock<Vec<String>> = OnceLock::new();
     let tags = TAGS.get_or_init(|| {
-        let mut tags: Vec<Option<String>> = vec![None; TAGGED];
+        let mut tags: Vec<Option<String>> = vec![None; SIMULATED_SLOTS_MAX];
         for number in 0_u32.. {
             let tag = format!("{{{number}}}");
             if let Some(place @ None) = tags.get_mut(usize::from(slot_of(tag.as_bytes()))) {

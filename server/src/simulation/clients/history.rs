@@ -5,25 +5,25 @@ use std::{
     time::Duration,
 };
 
-use rondache_cluster::simulation::shows_steps;
+use rondache_cluster::simulation::is_trace_enabled;
 use rondache_config::cluster::ReadFrom;
 use rondache_linearizable::{Action, Operation, check};
 use rondache_protocol::resp::value::Value;
 
 use super::{
-    ask::{Call, ClientRequest, Role, Subject, draw_slot, replies_of, value_of},
+    ask::{Call, CheckedKey, ClientRequest, Role, parse_replies, random_slot, value_of},
     queues::{QUEUE_SLOTS, Queues},
 };
 use crate::simulation::{
     node::Now,
-    world::{Faults, Options, Promise, Workload},
+    world::{Faults, Guarantee, Options, Workload},
 };
 
 /// The difference between two values that clients write. A key may be incremented this often before values collide.
 const VALUE_STEP: i64 = 1000;
 /// How old the value of a read from a replica may be. A replica whose stream has broken does not know what it lacks
 /// until the stream is connected again, or its owner has dropped the replica.
-const STALE_MAX: Duration = Duration::from_secs(3);
+const REPLICA_STALENESS_MAX: Duration = Duration::from_secs(3);
 
 /// A key that was set with a TTL.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub(in crate::simulation) struct MinorityReply {
     pub(in crate::simulation) called_ms: u64,
     pub(in crate::simulation) told_ms: u64,
     /// The effects on keys, or the text of an error.
-    pub(in crate::simulation) outcome: Result<Vec<(Subject, Action)>, String>,
+    pub(in crate::simulation) outcome: Result<Vec<(CheckedKey, Action)>, String>,
 }
 
 /// The replies of all clients.
@@ -59,10 +59,10 @@ pub(in crate::simulation) struct MinorityReply {
 pub(in crate::simulation) struct History {
     values: i64,
     calls: usize,
-    operations: BTreeMap<Subject, Vec<Operation>>,
+    operations: BTreeMap<CheckedKey, Vec<Operation>>,
     queues: Queues,
     /// The values that the caching client has, by the names of their keys.
-    pub(super) cache: BTreeMap<String, (Subject, Option<i64>)>,
+    pub(super) cache: BTreeMap<String, (CheckedKey, Option<i64>)>,
     /// The number of slots whose cold keys have not been written yet.
     pub(in crate::simulation) unfilled_slots: u16,
     /// Commands with a TTL whose deadlines were not checked yet.
@@ -82,33 +82,39 @@ pub(in crate::simulation) struct History {
 
 impl History {
     /// Chooses the next request of a client.
-    pub(super) fn draw(&mut self, role: Role, random: &mut fastrand::Rng, options: &Options) -> Vec<ClientRequest> {
+    pub(super) fn random_requests(
+        &mut self,
+        role: Role,
+        random: &mut fastrand::Rng,
+        options: &Options,
+    ) -> Vec<ClientRequest> {
         let mut value = || {
             self.values += VALUE_STEP;
             self.values
         };
-        let (slot, queues) = (draw_slot(random, options.slots), random.usize(1..3));
+        let (slot, queues) = (random_slot(random, options.slots), random.usize(1..3));
         let queues = random.choose_multiple(QUEUE_SLOTS, queues);
         match role {
             Role::Consumer => vec![ClientRequest::Pop(queues)],
             Role::Caching => {
-                let cold = random.choice(Subject::cold(slot)).filter(|cold| !self.cache.contains_key(&cold.name()));
+                let cold =
+                    random.choice(CheckedKey::cold_keys(slot)).filter(|cold| !self.cache.contains_key(&cold.name()));
                 cold.map(ClientRequest::Get).into_iter().collect()
             }
             Role::Plain(_) if self.unfilled_slots > 0 => {
                 self.unfilled_slots -= 1;
-                Subject::cold(self.unfilled_slots).map(|subject| ClientRequest::Set(subject, value())).collect()
+                CheckedKey::cold_keys(self.unfilled_slots).map(|subject| ClientRequest::Set(subject, value())).collect()
             }
             Role::Plain(_) if random.u8(..30) == 0 => vec![ClientRequest::Push(queues[0], value())],
             Role::Plain(_) if options.asks == Workload::Several && random.u8(..3) > 0 => {
-                ClientRequest::draw_several(random, options.slots, value)
+                ClientRequest::random_multi_key_or_pipeline(random, options.slots, value)
             }
-            Role::Plain(_) => vec![ClientRequest::draw(random, slot, value())],
+            Role::Plain(_) => vec![ClientRequest::random_single_key(random, slot, value())],
         }
     }
 
     /// Creates a call with a unique number.
-    pub(super) fn call(&mut self, role: Role, asks: Vec<ClientRequest>, host: usize, now: Now) -> Call {
+    pub(super) fn new_call(&mut self, role: Role, asks: Vec<ClientRequest>, host: usize, now: Now) -> Call {
         self.calls += 1;
         Call { client: self.calls, role, asks, host, called_ms: now.ms }
     }
@@ -129,12 +135,12 @@ impl History {
     /// Records the replies to a call.
     pub(super) fn note_answer(&mut self, call: &Call, replies: &[u8], now: Now) {
         self.note_end(call, now);
-        let mut replies = replies_of(replies);
+        let mut replies = parse_replies(replies);
         let pushes = replies.iter().take_while(|reply| matches!(reply, Value::Push(_))).count();
         self.note_invalidations(replies.drain(..pushes));
         let mut rest = replies.as_slice();
         for ask in &call.asks {
-            let (its, others) = rest.split_at_checked(ask.replies()).expect("no reply is missing");
+            let (its, others) = rest.split_at_checked(ask.reply_count()).expect("no reply is missing");
             let last = its.last().expect("every command has a reply");
             self.note_reply(call, ask, last, now);
             rest = others;
@@ -145,7 +151,7 @@ impl History {
     fn note_reply(&mut self, call: &Call, ask: &ClientRequest, reply: &Value, now: Now) {
         let outcome = match reply.as_error() {
             Some(error) => Err(String::from_utf8_lossy(error).into_owned()),
-            None => Ok(ask.done(reply)),
+            None => Ok(ask.actions_from_reply(reply)),
         };
         if self.cut_off.contains(&call.host) {
             let (called_ms, told_ms) = (call.called_ms, now.ms);
@@ -173,15 +179,15 @@ impl History {
                 }
                 let is_stale = self.cut_off.contains(&call.host) && !ask.is_write();
                 for (subject, action) in actions.into_iter().filter(|_| !is_stale) {
-                    self.note(call, subject, action, Some(now));
+                    self.record_operation(call, subject, action, Some(now));
                 }
             }
             Err(error) => {
                 if error.starts_with("UNKNOWN") {
-                    self.note_unknown(call, ask);
+                    self.record_unknown_outcome(call, ask);
                 }
                 let reply = format!("{ask:?}: {}", error.trim_end());
-                if shows_steps() {
+                if is_trace_enabled() {
                     eprintln!("a client of host {}, from {} ms on, was answered {reply}", call.host, call.called_ms);
                 }
                 self.errors.push(SeenError { host: call.host, called_ms: call.called_ms, reply });
@@ -190,23 +196,23 @@ impl History {
     }
 
     /// Records a call without replies. It may have been executed, or may still be.
-    pub(super) fn note_lost(&mut self, call: &Call, now: Now) {
+    pub(super) fn record_unanswered_call(&mut self, call: &Call, now: Now) {
         self.note_end(call, now);
-        call.asks.iter().for_each(|ask| self.note_unknown(call, ask));
+        call.asks.iter().for_each(|ask| self.record_unknown_outcome(call, ask));
     }
 
     fn note_end(&mut self, call: &Call, now: Now) {
         self.ended.insert(call.client, Duration::from_millis(now.ms));
     }
 
-    fn note_unknown(&mut self, call: &Call, ask: &ClientRequest) {
+    fn record_unknown_outcome(&mut self, call: &Call, ask: &ClientRequest) {
         match ask {
             ClientRequest::Push(_, element) => _ = self.queues.maybe_pushed.insert(*element),
             ClientRequest::Pop(_) => self.queues.maybe_popped += 1,
             _ => {}
         }
-        for (subject, action) in ask.unknown() {
-            self.note(call, subject, action, None);
+        for (subject, action) in ask.possible_actions_without_reply() {
+            self.record_operation(call, subject, action, None);
         }
     }
 
@@ -215,7 +221,7 @@ impl History {
         self.failovers.entry(slot).or_default().push(Duration::from_millis(now.ms));
     }
 
-    fn note(&mut self, call: &Call, subject: Subject, action: Action, returned: Option<Now>) {
+    fn record_operation(&mut self, call: &Call, subject: CheckedKey, action: Action, returned: Option<Now>) {
         let (called, returned) =
             (Duration::from_millis(call.called_ms), returned.map(|now| Duration::from_millis(now.ms)));
         self.operations.entry(subject).or_default().push(Operation { client: call.client, action, called, returned });
@@ -226,24 +232,28 @@ impl History {
     pub(in crate::simulation) fn end_round(
         &mut self,
         (faults, options): (&Faults, &Options),
-        read: impl Fn(Subject) -> Option<i64>,
+        read: impl Fn(CheckedKey) -> Option<i64>,
         left: &[i64],
         now: Now,
     ) -> Result<(), String> {
-        let (promise, now) = (faults.promise(options), Duration::from_millis(now.ms));
+        let (promise, now) = (faults.expected_guarantee(options), Duration::from_millis(now.ms));
         let mut next = BTreeMap::new();
         for (subject, mut operations) in std::mem::take(&mut self.operations) {
             let value = read(subject);
             let last = Operation { client: 0, action: Action::Read(value), called: now, returned: Some(now) };
             let is_read = |operation: &Operation| matches!(operation.action, Action::Read(_));
-            let is_old = |write: &Operation| write.returned.is_some_and(|at| faults.is_old(at.as_millis() as u64));
-            if promise == Promise::Linearizable && faults.may_strand_replicas(options) {
+            let is_old = |write: &Operation| {
+                write.returned.is_some_and(|at| faults.was_replicated_before_faults(at.as_millis() as u64))
+            };
+            if promise == Guarantee::Linearizable && faults.may_isolate_replica_with_owner(options) {
                 let unknown = operations.iter().find(|write| write.returned.is_none());
                 operations.extend(unknown.map(|write| Operation { action: Action::DeleteUnseen, ..*write }));
             }
             let is_right = match promise {
-                Promise::Linearizable => self.is_linearizable(options, subject, &operations, last),
-                Promise::OldKeysStay if operations.iter().all(|operation| is_read(operation) || is_old(operation)) => {
+                Guarantee::Linearizable => self.is_linearizable(options, subject, &operations, last),
+                Guarantee::OldKeysStay
+                    if operations.iter().all(|operation| is_read(operation) || is_old(operation)) =>
+                {
                     operations.retain(|operation| !is_read(operation));
                     self.is_linearizable(options, subject, &operations, last)
                 }
@@ -261,9 +271,9 @@ impl History {
             let first = Operation { client: 0, action, called: Duration::ZERO, returned: Some(Duration::ZERO) };
             next.insert(subject, vec![first]);
         }
-        self.queues.check(left, promise == Promise::Linearizable)?;
+        self.queues.check(left, promise == Guarantee::Linearizable)?;
         // Owners evict at any time, and that invalidation may still be on its way.
-        let is_evicted = |subject: Subject| options.lacks_memory && read(subject).is_none();
+        let is_evicted = |subject: CheckedKey| options.lacks_memory && read(subject).is_none();
         let mut wrong = self.cache.values().filter(|(subject, cached)| read(*subject) != *cached);
         if let Some((subject, cached)) = wrong.find(|(subject, _)| !is_evicted(*subject)) {
             return Err(format!("a client has cached {cached:?} for {subject:?}, which is {:?}", read(*subject)));
@@ -276,20 +286,27 @@ impl History {
     /// Checks a key's history. Reads do not wait for replicas. So a read may return a write that no client has a reply
     /// for yet, and a failover may then undo this write. Such reads are not checked. If replicas serve reads, a value
     /// may be seconds old.
-    fn is_linearizable(&self, options: &Options, subject: Subject, operations: &[Operation], last: Operation) -> bool {
-        let stale = if options.read_from == ReadFrom::Owner { Duration::ZERO } else { STALE_MAX };
+    fn is_linearizable(
+        &self,
+        options: &Options,
+        subject: CheckedKey,
+        operations: &[Operation],
+        last: Operation,
+    ) -> bool {
+        let stale = if options.read_from == ReadFrom::Owner { Duration::ZERO } else { REPLICA_STALENESS_MAX };
         let as_of_before = |operation: &Operation| match operation.action {
             Action::Read(_) => Operation { called: operation.called.saturating_sub(stale), ..*operation },
             _ => *operation,
         };
-        let slot = options.slot_of(subject.slot);
-        let kept = operations.iter().filter(|operation| !self.may_be_undone(slot, operation, operations));
+        let slot = options.actual_slot_of_tag(subject.slot);
+        let kept =
+            operations.iter().filter(|operation| !self.read_may_be_undone_by_failover(slot, operation, operations));
         let history: Vec<Operation> = kept.map(as_of_before).chain([last]).collect();
         check(&history).inspect_err(|violation| eprintln!("{violation:?}")).is_ok()
     }
 
     /// Whether a read has returned a write that no client had a reply for when the slot's next failover happened.
-    fn may_be_undone(&self, slot: u16, read: &Operation, operations: &[Operation]) -> bool {
+    fn read_may_be_undone_by_failover(&self, slot: u16, read: &Operation, operations: &[Operation]) -> bool {
         let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
@@ -317,7 +334,7 @@ impl History {
 }
 
 /// Whether a value stems from a write that no acknowledged replacement or deletion has followed.
-fn is_current_value(value: i64, subject: Subject, operations: &[Operation], faults: &Faults) -> bool {
+fn is_current_value(value: i64, subject: CheckedKey, operations: &[Operation], faults: &Faults) -> bool {
     let counts = |write: &&Operation| {
         let is_safe = |at: Duration| {
             !faults.may_have_lost_write(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)

@@ -14,11 +14,11 @@ use rondache_protocol::resp::value::Value;
 
 use super::{
     Application, Now, Options,
-    ask::{Call, ClientRequest, Role, Subject, number_of, replies_of},
+    ask::{Call, CheckedKey, ClientRequest, Role, number_of, parse_replies},
 };
 
 pub(in crate::simulation) const WAIT_MS: u64 = 500;
-pub(in crate::simulation) const CONVERGED_MS: u64 = 3 * LEASE_MS;
+pub(in crate::simulation) const CONVERGENCE_TIME_MS: u64 = 3 * LEASE_MS;
 const LEASE_MS: u64 = 3000;
 /// The application uses one key in each of these slots.
 const SLOTS: [u16; 6] = [0, 5, 10, 15, 19, 22];
@@ -27,7 +27,7 @@ const WRITERS: usize = 2;
 
 /// A row of the origin.
 #[derive(Default)]
-struct Row {
+struct OriginRow {
     version: i64,
     /// When the cache acknowledged its last write. `None`: a write is under way, or there was none.
     written_ms: Option<u64>,
@@ -46,7 +46,7 @@ pub(in crate::simulation) struct LookAside {
     pub(in crate::simulation) read_ms_max: u64,
     /// The number of values that were compared with the origin.
     pub(in crate::simulation) compared: u64,
-    rows: BTreeMap<u16, Row>,
+    rows: BTreeMap<u16, OriginRow>,
     /// For each client that loads: when it is done, and its SET.
     loading: BTreeMap<usize, (u64, ClientRequest)>,
 }
@@ -62,15 +62,15 @@ impl Application for LookAside {
                 self.rows.entry(set.slots()[0]).or_default().loads -= 1;
                 set
             }
-            None if client >= WRITERS => ClientRequest::Get(Subject::hot(random.choice(SLOTS)?)),
+            None if client >= WRITERS => ClientRequest::Get(CheckedKey::hot(random.choice(SLOTS)?)),
             None if self.is_writing && random.u8(..12) == 0 => {
                 let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
                 let row = self.rows.entry(slot).or_default();
                 (row.version, row.written_ms) = (row.version + 1, None);
                 if self.allows_concurrent_loads && random.bool() {
-                    ClientRequest::Set(Subject::hot(slot), row.version)
+                    ClientRequest::Set(CheckedKey::hot(slot), row.version)
                 } else {
-                    ClientRequest::Delete(Subject::hot(slot))
+                    ClientRequest::Delete(CheckedKey::hot(slot))
                 }
             }
             None => return None,
@@ -79,7 +79,7 @@ impl Application for LookAside {
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
-        let (ask, reply) = (&call.asks[0], &replies_of(replies)[0]);
+        let (ask, reply) = (&call.asks[0], &parse_replies(replies)[0]);
         let slot = ask.slots()[0];
         let row = self.rows.entry(slot).or_default();
         let told = || format!("{ask:?} at host {}, from {} to {} ms: {reply:?}", call.host, call.called_ms, now.ms);
@@ -91,7 +91,7 @@ impl Application for LookAside {
                 assert!(self.allows_concurrent_loads || row.loads <= 2, "a third load at a time: {}", told());
                 let load_ms = fastrand::u64(20..if self.allows_concurrent_loads { 3 * WAIT_MS } else { WAIT_MS / 4 });
                 self.loading
-                    .insert(call.client, (now.ms + load_ms, ClientRequest::Set(Subject::hot(slot), row.version)));
+                    .insert(call.client, (now.ms + load_ms, ClientRequest::Set(CheckedKey::hot(slot), row.version)));
             }
             Value::Bulk(text) => {
                 if row.written_ms.is_some_and(|written_ms| {
@@ -103,7 +103,7 @@ impl Application for LookAside {
             }
             _ if call.client < WRITERS => row.written_ms = Some(now.ms),
             _ => {
-                if *ask != ClientRequest::Set(Subject::hot(slot), row.version) {
+                if *ask != ClientRequest::Set(CheckedKey::hot(slot), row.version) {
                     row.outdated_ms = now.ms;
                 }
             }

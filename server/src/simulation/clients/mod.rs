@@ -15,7 +15,7 @@ use std::{
 use rondache_commands::executor::batch::BatchEnd;
 use rondache_node::{
     session::Session,
-    state::{blocked::Blocked, unacked, unacked::UnackedWrite},
+    state::{blocked::BlockedHandle, unacked, unacked::UnackedWrite},
 };
 use rondache_protocol::{
     bus::identity::Identity,
@@ -25,7 +25,7 @@ use rondache_system::clock;
 
 use self::ask::Call;
 pub(super) use self::{
-    ask::{Role, Subject, queue_of, replies_of, tag_of, value_of},
+    ask::{CheckedKey, Role, hash_tag_of, list_key_of, parse_replies, value_of},
     history::{History, MinorityReply, SeenError, TtlWrite},
     queues::QUEUE_SLOTS,
 };
@@ -42,7 +42,7 @@ use crate::remote::{
 /// The pause between two commands of a client.
 const PAUSE_MS: u64 = 20;
 
-type Confirming = Pin<Box<dyn Future<Output = Vec<UnackedWrite>>>>;
+type ReplicaAckFuture = Pin<Box<dyn Future<Output = Vec<UnackedWrite>>>>;
 
 /// Decides what clients send, and checks or records the replies.
 pub(super) trait Application {
@@ -68,8 +68,8 @@ impl Application for History {
         host: usize,
         now: Now,
     ) -> Option<Call> {
-        let asks = self.draw(role, random, options);
-        (!asks.is_empty()).then(|| self.call(role, asks, host, now))
+        let asks = self.random_requests(role, random, options);
+        (!asks.is_empty()).then(|| self.new_call(role, asks, host, now))
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
@@ -84,11 +84,11 @@ enum State {
     /// The guard of a frozen node holds the command back.
     Held(Call),
     /// The command is blocked at its entry node, since this time.
-    Blocked(Call, Blocked, u64),
+    Blocked(Call, BlockedHandle, u64),
     /// The command has this reply, which waits until replicas confirm the write.
-    Unblocked(Call, Vec<u8>, Confirming),
+    Unblocked(Call, Vec<u8>, ReplicaAckFuture),
     Waiting(Call, RemoteBatchKey),
-    Confirming(Call, RemoteBatchKey, Confirming),
+    Confirming(Call, RemoteBatchKey, ReplicaAckFuture),
 }
 
 /// A connection to a node.
@@ -120,22 +120,22 @@ impl Client {
     }
 
     pub(super) fn connect(&mut self, host: usize, node: &SimNode, history: &mut History) {
-        let client = node.node.clients.admit(bus_addr(host), bus_addr(host), -1, clock::unix_ms());
+        let client = node.node.clients.register(bus_addr(host), bus_addr(host), -1, clock::unix_ms());
         let mut session = Session::logged_in(client);
         if self.role == Role::Caching {
-            node.run_in(&mut session, "HELLO 3");
-            assert_eq!(node.run_in(&mut session, "CLIENT TRACKING ON").as_bytes(), Some(&b"OK"[..]));
+            node.run_in_session(&mut session, "HELLO 3");
+            assert_eq!(node.run_in_session(&mut session, "CLIENT TRACKING ON").as_bytes(), Some(&b"OK"[..]));
             history.cache.clear();
         }
         self.connection = Some(Connection { host, node_identity: node.identity, session });
     }
 
     /// Takes the invalidations that have arrived. As on a real connection, they wait for a reply that is under way.
-    pub(super) fn take_mail(&mut self, history: &mut History) {
+    pub(super) fn process_invalidations(&mut self, history: &mut History) {
         if let Some(connection) = self.connection.as_ref().filter(|_| self.is_idle() && self.role == Role::Caching) {
             let mut mail = Vec::new();
             assert!(connection.session.client.mailbox.take(&mut mail).is_none());
-            history.note_invalidations(replies_of(&mail));
+            history.note_invalidations(parse_replies(&mail));
         }
     }
 
@@ -147,7 +147,7 @@ impl Client {
             State::Waiting(call, _)
             | State::Confirming(call, ..)
             | State::Blocked(call, ..)
-            | State::Unblocked(call, ..) => history.note_lost(&call, now),
+            | State::Unblocked(call, ..) => history.record_unanswered_call(&call, now),
             // Nothing to record: the node has not executed a command.
             State::Idle { .. } | State::Held(_) => {}
         }
@@ -168,7 +168,7 @@ impl Client {
         self.state = match state {
             State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
             State::Idle { .. } => match application.next(self.role, random, options, connection.host, now) {
-                Some(call) => self.ask(call, &mut connection, node, application, now),
+                Some(call) => self.execute_call(call, &mut connection, node, application, now),
                 None => State::Idle { until_ms: now.ms },
             },
             // Models `wait_blocked` of a real connection: the command times out, gets its reply, or follows its slot.
@@ -177,9 +177,9 @@ impl Client {
                     blocked.time_out(&node.node);
                 }
                 if let Ok(answer) = blocked.reply.try_recv() {
-                    blocked.leave(&node.node);
-                    State::Unblocked(call, answer.reply, confirming(node, answer.unacked))
-                } else if !blocked.is_here(&node.node) && blocked.withdraw(&node.node) {
+                    blocked.leave_wait_queues(&node.node);
+                    State::Unblocked(call, answer.reply, replica_ack_future(node, answer.unacked))
+                } else if !blocked.are_keys_local(&node.node) && blocked.withdraw(&node.node) {
                     State::Held(call)
                 } else {
                     State::Blocked(call, blocked, since_ms)
@@ -198,13 +198,13 @@ impl Client {
                     }
                 }
             }
-            State::Held(call) => self.ask(call, &mut connection, node, application, now),
+            State::Held(call) => self.execute_call(call, &mut connection, node, application, now),
             State::Waiting(call, key) => self.drive_remote(call, key, &mut connection, node, application, now),
             State::Confirming(call, key, mut confirming) => {
                 match confirming.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                     Poll::Pending => State::Confirming(call, key, confirming),
                     Poll::Ready(unconfirmed) => {
-                        if let Some(remote) = node.worker.links.remote(key) {
+                        if let Some(remote) = node.worker.links.batch_mut(key) {
                             remote.reject_unconfirmed(&unconfirmed);
                         }
                         self.drive_remote(call, key, &mut connection, node, application, now)
@@ -216,7 +216,7 @@ impl Client {
     }
 
     /// Runs a command in the same way as a real connection.
-    fn ask(
+    fn execute_call(
         &mut self,
         call: Call,
         connection: &mut Connection,
@@ -224,13 +224,14 @@ impl Client {
         application: &mut dyn Application,
         now: Now,
     ) -> State {
-        if !node.node.cluster.guard.may_run(clock::boot_ms()) {
+        if !node.node.cluster.guard.may_run_requests(clock::boot_ms()) {
             return State::Held(call);
         }
         let mut out = Vec::new();
         let mut parser = RequestParser::new(RequestLimits::default());
         let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
-        let (end, remote) = entry.collect(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
+        let (end, remote) =
+            entry.execute_and_collect_remote(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
         assert!(!matches!(end, BatchEnd::Close), "a command has panicked");
         if let BatchEnd::Blocked(blocked) = end {
             return State::Blocked(call, blocked, now.ms);
@@ -243,7 +244,7 @@ impl Client {
             Some(key) => {
                 node.worker
                     .links
-                    .remote(key)
+                    .batch_mut(key)
                     .into_iter()
                     .for_each(|remote| std::mem::swap(&mut remote.local, &mut out));
                 self.drive_remote(call, key, connection, node, application, now)
@@ -265,12 +266,12 @@ impl Client {
         match progress {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Partial => unreachable!("simulated values are short"),
-            Progress::Written(unacked) => State::Confirming(call, key, confirming(node, unacked)),
+            Progress::Written(unacked) => State::Confirming(call, key, replica_ack_future(node, unacked)),
             Progress::Complete => {
                 let remote = node.worker.links.remove(key).expect("nobody else ends it");
                 let mut out = Vec::new();
                 remote.assemble(&mut out);
-                node.worker.links.give_back(remote);
+                node.worker.links.recycle_batch(remote);
                 if let Some(blocked) = blocked_locally {
                     return State::Blocked(call, blocked, now.ms);
                 }
@@ -282,10 +283,10 @@ impl Client {
 }
 
 /// Waits for the replicas. Returns the writes that they have not confirmed.
-fn confirming(node: &SimNode, mut unacked: Vec<UnackedWrite>) -> Confirming {
+fn replica_ack_future(node: &SimNode, mut unacked: Vec<UnackedWrite>) -> ReplicaAckFuture {
     let node = Arc::clone(&node.node);
     Box::pin(async move {
-        unacked::wait(&node, &mut unacked, unacked::patience(&node)).await;
+        unacked::wait_for_replica_acks(&node, &mut unacked, unacked::replica_ack_timeout(&node)).await;
         unacked
     })
 }

@@ -14,24 +14,24 @@ use rondache_cluster::{
     coordinator::Coordinator,
     member::{Addrs, MemberInfo, View},
     membership::{GossipSettings, Membership, Output as Gossip, exchange::MemberRecord},
-    simulation::{RendezvousPlacer, info, shows_steps},
+    simulation::{RendezvousPlacer, info, is_trace_enabled},
     table::Row,
 };
-use rondache_commands::executor::{execute::Tools, harness::run_on};
+use rondache_commands::executor::{execute::ThreadResources, harness::run_on};
 use rondache_config::{cluster::ClusterSettings, settings::Settings};
 use rondache_node::{
     Node,
     peers::{
         bus::{control::Control, credentials::ClusterFacts},
-        routing::{PeerIndex, guard::BEAT_INTERVAL_MS},
+        routing::{PeerIndex, guard::HEARTBEAT_INTERVAL_MS},
         saved::{self, ClusterFile, SavedCluster},
         thread::{
-            net::{Joined, JoinedAs},
-            seeds::Founding,
+            net::{JoinedAs, JoinedCluster},
+            seeds::BootstrapDecider,
         },
     },
     session::Session,
-    state::activity::ROUND_MS,
+    state::activity::IDLE_ROUND_MS,
 };
 use rondache_protocol::{
     bus::{
@@ -50,10 +50,10 @@ use rondache_store::{
 use rondache_system::clock;
 
 use self::streams::Streams;
-use super::{clients::replies_of, world::Options};
+use super::{clients::parse_replies, world::Options};
 use crate::{
-    remote::{owner::LinkServer, socket, socket::take_frames, worker::Worker},
-    replication::{Outlets, Replication, mover::Mover},
+    remote::{owner::LinkServer, socket, socket::for_each_complete_frame, worker::Worker},
+    replication::{Replication, ReplicationReceivers, mover::Mover},
     runtime::{
         member::coordination::{Coordination, Output, TICK},
         snapshots::files::LastRunFiles,
@@ -63,20 +63,20 @@ use crate::{
 /// The seed of the cluster's key hashes, which its first node would choose at random.
 const HASH_SEED: u64 = 7;
 /// The number of streams to each peer: one per worker.
-const STREAMS: u16 = 2;
+const STREAMS_PER_PEER: u16 = 2;
 /// The longest time for which a node loads or deletes a snapshot.
-const JOB_MS_MAX: u64 = 3_000;
+const DISK_JOB_MS_MAX: u64 = 3_000;
 const BUS_PORT: u16 = 16379;
 /// How long a node keeps running after it has announced its departure, as in `thread/driver.rs`.
-const DEPARTURE_MS: u64 = 500;
+const DEPARTURE_LINGER_MS: u64 = 500;
 /// How often a restarted node that is in a cluster asks its seeds again.
-const LOOK_AGAIN_MS: u64 = 30_000;
+const SEED_RECHECK_INTERVAL_MS: u64 = 30_000;
 /// The pause between two attempts to join, and to reach a member whose address refuses connections.
 const JOIN_PAUSE_MS: u64 = 300;
 
 /// A message to another node that does not use a simulated TCP connection (`Wire`).
 #[derive(Debug)]
-pub(super) enum Parcel {
+pub(super) enum OutgoingMessage {
     Datagram(SocketAddr, Vec<u8>),
     Control(Identity, Control),
     /// Checks whether that member's address accepts connections.
@@ -101,22 +101,22 @@ pub(super) struct SimNode {
     pub(super) membership: Membership,
     pub(super) worker: Worker,
     pub(super) streams: Streams,
-    pub(super) forwards: Forwards,
-    pub(super) outbox: Vec<Parcel>,
+    pub(super) forwards: ForwardingLinks,
+    pub(super) outbox: Vec<OutgoingMessage>,
     pub(super) view: Arc<View>,
     pub(super) is_joined: bool,
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
     pub(super) ends_ms: Option<u64>,
     /// Decides when to restart the cluster. Set if the host has a saved cluster.
-    pub(super) founding: Option<Founding>,
+    pub(super) founding: Option<BootstrapDecider>,
     lacks_memory: bool,
     /// The content of its `.cluster` file.
     pub(super) saved: SavedCluster,
     /// Background jobs, each with the simulated time at which it completes.
     jobs: Vec<(u64, Box<dyn FnOnce() + Send>)>,
     mover: Mover,
-    outlets: Outlets,
+    outlets: ReplicationReceivers,
     /// When the node started. Its regular work is due at fixed times after that.
     born_ms: u64,
     slots: u16,
@@ -166,7 +166,7 @@ impl SimNode {
         });
         let node = Node::new(settings);
         let identity = node.cluster.identity;
-        let (replication, outlets) = Replication::new(node.clone(), STREAMS);
+        let (replication, outlets) = Replication::new(node.clone(), STREAMS_PER_PEER);
         let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
         let me = MemberInfo {
             identity,
@@ -199,13 +199,13 @@ impl SimNode {
             membership: Membership::new(me, tuning, fastrand::u64(..), now.ms),
             worker: Worker::without_sockets(&node),
             streams: Streams::default(),
-            forwards: Forwards::default(),
+            forwards: ForwardingLinks::default(),
             outbox: Vec::new(),
             view: Arc::default(),
             is_joined: false,
             is_leaving: false,
             ends_ms: None,
-            founding: (!saved.members.is_empty()).then(|| Founding::new(true, 1)),
+            founding: (!saved.members.is_empty()).then(|| BootstrapDecider::new(true, 1)),
             lacks_memory: options.lacks_memory,
             saved,
             jobs: Vec::new(),
@@ -223,44 +223,47 @@ impl SimNode {
     }
 
     /// Enters a cluster with these members, which the node has started or found.
-    pub(super) fn enter(&mut self, now: Now, members: Vec<MemberRecord>, role: JoinedAs) {
+    pub(super) fn enter_cluster(&mut self, now: Now, members: Vec<MemberRecord>, role: JoinedAs) {
         if self.is_joined && self.founding.is_none() {
             return;
         }
-        self.membership.on_welcome(now.ms, members);
+        self.membership.on_seed_member_list(now.ms, members);
         if !std::mem::replace(&mut self.is_joined, true) {
-            self.coordination.enter(Joined { facts: self.saved.facts, role }, self.membership.view());
+            self.coordination.enter_cluster(JoinedCluster { facts: self.saved.facts, role }, self.membership.view());
         }
-        self.after_gossip();
+        self.apply_gossip_outputs();
     }
 
     pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<MemberRecord> {
         self.membership.on_joiner(now.ms, info);
-        self.after_gossip();
-        self.membership.entries()
+        self.apply_gossip_outputs();
+        self.membership.member_records()
     }
 
     pub(super) fn on_datagram(&mut self, now: Now, payload: &[u8]) {
         if self.is_joined {
             // An error is possible: the datagram may be the node's own, if a dead member had its address.
-            let _ = self.membership.on_payload(now.ms, payload);
-            self.after_gossip();
+            let _ = self.membership.on_gossip_payload(now.ms, payload);
+            self.apply_gossip_outputs();
         }
     }
 
-    pub(super) fn on_absent(&mut self, now: Now, of: Identity) {
-        self.membership.on_absent(now.ms, of);
-        self.after_gossip();
+    pub(super) fn on_probe_refused(&mut self, now: Now, of: Identity) {
+        self.membership.on_connection_refused(now.ms, of);
+        self.apply_gossip_outputs();
     }
 
     pub(super) fn on_control(&mut self, now: Now, from: Identity, message: Control) {
-        assert!(message.is_known_in(self.membership.me().protocol.1), "{message:?} has reached an older program");
+        assert!(
+            message.is_supported_by_version(self.membership.me().protocol.1),
+            "{message:?} has reached an older program"
+        );
         match message {
             Control::Members(exchange) => {
                 self.membership.on_exchange(now.ms, from, exchange);
-                self.after_gossip();
+                self.apply_gossip_outputs();
             }
-            message if self.is_coordinating() => self.coordination.message(from, message),
+            message if self.is_coordinating() => self.coordination.on_control_message(from, message),
             _ => {}
         }
     }
@@ -277,18 +280,18 @@ impl SimNode {
     }
 
     /// Takes the messages that the membership wants to send, and applies a new view if there is one.
-    fn after_gossip(&mut self) {
+    fn apply_gossip_outputs(&mut self) {
         self.outbox.extend(self.membership.take_outputs().into_iter().map(|output| match output {
-            Gossip::Datagram { to, payload } => Parcel::Datagram(to, payload),
-            Gossip::Control { to, message } => Parcel::Control(to, Control::Members(message)),
-            Gossip::Probe(of) => Parcel::Probe(of),
+            Gossip::Datagram { to, payload } => OutgoingMessage::Datagram(to, payload),
+            Gossip::Control { to, message } => OutgoingMessage::Control(to, Control::Members(message)),
+            Gossip::Probe(of) => OutgoingMessage::Probe(of),
         }));
         let view = self.membership.view();
         if self.is_coordinating() && !Arc::ptr_eq(&view, &self.view) {
             self.view = view.clone();
             self.coordination.view_changed(view);
             if self.saved.dir_id.is_some() {
-                self.saved.update(&self.view, self.membership.me(), clock::unix_ms());
+                self.saved.update_members(&self.view, self.membership.me(), clock::unix_ms());
                 // Ignore errors: the simulated disk may be full.
                 let _ = self.saved.write(&saved::file_name(BUS_PORT));
             }
@@ -296,7 +299,7 @@ impl SimNode {
     }
 
     /// The live members without this node.
-    pub(super) fn others(&self) -> Vec<Identity> {
+    pub(super) fn other_live_members(&self) -> Vec<Identity> {
         let me = self.identity;
         self.view.live().map(|member| member.info.identity).filter(|identity| *identity != me).collect()
     }
@@ -306,19 +309,19 @@ impl SimNode {
         let age_ms = now.ms - self.born_ms;
         if now.ms >= self.membership.next_due_ms() {
             self.membership.tick(now.ms);
-            self.after_gossip();
+            self.apply_gossip_outputs();
         }
         if self.node.shutdown.is_cancelled() || self.is_leaving && !self.is_joined {
             self.ends_ms = Some(now.ms);
         }
-        let pause_ms = if self.is_joined { LOOK_AGAIN_MS } else { JOIN_PAUSE_MS };
+        let pause_ms = if self.is_joined { SEED_RECHECK_INTERVAL_MS } else { JOIN_PAUSE_MS };
         if age_ms.is_multiple_of(pause_ms) && (self.founding.is_some() || !self.is_joined) {
-            self.outbox.push(Parcel::Join(Box::new(self.membership.me().clone())));
+            self.outbox.push(OutgoingMessage::Join(Box::new(self.membership.me().clone())));
         }
-        if age_ms.is_multiple_of(BEAT_INTERVAL_MS) {
-            self.node.beat_guard();
+        if age_ms.is_multiple_of(HEARTBEAT_INTERVAL_MS) {
+            self.node.record_freeze_guard_heartbeat();
         }
-        let is_round = age_ms.is_multiple_of(ROUND_MS);
+        let is_round = age_ms.is_multiple_of(IDLE_ROUND_MS);
         if is_round {
             self.node.activity.begin_round();
         }
@@ -333,7 +336,7 @@ impl SimNode {
         self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
             // Model the real control links, which keep reconnecting while they are down.
-            self.outbox.extend(self.others().into_iter().map(Parcel::Probe));
+            self.outbox.extend(self.other_live_members().into_iter().map(OutgoingMessage::Probe));
             // Set eviction again: without `maxmemory`, each change of the settings turns it off.
             self.node.store.set_evicting(self.lacks_memory, Scope::All);
         }
@@ -343,57 +346,58 @@ impl SimNode {
         for _ in 0..random.u8(..4) {
             self.mover.step(0, clock::unix_ms());
         }
-        self.take_events(now);
+        self.process_events_and_outputs(now);
     }
 
     /// Passes the storage's events to the coordinator, and carries out its outputs.
-    pub(super) fn take_events(&mut self, now: Now) {
+    pub(super) fn process_events_and_outputs(&mut self, now: Now) {
         while let (true, Ok(event)) = (self.is_coordinating(), self.outlets.events.try_recv()) {
-            if shows_steps() {
+            if is_trace_enabled() {
                 eprintln!("{} {:?} {event:?}", now.ms, self.identity);
             }
-            self.coordination.storage_event(event);
+            self.coordination.on_storage_event(event);
         }
         for output in self.coordination.finish_batch() {
             match output {
-                Output::Send(_, message) if !message.is_known_in(self.node.settings.load().cluster.version) => {}
+                Output::Send(_, message)
+                    if !message.is_supported_by_version(self.node.settings.load().cluster.version) => {}
                 Output::Send(to, message) => {
-                    self.outbox.extend(to.into_iter().map(|to| Parcel::Control(to, message.clone())))
+                    self.outbox.extend(to.into_iter().map(|to| OutgoingMessage::Control(to, message.clone())))
                 }
-                Output::Change(change) => self.membership.change(now.ms, change),
+                Output::Change(change) => self.membership.update_own_info(now.ms, change),
                 Output::Forget(member) => _ = self.membership.forget(now.ms, member),
-                Output::Job(job) => self.jobs.push((now.ms + fastrand::u64(..JOB_MS_MAX), job)),
+                Output::Job(job) => self.jobs.push((now.ms + fastrand::u64(..DISK_JOB_MS_MAX), job)),
                 Output::Depart => {
                     self.membership.depart(now.ms);
-                    self.ends_ms = Some(now.ms + DEPARTURE_MS);
+                    self.ends_ms = Some(now.ms + DEPARTURE_LINGER_MS);
                 }
             }
         }
-        self.after_gossip();
+        self.apply_gossip_outputs();
     }
 
     /// The work that the node has not finished.
     pub(super) fn work_left(&self) -> impl std::fmt::Debug + use<> {
         let lags: Vec<_> =
             self.replication.streams().iter().map(|stream| (stream.to, stream.stream, stream.lag(0).records)).collect();
-        (self.coordinator().progress(), self.replication.fills_waiting(), lags)
+        (self.coordinator().progress(), self.replication.queued_slot_copy_count(), lags)
     }
 
     /// The node's role in a slot, its position, and the slot's row in its table.
-    pub(super) fn standing(&self, slot: u16) -> (Role, SlotPosition, Option<Row>) {
-        let (role, at) = self.node.store.control(slot, |control| (control.role(), control.position()));
+    pub(super) fn slot_state(&self, slot: u16) -> (Role, SlotPosition, Option<Row>) {
+        let (role, at) = self.node.store.with_slot_control(slot, |control| (control.role(), control.position()));
         (role, at, self.coordinator().table().row(slot))
     }
 
     /// Runs a command on this node's own data, at a time before all deadlines.
-    pub(super) fn run_in(&self, session: &mut Session, line: &str) -> Value {
+    pub(super) fn run_in_session(&self, session: &mut Session, line: &str) -> Value {
         self.run_at(0, session, line)
     }
 
     /// Runs a command on a database of this node, now.
     pub(super) fn run_now(&self, db: usize, line: &str) -> Value {
         let mut session = self.session();
-        self.run_in(&mut session, &format!("SELECT {db}"));
+        self.run_in_session(&mut session, &format!("SELECT {db}"));
         self.run_at(clock::unix_ms(), &mut session, line)
     }
 
@@ -404,23 +408,26 @@ impl SimNode {
 
     fn run_at(&self, unix_ms: u64, session: &mut Session, line: &str) -> Value {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = run_on(&self.node, session, &mut Tools::new(0), &words, CommandContext::at(unix_ms));
-        replies_of(&reply).remove(0)
+        let reply =
+            run_on(&self.node, session, &mut ThreadResources::new(0), &words, CommandContext::background_at(unix_ms));
+        parse_replies(&reply).remove(0)
     }
 
     /// Runs a command in a new session on this node's own data, at a time before all deadlines.
-    pub(super) fn run_alone(&self, line: &str) -> Value {
-        self.run_in(&mut self.session(), line)
+    pub(super) fn run_in_new_session(&self, line: &str) -> Value {
+        self.run_in_session(&mut self.session(), line)
     }
 
     /// Whether the node executes the slot's commands at this moment.
-    pub(super) fn executes(&self, slot: u16) -> bool {
-        self.is_joined && self.node.cluster.routing.is_mine(slot) && self.node.cluster.guard.may_run(clock::boot_ms())
+    pub(super) fn serves_slot(&self, slot: u16) -> bool {
+        self.is_joined
+            && self.node.cluster.routing.is_mine(slot)
+            && self.node.cluster.guard.may_run_requests(clock::boot_ms())
     }
 }
 
 #[derive(Default)]
-pub(in crate::simulation) struct Forwards {
+pub(in crate::simulation) struct ForwardingLinks {
     /// The peers that this node's links have connected to, by wire.
     dialled: BTreeMap<u64, PeerIndex>,
     /// The wires in `dialled` that are open.
@@ -434,16 +441,18 @@ impl SimNode {
     pub(in crate::simulation) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
-        self.node.stats.count_outside_batch(|stats| self.worker.links.count_merged(&self.node.store, stats));
+        self.node.stats.count_outside_batch(|stats| self.worker.links.flush_merged_read_stats(&self.node.store, stats));
         // Subscribe to the peers' invalidations, as `remote/broadcast.rs` does.
         for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
-            self.worker.links.follow(PeerIndex(index), self.node.hub.tracking.clients() > 0);
+            self.worker
+                .links
+                .set_invalidation_subscription(PeerIndex(index), self.node.hub.tracking.client_count() > 0);
         }
-        let started = self.worker.links.take_to_start().into_iter();
+        let started = self.worker.links.take_peers_needing_task().into_iter();
         started.filter_map(|peer| routing.peer(peer).map(|known| (peer, known.identity))).collect()
     }
 
-    pub(in crate::simulation) fn note_link(&mut self, peer: PeerIndex, wire: u64) {
+    pub(in crate::simulation) fn register_dialled_link(&mut self, peer: PeerIndex, wire: u64) {
         self.forwards.dialled.insert(wire, peer);
     }
 
@@ -465,12 +474,13 @@ impl SimNode {
         let mut out = Vec::new();
         if let Some(serving) = self.forwards.serving.get_mut(&wire) {
             let worker = &mut self.worker;
-            take_frames(bytes, |frame| serving.take_frame(worker, frame, &mut out)).expect("members make sense");
+            for_each_complete_frame(bytes, |frame| serving.handle_frame(worker, frame, &mut out))
+                .expect("members make sense");
             return Some(out);
         }
         let peer = *self.forwards.dialled.get(&wire)?;
         let (node, links) = (&self.node, &mut self.worker.links);
-        take_frames(bytes, |frame| socket::take_frame(node, links, peer, frame, now.instant))
+        for_each_complete_frame(bytes, |frame| socket::handle_owner_frame(node, links, peer, frame, now.instant))
             .expect("members make sense");
         Some(out)
     }
@@ -480,8 +490,8 @@ impl SimNode {
             self.node.hub.tracking.remove_follower(&serving.late);
         }
         self.forwards.open.retain(|open| *open != wire);
-        if self.forwards.dialled.remove(&wire).is_some_and(|peer| self.worker.links.lose(peer, now.instant)) {
-            self.node.hub.tracking.invalidate_after_gap();
+        if self.forwards.dialled.remove(&wire).is_some_and(|peer| self.worker.links.on_link_lost(peer, now.instant)) {
+            self.node.hub.tracking.invalidate_after_missed_changes();
         }
     }
 
@@ -492,17 +502,17 @@ impl SimNode {
             let peer = self.forwards.dialled[wire];
             let queued = self.worker.links.queued(peer).to_vec();
             if !queued.is_empty() {
-                self.worker.links.sent(peer, queued.len());
+                self.worker.links.consume_sent_bytes(peer, queued.len());
                 out.push((*wire, queued));
             }
-            if !self.worker.links.wait(peer, Waker::noop()) {
+            if !self.worker.links.register_link_waker(peer, Waker::noop()) {
                 ended.push(*wire);
             }
         }
         let cx = Context::from_waker(Waker::noop());
         for (wire, serving) in &self.forwards.serving {
             let mut late = Vec::new();
-            serving.late.take(&cx, &mut late);
+            serving.late.drain_and_register_waker(&cx, &mut late);
             if !late.is_empty() {
                 out.push((*wire, late));
             }

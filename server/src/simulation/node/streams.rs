@@ -8,7 +8,7 @@ use std::{
 
 use rondache_protocol::bus::{
     identity::Identity,
-    replicate::{Ack, SHARE_ALL, put_ack},
+    replicate::{Ack, EVICTION_SHARE_ALL, put_ack},
 };
 use rondache_store::replicate::outgoing::Outgoing;
 
@@ -58,7 +58,7 @@ impl SimNode {
         self.streams.feeding.iter().enumerate().filter_map(dialled).collect()
     }
 
-    pub(in crate::simulation) fn note_dialled(&mut self, at: usize, wire: u64) {
+    pub(in crate::simulation) fn assign_wire_to_stream(&mut self, at: usize, wire: u64) {
         (self.streams.feeding[at].wire, self.streams.feeding[at].has_resumed) = (Some(wire), false);
     }
 
@@ -71,8 +71,8 @@ impl SimNode {
     ) -> Vec<u8> {
         let applier = Applier::new(&self.replication, from, stream, session);
         let mut acks = Vec::new();
-        applier.put_refusals(&mut acks);
-        put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
+        applier.append_earlier_refusals(&mut acks);
+        put_ack(&mut acks, &Ack::Applied { position: applier.applied_position() });
         self.streams.applying.insert(wire, applier);
         acks
     }
@@ -88,10 +88,14 @@ impl SimNode {
             if self.lacks_memory && fastrand::u8(..16) == 0 {
                 put_ack(
                     &mut acks,
-                    &Ack::Shed { share: fastrand::u32(..SHARE_ALL / 2), is_full: fastrand::bool(), is_behind: false },
+                    &Ack::Shed {
+                        share: fastrand::u32(..EVICTION_SHARE_ALL / 2),
+                        is_full: fastrand::bool(),
+                        is_behind: false,
+                    },
                 );
             }
-            put_ack(&mut acks, &Ack::Applied { position: applier.applied() });
+            put_ack(&mut acks, &Ack::Applied { position: applier.applied_position() });
             return Some(acks);
         }
         let feeding = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire))?;
@@ -131,7 +135,7 @@ impl SimNode {
     }
 
     /// Whether all records of its streams have been acknowledged.
-    pub(in crate::simulation) fn has_quiet_streams(&self) -> bool {
+    pub(in crate::simulation) fn are_streams_fully_acked(&self) -> bool {
         self.streams.feeding.iter().all(|feeding| feeding.outgoing.lag(0).records == 0)
     }
 }

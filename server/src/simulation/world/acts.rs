@@ -10,7 +10,7 @@ use crate::simulation::node::SimNode;
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;
 /// With a greater percentage of lost messages any node may be taken for dead.
-const HARMLESS_LOSS_MAX: u8 = 5;
+const HARMLESS_LOSS_PERCENT_MAX: u8 = 5;
 
 impl World {
     /// Adds a host with a node. The first node starts the cluster, and later ones join it.
@@ -19,16 +19,16 @@ impl World {
         let skew_ms = self.random.i64(-skew_ms_max..=skew_ms_max);
         let skews_ms = vec![(self.now_ms, skew_ms)];
         self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms, disk: Default::default() });
-        self.begin(self.hosts.len() - 1);
+        self.start_node(self.hosts.len() - 1);
     }
 
     /// Starts a node on a host that has none. It has the name of the host's earlier nodes, but a new identity.
-    fn begin(&mut self, host: usize) {
+    fn start_node(&mut self, host: usize) {
         self.switch_to_host(host);
         let now = self.now();
         let mut node = SimNode::new(&self.options, host, now);
         if self.host_by_node.is_empty() {
-            node.enter(now, Vec::new(), JoinedAs::Founder);
+            node.enter_cluster(now, Vec::new(), JoinedAs::Founder);
         }
         self.host_by_node.insert(node.identity, host);
         self.hosts[host].node = Some(node);
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Ends a node's process, with its wires and its clients' connections. Its disk loses what was not synced.
-    pub(super) fn end(&mut self, host: usize) {
+    pub(super) fn end_node_process(&mut self, host: usize) {
         let Some(node) = self.hosts[host].node.take() else { return };
         self.hosts[host].inbox.clear();
         self.hosts[host].frozen_until_ms = 0;
@@ -54,33 +54,33 @@ impl World {
     }
 
     /// The hosts whose nodes are members and are not leaving.
-    pub(in crate::simulation) fn staying(&self) -> Vec<usize> {
+    pub(in crate::simulation) fn active_hosts(&self) -> Vec<usize> {
         let stays = |node: &SimNode| node.is_joined && !node.is_leaving;
         (0..self.hosts.len()).filter(|host| self.hosts[*host].node.as_ref().is_some_and(stays)).collect()
     }
 
     /// The host that executes each slot.
-    pub(in crate::simulation) fn executors(&self) -> BTreeMap<u16, usize> {
-        let hosts = self.staying().into_iter().flat_map(|host| {
+    pub(in crate::simulation) fn serving_host_by_slot(&self) -> BTreeMap<u16, usize> {
+        let hosts = self.active_hosts().into_iter().flat_map(|host| {
             self.switch_to_host(host);
             let node = self.hosts[host].node.as_ref();
-            let executes = move |slot: &u16| node.is_some_and(|node| node.executes(*slot));
+            let executes = move |slot: &u16| node.is_some_and(|node| node.serves_slot(*slot));
             (0..self.options.slots).filter(executes).map(move |slot| (slot, host))
         });
         hosts.collect()
     }
 
     /// A random host whose node is a member and is not leaving.
-    pub(in crate::simulation) fn some_host(&mut self) -> usize {
-        let staying = self.staying();
+    pub(in crate::simulation) fn random_active_host(&mut self) -> usize {
+        let staying = self.active_hosts();
         self.random.choice(staying).expect("scenarios leave some nodes")
     }
 
     /// Adds a node. Returns `false` if there are too many hosts.
-    pub(in crate::simulation) fn join(&mut self) -> bool {
+    pub(in crate::simulation) fn try_add_node(&mut self) -> bool {
         let has_room = self.hosts.len() < HOSTS_MAX;
         if has_room {
-            self.note(&"join");
+            self.add_to_trace(&"join");
             self.add_host();
         }
         has_room
@@ -88,14 +88,14 @@ impl World {
 
     /// Kills a node, even if too few are left for a quorum.
     pub(in crate::simulation) fn kill(&mut self, host: usize) {
-        self.note(&("kill", host));
-        self.faults.note([host], self.now_ms);
-        self.end(host);
+        self.add_to_trace(&("kill", host));
+        self.faults.mark_faulty([host], self.now_ms);
+        self.end_node_process(host);
     }
 
     /// Kills a node if the others still have a quorum. Returns whether it did.
-    pub(in crate::simulation) fn crash(&mut self, host: usize) -> bool {
-        let is_allowed = self.has_spare_node();
+    pub(in crate::simulation) fn kill_if_quorum_remains(&mut self, host: usize) -> bool {
+        let is_allowed = self.can_lose_one_node();
         if is_allowed {
             self.kill(host);
         }
@@ -103,20 +103,20 @@ impl World {
     }
 
     /// Whether the others would have a quorum without one of the nodes. Nodes that died earlier still count as members.
-    pub(in crate::simulation) fn has_spare_node(&self) -> bool {
-        let up = self.staying().len();
-        up >= 3 && (up - 1) * 2 > self.known()
+    pub(in crate::simulation) fn can_lose_one_node(&self) -> bool {
+        let up = self.active_hosts().len();
+        up >= 3 && (up - 1) * 2 > self.counted_members_max()
     }
 
     /// The largest number of members that any node counts for the quorum.
-    fn known(&self) -> usize {
+    fn counted_members_max(&self) -> usize {
         let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
-        nodes.map(|node| node.view.counted()).max().unwrap_or(0)
+        nodes.map(|node| node.view.quorum_population()).max().unwrap_or(0)
     }
 
     pub(in crate::simulation) fn restart(&mut self, host: usize) {
-        self.note(&("restart", host));
-        self.begin(host);
+        self.add_to_trace(&("restart", host));
+        self.start_node(host);
     }
 
     /// Starts a node on each host that has none.
@@ -129,72 +129,72 @@ impl World {
     }
 
     /// Sends SIGTERM to a node, unless fewer than three would stay.
-    pub(in crate::simulation) fn leave(&mut self, host: usize) {
-        if self.staying().len() > 3 {
+    pub(in crate::simulation) fn terminate_if_enough_remain(&mut self, host: usize) {
+        if self.active_hosts().len() > 3 {
             self.terminate(host);
         }
     }
 
     /// Sends SIGTERM to a node, even if it is the last.
     pub(in crate::simulation) fn terminate(&mut self, host: usize) {
-        self.note(&("terminate", host));
+        self.add_to_trace(&("terminate", host));
         self.hosts[host].node.iter_mut().for_each(SimNode::leave);
     }
 
     /// Gives the disks to other hosts, as if the nodes got other addresses. No node may be running.
     pub(in crate::simulation) fn swap_disks(&mut self) {
-        self.note(&"swap disks");
+        self.add_to_trace(&"swap disks");
         let mut disks: Vec<_> = self.hosts.iter().map(|host| host.disk.clone()).collect();
         self.random.shuffle(&mut disks);
         self.hosts.iter_mut().zip(disks).for_each(|(host, disk)| host.disk = disk);
     }
 
     /// Drops all coordinator messages to a host, until the network heals.
-    pub(in crate::simulation) fn leave_unanswered(&mut self, host: usize) {
-        self.note(&("unanswered", host));
-        self.faults.note(0..self.hosts.len(), self.now_ms);
+    pub(in crate::simulation) fn drop_coordinator_messages_to(&mut self, host: usize) {
+        self.add_to_trace(&("unanswered", host));
+        self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
         self.unanswered = Some(host);
     }
 
     pub(in crate::simulation) fn freeze(&mut self, host: usize, ms: u64) {
-        self.note(&("freeze", host, ms));
-        self.faults.note([host], self.now_ms);
+        self.add_to_trace(&("freeze", host, ms));
+        self.faults.mark_faulty([host], self.now_ms);
         self.faults.freezes_ms.insert(self.now_ms);
         self.hosts[host].frozen_until_ms = self.now_ms + ms;
     }
 
     /// Sets a host's clock.
     pub(in crate::simulation) fn set_clock(&mut self, host: usize, skew_ms: i64) {
-        self.note(&("set clock", host, skew_ms));
+        self.add_to_trace(&("set clock", host, skew_ms));
         let now_ms = self.now_ms;
         self.hosts[host].skews_ms.push((now_ms, skew_ms));
     }
 
     pub(in crate::simulation) fn cut_off(&mut self, side: &BTreeSet<usize>, is_one_way: bool) {
-        self.note(&("cut off", side, is_one_way));
+        self.add_to_trace(&("cut off", side, is_one_way));
         let rest: BTreeSet<usize> = (0..self.hosts.len()).filter(|host| !side.contains(host)).collect();
         let nodes_on =
-            |hosts: &&BTreeSet<usize>| self.staying().into_iter().filter(|host| hosts.contains(host)).count();
+            |hosts: &&BTreeSet<usize>| self.active_hosts().into_iter().filter(|host| hosts.contains(host)).count();
         let smaller = std::cmp::min_by_key(side, &rest, nodes_on);
-        self.faults.note(smaller.iter().copied(), self.now_ms);
+        self.faults.mark_faulty(smaller.iter().copied(), self.now_ms);
         self.faults.has_cut = true;
         self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.avoided);
         self.network.cut_off(side, self.hosts.len(), is_one_way);
     }
 
     /// Cuts the connection between two hosts.
-    pub(in crate::simulation) fn part(&mut self, left: usize, right: usize) {
-        self.note(&("part", left, right));
+    pub(in crate::simulation) fn cut_link(&mut self, left: usize, right: usize) {
+        self.add_to_trace(&("part", left, right));
         if left != right {
             self.network.cut.extend([(left, right), (right, left)]);
         }
     }
 
     /// Makes some links slow, and all of them lossy and unordered.
-    pub(in crate::simulation) fn spoil_links(&mut self, loss_max: u8, slow_ms_max: u64) {
-        self.note(&"spoil links");
-        if loss_max > HARMLESS_LOSS_MAX {
-            self.faults.note(0..self.hosts.len(), self.now_ms);
+    pub(in crate::simulation) fn degrade_links(&mut self, loss_max: u8, slow_ms_max: u64) {
+        self.add_to_trace(&"spoil links");
+        if loss_max > HARMLESS_LOSS_PERCENT_MAX {
+            self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
             self.faults.has_cut = true;
         }
         self.network.loss = self.random.u8(..=loss_max);
@@ -211,7 +211,7 @@ impl World {
 
     /// Ends all faults of the network.
     pub(in crate::simulation) fn heal(&mut self) {
-        self.note(&"heal");
+        self.add_to_trace(&"heal");
         self.network.heal();
         self.unanswered = None;
     }

@@ -11,10 +11,11 @@ use crate::simulation::node::SimNode;
 
 const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
 /// The mean time between two changes.
-pub(super) const CHANGE_MS: u64 = 1_500;
+pub(super) const MEAN_CHANGE_INTERVAL_MS: u64 = 1_500;
 /// How long the catalogs of a settled cluster may differ.
-const EQUAL_AFTER_MS: u64 = 15_000;
-/// More than the tombstones that a catalog keeps.
+const CONVERGENCE_TIMEOUT_MS: u64 = 15_000;
+/// How many rules are created and deleted to make a catalog drop tombstones. It exceeds the number that a catalog
+/// keeps.
 const CHURNED_RULES: u64 = 1_100;
 
 /// An acknowledged change of a rule.
@@ -28,14 +29,14 @@ struct Change {
 
 /// The changes of a round by prefix. The first entry is the rule's state at the start of the round.
 #[derive(Debug, Default)]
-pub(super) struct Operator {
+pub(super) struct RuleChangeLog {
     changes: BTreeMap<&'static str, Vec<Change>>,
     /// Whether tombstones were dropped. A rule that only one side of a partition has may then be lost.
     has_dropped_tombstones: bool,
 }
 
-fn loads_of(node: &SimNode, prefix: &str) -> Option<u64> {
-    node.node.settings.load().shield.of_prefix(prefix.as_bytes()).map(|rule| rule.options.loads_max.into())
+fn rule_loads_limit(node: &SimNode, prefix: &str) -> Option<u64> {
+    node.node.settings.load().shield.by_exact_prefix(prefix.as_bytes()).map(|rule| rule.options.loads_max.into())
 }
 
 impl World {
@@ -48,25 +49,25 @@ impl World {
     fn change_rule(&mut self, host: usize, prefix: &'static str, loads: Option<u64>) {
         self.switch_to_host(host);
         let is_ready = |node: &&SimNode| {
-            self.is_running(host) && node.is_coordinating() && node.node.cluster.catalog.read(Catalog::is_known)
+            self.is_running(host) && node.is_coordinating() && node.node.cluster.catalog.read(Catalog::is_initialized)
         };
         let Some(node) = self.hosts[host].node.as_ref().filter(is_ready) else { return };
         let line = loads.map_or(format!("SHIELD DEL {prefix}"), |loads| format!("SHIELD SET {prefix} LOADS {loads}"));
-        if matches!(node.run_alone(&line), Value::Simple(_) | Value::Integer(1)) {
+        if matches!(node.run_in_new_session(&line), Value::Simple(_) | Value::Integer(1)) {
             let change = Change { loads, at_ms: self.now_ms, node: Some(node.identity) };
             self.operator.changes.entry(prefix).or_default().push(change);
-            self.note(&(host, line));
+            self.add_to_trace(&(host, line));
         }
     }
 
     /// Deletes all rules at a node, and then so many new ones that the node drops the first tombstones.
     pub(in crate::simulation) fn churn_catalog(&mut self, host: usize) {
-        self.note(&("churn", host));
+        self.add_to_trace(&("churn", host));
         PREFIXES.into_iter().for_each(|prefix| self.change_rule(host, prefix, None));
         let node = self.hosts[host].node.as_ref().expect("a member");
         for number in 0..CHURNED_RULES {
-            node.run_alone(&format!("SHIELD SET {number}: LOADS 1"));
-            node.run_alone(&format!("SHIELD DEL {number}:"));
+            node.run_in_new_session(&format!("SHIELD SET {number}: LOADS 1"));
+            node.run_in_new_session(&format!("SHIELD DEL {number}:"));
         }
         self.operator.has_dropped_tombstones = true;
     }
@@ -77,7 +78,7 @@ impl World {
                 world.nodes().map(|(_, at)| at.node.cluster.catalog.read(Catalog::digest)).collect();
             digests.iter().any(|digest| *digest != digests[0])
         };
-        self.run_while(EQUAL_AFTER_MS, differ);
+        self.run_while(CONVERGENCE_TIMEOUT_MS, differ);
         let skews_ms = || self.hosts.iter().flat_map(|host| &host.skews_ms).map(|(_, skew_ms)| *skew_ms);
         let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
         // Each change advances the catalog's clock by a millisecond, and the churn takes no virtual time.
@@ -86,7 +87,7 @@ impl World {
         let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()
             || self.options.has_dir && self.faults.ends >= self.hosts.len();
         for prefix in PREFIXES {
-            let rules: Vec<Option<u64>> = self.nodes().map(|(_, node)| loads_of(node, prefix)).collect();
+            let rules: Vec<Option<u64>> = self.nodes().map(|(_, node)| rule_loads_limit(node, prefix)).collect();
             let changes = self.operator.changes.remove(prefix).unwrap_or_default();
             let is_safe = |change: &&Change| change.node.is_none_or(|node| !self.faults.killed.contains(&node));
             let latest_ms = changes.iter().filter(is_safe).map(|change| change.at_ms).max().unwrap_or(0);

@@ -13,13 +13,13 @@ use rondache_protocol::bus::identity::Identity;
 use super::{Options, STEP_MS};
 
 /// Without a fault a replica has a write after this time, also if its connection breaks once or twice.
-const LAG_MS: u64 = 500;
+const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
-const UNNOTICED_MS: u64 = 2_500;
+const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 
 /// The guarantee for the keys after a round. Each promise includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::simulation) enum Promise {
+pub(in crate::simulation) enum Guarantee {
     /// No key shows a value that was replaced or deleted.
     NoLie,
     /// Keys that no client has written since the first fault are still there.
@@ -52,22 +52,22 @@ pub(in crate::simulation) struct Faults {
 }
 
 impl Faults {
-    pub(super) fn among(nodes: usize) -> Self {
+    pub(super) fn with_node_count(nodes: usize) -> Self {
         Self { nodes, ..Self::default() }
     }
 
-    pub(super) fn note(&mut self, hosts: impl IntoIterator<Item = usize>, now_ms: u64) {
+    pub(super) fn mark_faulty(&mut self, hosts: impl IntoIterator<Item = usize>, now_ms: u64) {
         self.first_ms.get_or_insert(now_ms);
         self.faulty.extend(hosts);
     }
 
-    pub(super) fn note_executor(&mut self, slot: u16, node: Identity, now_ms: u64) {
+    pub(super) fn record_slot_served_by(&mut self, slot: u16, node: Identity, now_ms: u64) {
         let spans = self.executed.entry((slot, node)).or_default();
         let since_ms = spans.pop_if(|span| span.end() + STEP_MS >= now_ms).map(|span| *span.start());
         spans.push(since_ms.unwrap_or(now_ms - STEP_MS)..=now_ms + STEP_MS);
     }
 
-    pub(in crate::simulation) fn promise(&self, options: &Options) -> Promise {
+    pub(in crate::simulation) fn expected_guarantee(&self, options: &Options) -> Guarantee {
         let replicas = options.replicas.min(self.nodes.saturating_sub(1));
         let is_exact = match options.policy {
             PartitionPolicy::Available => self.faulty.len() <= options.write_acks && !self.is_split,
@@ -76,39 +76,42 @@ impl Faults {
             }
         };
         match self.faulty.len() <= replicas {
-            _ if options.lacks_memory => Promise::NoLie,
-            _ if is_exact => Promise::Linearizable,
-            true => Promise::OldKeysStay,
-            false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Promise::OldKeysStay,
-            false => Promise::NoLie,
+            _ if options.lacks_memory => Guarantee::NoLie,
+            _ if is_exact => Guarantee::Linearizable,
+            true => Guarantee::OldKeysStay,
+            false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Guarantee::OldKeysStay,
+            false => Guarantee::NoLie,
         }
     }
 
     /// Whether a replica that was cut off with its owner may have a write that was never confirmed. The replica cannot
     /// know that, and reports the key as replaced.
-    pub(in crate::simulation) fn may_strand_replicas(&self, options: &Options) -> bool {
+    pub(in crate::simulation) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }
 
     /// Whether a write at `at_ms` had reached the replicas before the first fault.
-    pub(in crate::simulation) fn is_old(&self, at_ms: u64) -> bool {
-        self.first_ms.is_none_or(|first_ms| at_ms + LAG_MS < first_ms)
+    pub(in crate::simulation) fn was_replicated_before_faults(&self, at_ms: u64) -> bool {
+        self.first_ms.is_none_or(|first_ms| at_ms + REPLICATION_LAG_MS_MAX < first_ms)
     }
 
     /// Whether a node has ended so soon after a write that a frozen replica without it may count as in sync.
-    pub(super) fn may_have_lagged(&self, write_ms: u64) -> bool {
-        !self.killed.is_empty() && self.killed_ms <= write_ms + UNNOTICED_MS
+    pub(super) fn may_promote_replica_missing_write(&self, write_ms: u64) -> bool {
+        !self.killed.is_empty() && self.killed_ms <= write_ms + UNDETECTED_FREEZE_MS_MAX
     }
 
     /// Whether a write may have been lost with the node that executed it. These are the exceptions to the *no lie*
     /// guarantee.
     pub(in crate::simulation) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
-        let may_be_unsent = self.freezes_ms.range(*write_ms.start()..=write_ms.end() + LAG_MS).next().is_some();
+        let may_be_unsent =
+            self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
         // A freeze alone is no exception: the frozen node knows that it may have missed writes.
-        let is_unknown =
-            may_be_unsent || self.has_cut || self.killed.len() > 1 || self.may_have_lagged(*write_ms.end());
+        let is_unknown = may_be_unsent
+            || self.has_cut
+            || self.killed.len() > 1
+            || self.may_promote_replica_missing_write(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
-        is_unknown && !self.is_old(*write_ms.end()) && spans.any(overlaps)
+        is_unknown && !self.was_replicated_before_faults(*write_ms.end()) && spans.any(overlaps)
     }
 }

@@ -4,17 +4,17 @@
 
 use rondache_protocol::resp::value::Value;
 
-use super::{Promise, STEP_MS, World};
-use crate::simulation::{clients::tag_of, node::SimNode};
+use super::{Guarantee, STEP_MS, World};
+use crate::simulation::{clients::hash_tag_of, node::SimNode};
 
 /// The database of these keys. The clients use database 0, which shares slot 0 with this one if it is whole.
 const DB: usize = 1;
 const KEYS: usize = 150;
 /// The mean time between two commands.
-const COMMAND_MS: u64 = 80;
+const MEAN_COMMAND_INTERVAL_MS: u64 = 80;
 
 /// The commands that create a key `K` with the value `old`, and that read it.
-const TYPES: [(&str, &str); 5] = [
+const WRITE_AND_READ_BY_TYPE: [(&str, &str); 5] = [
     ("SET K old", "GET K"),
     ("HSET K f old", "HGET K f"),
     ("RPUSH K old", "LINDEX K 0"),
@@ -22,7 +22,7 @@ const TYPES: [(&str, &str); 5] = [
     ("ZADD K 1 old", "ZRANDMEMBER K"),
 ];
 /// The commands after which the old value must be gone, unless they fail with an error.
-const OUTDATING: [&str; 8] = [
+const INVALIDATING_COMMANDS: [&str; 8] = [
     "DEL K",
     "UNLINK K",
     "PEXPIRE K 1",
@@ -45,14 +45,14 @@ struct Key {
 impl Key {
     /// Whether the node still has the key's old value. A key with a deadline does not count, because the clocks of
     /// nodes differ.
-    fn is_old_at(&self, node: &SimNode) -> bool {
+    fn has_old_value_at(&self, node: &SimNode) -> bool {
         let run = |line: &str| node.run_now(DB, &line.replace(" K", &format!(" {}", self.name)));
         run(self.read).as_bytes() == Some(b"old") && run("TTL K") == Value::Integer(-1)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct CanaryKeys {
     keys: Vec<Key>,
     /// Pairs of a host and the index of a key that was outdated while the host was frozen. The key is read at that host
     /// as soon as the host executes its slot.
@@ -63,12 +63,14 @@ pub(super) struct Ledger {
 
 impl World {
     /// Writes the keys for a new round. Writes none with `write-acks`, because these commands do not wait for replicas.
-    pub(in crate::simulation) fn fill_ledger(&mut self) {
-        self.ledger = Ledger { losses_before_ms: self.last_losses_ms().collect(), ..Ledger::default() };
+    pub(in crate::simulation) fn write_canary_keys(&mut self) {
+        self.ledger = CanaryKeys { losses_before_ms: self.last_losses_ms().collect(), ..CanaryKeys::default() };
         for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
             let slot = if number % 4 == 0 { 0 } else { self.random.u16(..self.options.slots) };
-            let (name, (write, read)) =
-                (format!("{}{}-{number}", tag_of(slot), self.now_ms), TYPES[number % TYPES.len()]);
+            let (name, (write, read)) = (
+                format!("{}{}-{number}", hash_tag_of(slot), self.now_ms),
+                WRITE_AND_READ_BY_TYPE[number % WRITE_AND_READ_BY_TYPE.len()],
+            );
             let key = Key { name, slot, read, outdated: None };
             if self.owner(slot).run_now(DB, &write.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
                 self.ledger.keys.push(key);
@@ -81,19 +83,19 @@ impl World {
     }
 
     /// The host's node, if it executes the slot's commands now.
-    fn executing(&self, host: usize, slot: u16) -> Option<&SimNode> {
+    fn node_if_serving(&self, host: usize, slot: u16) -> Option<&SimNode> {
         self.switch_to_host(host);
-        self.hosts[host].node.as_ref().filter(|node| self.is_running(host) && node.executes(slot))
+        self.hosts[host].node.as_ref().filter(|node| self.is_running(host) && node.serves_slot(slot))
     }
 
-    fn check_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {
+    fn assert_old_value_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {
         let is_safe = key.outdated.is_some_and(|(_, at_ms)| !is_excused(at_ms));
-        if is_safe && key.is_old_at(node) {
+        if is_safe && key.has_old_value_at(node) {
             self.fail(&format!("{:?} serves the old value of {key:?}", node.identity));
         }
     }
 
-    pub(super) fn use_ledger(&mut self) {
+    pub(super) fn probe_and_outdate_canary_keys(&mut self) {
         // Old values are allowed in two cases. Each side of a partition serves its own values, and a second freeze can
         // hide a write for as long as it lasts.
         let mut missed = std::mem::take(&mut self.ledger.missed);
@@ -101,24 +103,33 @@ impl World {
             let (key, may_be_old) = (&self.ledger.keys[at], self.faults.has_cut || self.faults.freezes_ms.len() > 1);
             !may_be_old
                 && self
-                    .executing(host, key.slot)
-                    .map(|node| self.check_gone(key, node, |at_ms| self.faults.may_have_lagged(at_ms)))
+                    .node_if_serving(host, key.slot)
+                    .map(|node| {
+                        self.assert_old_value_gone(key, node, |at_ms| {
+                            self.faults.may_promote_replica_missing_write(at_ms)
+                        })
+                    })
                     .is_none()
         });
         self.ledger.missed = missed;
-        if self.ledger.keys.is_empty() || !self.are_clients_on || self.random.u64(..COMMAND_MS / STEP_MS) > 0 {
+        if self.ledger.keys.is_empty()
+            || !self.are_clients_on
+            || self.random.u64(..MEAN_COMMAND_INTERVAL_MS / STEP_MS) > 0
+        {
             return;
         }
         // The last third of the keys is never changed, so that lost keys can be detected.
-        let (at, line) =
-            (self.random.usize(..=self.ledger.keys.len() * 2 / 3), OUTDATING[self.random.usize(..OUTDATING.len())]);
+        let (at, line) = (
+            self.random.usize(..=self.ledger.keys.len() * 2 / 3),
+            INVALIDATING_COMMANDS[self.random.usize(..INVALIDATING_COMMANDS.len())],
+        );
         let mut hosts: Vec<usize> = (0..self.hosts.len()).filter(|host| !self.avoided.contains(host)).collect();
         self.random.shuffle(&mut hosts);
         let key = &self.ledger.keys[at];
-        let node = hosts.into_iter().find_map(|host| self.executing(host, key.slot));
+        let node = hosts.into_iter().find_map(|host| self.node_if_serving(host, key.slot));
         let Some(node) = node.filter(|node| key.outdated.is_none() && node.coordinator().may_write()) else { return };
         if node.run_now(DB, &line.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
-            self.note(&(node.identity, line, key.name.clone()));
+            self.add_to_trace(&(node.identity, line, key.name.clone()));
             self.ledger.keys[at].outdated = Some((line, self.now_ms));
             let frozen = self.hosts.iter().enumerate().filter(|(_, host)| self.now_ms < host.frozen_until_ms);
             self.ledger.missed.extend(frozen.map(|(host, _)| (host, at)));
@@ -127,16 +138,17 @@ impl World {
 
     /// Checks a round: no old value has reappeared, no other key is lost unless the faults allow it, and each loss was
     /// reported.
-    pub(super) fn check_ledger(&self) {
+    pub(super) fn check_canary_keys(&self) {
         let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
         // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1;
-        let may_be_lost = self.faults.promise(&self.options) == Promise::NoLie && (is_reported || may_be_silent);
+        let may_be_lost =
+            self.faults.expected_guarantee(&self.options) == Guarantee::NoLie && (is_reported || may_be_silent);
         for key in &self.ledger.keys {
-            self.check_gone(key, self.owner(key.slot), |at_ms| {
+            self.assert_old_value_gone(key, self.owner(key.slot), |at_ms| {
                 self.faults.may_have_lost_write(key.slot, at_ms..=at_ms)
             });
-            if key.outdated.is_none() && !may_be_lost && !key.is_old_at(self.owner(key.slot)) {
+            if key.outdated.is_none() && !may_be_lost && !key.has_old_value_at(self.owner(key.slot)) {
                 self.fail(&format!("{key:?} is lost; reported: {is_reported}"));
             }
         }

@@ -17,7 +17,7 @@ use std::{
 use rondache_cluster::{
     member::MemberInfo,
     membership::{GossipSettings, exchange::MemberRecord},
-    simulation::{Network, shows_steps},
+    simulation::{Network, is_trace_enabled},
 };
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 use rondache_node::peers::bus::control::Control;
@@ -29,18 +29,18 @@ use rondache_system::{
 use tokio::{runtime::Runtime, time::advance};
 use xxhash_rust::xxh3::Xxh3;
 
-pub(super) use self::faults::{Faults, Promise};
-use self::{catalog::Operator, ledger::Ledger, verdict::Checks};
+pub(super) use self::faults::{Faults, Guarantee};
+use self::{catalog::RuleChangeLog, ledger::CanaryKeys, verdict::InvariantState};
 use super::{
     clients::{Application, Client, History, Role, look_aside::LookAside},
     node::{Now, SimNode},
-    wires::{Signal, Wires},
+    wires::{WireEvent, Wires},
 };
 use crate::runtime::snapshots::saving;
 
 const STEP_MS: u64 = 10;
 /// The cluster counts as settled if its state has been right for this long. By then, no node is suspected any more.
-const SETTLED_MS: u64 = 1_500;
+const STABLE_UNTIL_SETTLED_MS: u64 = 1_500;
 /// The Unix time at which a simulation begins.
 const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
 /// The machines' uptime when a simulation begins.
@@ -82,7 +82,7 @@ pub(super) struct Options {
 
 impl Options {
     /// The slot that actually holds the keys whose hash tag maps to the slot `tagged`.
-    pub(super) fn slot_of(&self, tagged: u16) -> u16 {
+    pub(super) fn actual_slot_of_tag(&self, tagged: u16) -> u16 {
         if self.is_whole { 0 } else { tagged }
     }
 }
@@ -110,9 +110,9 @@ impl Default for Options {
 
 /// An event that a scenario must reach. Otherwise the scenario would test nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Situation {
+pub(super) enum CoveragePoint {
     /// A round was checked against this promise.
-    Checked(Promise),
+    Checked(Guarantee),
     Failover,
     EmptyBeginning,
     /// Two nodes executed one slot at the same time.
@@ -151,7 +151,7 @@ pub(super) enum NodeInput {
     Welcome(Vec<MemberRecord>),
     /// The address of that member refuses connections.
     Absent(Identity),
-    Wire(u64, Signal),
+    Wire(u64, WireEvent),
 }
 
 #[derive(Clone, Debug)]
@@ -169,12 +169,12 @@ pub(super) struct World {
     pub(super) is_strict: bool,
     /// The faults of the current round.
     faults: Faults,
-    operator: Operator,
-    ledger: Ledger,
+    operator: RuleChangeLog,
+    ledger: CanaryKeys,
     /// A host that gets no messages of coordinators, although gossip reaches it.
     unanswered: Option<usize>,
     /// The situations that the run has reached.
-    pub(super) reached: BTreeSet<Situation>,
+    pub(super) reached: BTreeSet<CoveragePoint>,
     pub(super) history: History,
     pub(super) look_aside: LookAside,
     pub(super) network: Network,
@@ -192,7 +192,7 @@ pub(super) struct World {
     are_clients_on: bool,
     /// Hosts to which no client connects.
     pub(super) avoided: BTreeSet<usize>,
-    checks: Checks,
+    checks: InvariantState,
     trace: Xxh3,
 }
 
@@ -205,8 +205,8 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             is_strict: false,
             faults: Faults::default(),
-            operator: Operator::default(),
-            ledger: Ledger::default(),
+            operator: RuleChangeLog::default(),
+            ledger: CanaryKeys::default(),
             unanswered: None,
             reached: BTreeSet::new(),
             history: History::default(),
@@ -224,7 +224,7 @@ impl World {
             clients: Vec::new(),
             are_clients_on: true,
             avoided: BTreeSet::new(),
-            checks: Checks::default(),
+            checks: InvariantState::default(),
             trace: Xxh3::new(),
         }
     }
@@ -232,7 +232,7 @@ impl World {
     /// Starts a cluster and its clients.
     pub(super) fn start(&mut self, nodes: usize) {
         (0..nodes).for_each(|_| self.add_host());
-        self.faults = Faults::among(nodes);
+        self.faults = Faults::with_node_count(nodes);
         let now = self.now();
         let special = [Role::Consumer, Role::Consumer, Role::Caching];
         let roles =
@@ -261,9 +261,9 @@ impl World {
         let mut since_ms = None;
         loop {
             self.run(250);
-            match self.unsettled() {
-                None if self.now_ms - *since_ms.get_or_insert(self.now_ms) >= SETTLED_MS => {
-                    return self.note(&"settled");
+            match self.unsettled_reason() {
+                None if self.now_ms - *since_ms.get_or_insert(self.now_ms) >= STABLE_UNTIL_SETTLED_MS => {
+                    return self.add_to_trace(&"settled");
                 }
                 None => {}
                 Some(why) if self.now_ms >= until_ms => self.fail(&format!("{why}; {:?}", self.work_left())),
@@ -288,7 +288,7 @@ impl World {
         }
     }
 
-    pub(super) fn trace(&self) -> u64 {
+    pub(super) fn trace_digest(&self) -> u64 {
         self.trace.digest()
     }
 
@@ -296,9 +296,9 @@ impl World {
         panic!("seed {} at {} ms: {why}", self.seed, self.now_ms)
     }
 
-    pub(super) fn note(&mut self, what: &impl Debug) {
+    pub(super) fn add_to_trace(&mut self, what: &impl Debug) {
         let text = format!("{} {what:?}", self.now_ms);
-        if shows_steps() {
+        if is_trace_enabled() {
             eprintln!("{text}");
         }
         self.trace.update(text.as_bytes());
@@ -331,23 +331,26 @@ impl World {
         let _in_runtime = handle.enter();
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now_ms) {
             let event = entry.remove();
-            self.arrive(event);
+            self.deliver_to_inbox(event);
         }
         for host in 0..self.hosts.len() {
             if self.is_running(host) {
-                self.act(host);
+                self.step_node(host);
             }
         }
-        self.look_at_wires();
-        self.place_clients();
-        if self.are_clients_on && !self.options.is_shielded && self.random.u64(..catalog::CHANGE_MS / STEP_MS) == 0 {
+        self.resume_or_break_stalled_wires();
+        self.reconnect_idle_clients();
+        if self.are_clients_on
+            && !self.options.is_shielded
+            && self.random.u64(..catalog::MEAN_CHANGE_INTERVAL_MS / STEP_MS) == 0
+        {
             self.change_catalog();
         }
-        self.use_ledger();
+        self.probe_and_outdate_canary_keys();
         self.check_step();
     }
 
-    fn arrive(&mut self, event: Event) {
+    fn deliver_to_inbox(&mut self, event: Event) {
         let Event { host, node_identity, what } = event;
         let is_there = self.hosts[host]
             .node
@@ -355,13 +358,13 @@ impl World {
             .is_some_and(|node| node_identity.is_none_or(|node_identity| node.identity == node_identity));
         match what {
             _ if is_there => self.hosts[host].inbox.push(what),
-            NodeInput::Wire(wire, Signal::Accept(..)) => self.break_wire(wire),
+            NodeInput::Wire(wire, WireEvent::Accept(..)) => self.break_wire(wire),
             _ => {}
         }
     }
 
     /// Lets a node do the work that is due now.
-    fn act(&mut self, host: usize) {
+    fn step_node(&mut self, host: usize) {
         let Some(mut node) = self.hosts[host].node.take() else { return };
         self.switch_to_host(host);
         let now = self.now();
@@ -371,9 +374,9 @@ impl World {
             self.run_clients_of(host, &mut node);
         }
         for what in std::mem::take(&mut self.hosts[host].inbox) {
-            self.note_event(host, &what);
+            self.trace_node_input(host, &what);
             self.handle(host, &mut node, what);
-            node.take_events(now);
+            node.process_events_and_outputs(now);
         }
         node.tick(now, &mut self.random);
         if !clients_first {
@@ -381,14 +384,14 @@ impl World {
         }
         self.dial(host, &mut node);
         self.send_frames(host, &mut node);
-        node.take_events(now);
-        self.send_parcels(host, &mut node);
+        node.process_events_and_outputs(now);
+        self.flush_outbox(host, &mut node);
         let has_ended = node.ends_ms.is_some_and(|ends_ms| now.ms >= ends_ms);
-        let saved = (has_ended && self.options.has_dir).then(|| saving::finish(&node.node));
+        let saved = (has_ended && self.options.has_dir).then(|| saving::save_at_shutdown(&node.node));
         self.hosts[host].node = Some(node);
         if has_ended {
-            self.note(&("has left", host, saved));
-            self.end(host);
+            self.add_to_trace(&("has left", host, saved));
+            self.end_node_process(host);
         }
     }
 
@@ -405,14 +408,14 @@ impl World {
             }
         }
         let own = self.clients.iter_mut().filter(|client| client.host() == Some(host));
-        own.for_each(|client| client.take_mail(&mut self.history));
+        own.for_each(|client| client.process_invalidations(&mut self.history));
         for timed in std::mem::take(&mut self.history.timed) {
             self.note_deadline(timed);
         }
     }
 
     /// Connects idle clients that have no node, or whose node is leaving, to other nodes.
-    fn place_clients(&mut self) {
+    fn reconnect_idle_clients(&mut self) {
         let is_good = |host: &usize| {
             let node = self.hosts[*host].node.as_ref().filter(|_| !self.avoided.contains(host));
             node.is_some_and(|node| node.is_joined && !node.is_leaving && node.node.cluster.routing.is_clustered())
@@ -432,14 +435,14 @@ impl World {
         }
     }
 
-    fn note_event(&mut self, host: usize, what: &NodeInput) {
-        if shows_steps() && !matches!(what, NodeInput::Datagram(_) | NodeInput::Wire(_, Signal::Bytes(_))) {
+    fn trace_node_input(&mut self, host: usize, what: &NodeInput) {
+        if is_trace_enabled() && !matches!(what, NodeInput::Datagram(_) | NodeInput::Wire(_, WireEvent::Bytes(_))) {
             eprintln!("{} {host} {what:?}", self.now_ms);
         }
         self.trace.update(&self.now_ms.to_le_bytes());
         self.trace.update(&host.to_le_bytes());
         match what {
-            NodeInput::Datagram(bytes) | NodeInput::Wire(_, Signal::Bytes(bytes)) => self.trace.update(bytes),
+            NodeInput::Datagram(bytes) | NodeInput::Wire(_, WireEvent::Bytes(bytes)) => self.trace.update(bytes),
             NodeInput::Control(from, message) => {
                 self.trace.update(&from.id.0.to_le_bytes());
                 self.trace.update(&codec::encode(message).expect("a message"));

@@ -4,52 +4,52 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rondache_protocol::bus::hello::VERSIONS;
 
-use super::{Situation, World};
+use super::{CoveragePoint, World};
 use crate::simulation::scenarios::SETTLE_MS;
 
-const OLD: (u16, u16) = VERSIONS;
-const NEW: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
+const OLD_PROGRAM_VERSIONS: (u16, u16) = VERSIONS;
+const NEW_PROGRAM_VERSIONS: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
 
 impl World {
     /// Upgrades, rolls back, upgrades again, raises the cluster version, and checks that the old program cannot join.
     /// `fault` causes one fault, and lets the cluster recover.
-    pub(in crate::simulation) fn upgrade(&mut self, fault: fn(&mut Self)) {
-        for program in [NEW, OLD, NEW] {
-            self.roll(program, fault);
-            if self.versions().any(|version| version != OLD.1) {
+    pub(in crate::simulation) fn play_upgrade_and_rollback(&mut self, fault: fn(&mut Self)) {
+        for program in [NEW_PROGRAM_VERSIONS, OLD_PROGRAM_VERSIONS, NEW_PROGRAM_VERSIONS] {
+            self.rolling_restart(program, fault);
+            if self.cluster_versions().any(|version| version != OLD_PROGRAM_VERSIONS.1) {
                 self.fail("the version has risen before its time");
             }
             self.end_round();
         }
-        let host = self.some_host();
+        let host = self.random_active_host();
         self.switch_to_host(host);
-        self.hosts[host].node.iter().for_each(|node| drop(node.run_alone("CONFIG SET upgrade-delay 1s")));
+        self.hosts[host].node.iter().for_each(|node| drop(node.run_in_new_session("CONFIG SET upgrade-delay 1s")));
         self.run(500);
         fault(self);
-        self.run_while(SETTLE_MS, |world| world.versions().any(|version| version != NEW.1));
-        if self.versions().any(|version| version != NEW.1) {
+        self.run_while(SETTLE_MS, |world| world.cluster_versions().any(|version| version != NEW_PROGRAM_VERSIONS.1));
+        if self.cluster_versions().any(|version| version != NEW_PROGRAM_VERSIONS.1) {
             self.fail("the version has not risen");
         }
-        self.reached.insert(Situation::VersionRaised);
-        self.replace(host, OLD);
+        self.reached.insert(CoveragePoint::VersionRaised);
+        self.restart_with_program(host, OLD_PROGRAM_VERSIONS);
         self.run(3_000);
-        if self.staying().contains(&host) {
+        if self.active_hosts().contains(&host) {
             self.fail("a program that is too old has joined");
         }
-        self.end(host);
-        self.options.versions = NEW;
+        self.end_node_process(host);
+        self.options.versions = NEW_PROGRAM_VERSIONS;
         self.restart(host);
         self.settle(SETTLE_MS);
     }
 
-    fn versions(&self) -> impl Iterator<Item = u16> {
+    fn cluster_versions(&self) -> impl Iterator<Item = u16> {
         self.nodes().map(|(_, node)| node.node.settings.load().cluster.version)
     }
 
-    fn roll(&mut self, program: (u16, u16), fault: fn(&mut Self)) {
+    fn rolling_restart(&mut self, program: (u16, u16), fault: fn(&mut Self)) {
         self.options.versions = program;
         for host in 0..self.hosts.len() {
-            self.replace(host, program);
+            self.restart_with_program(host, program);
             self.settle(SETTLE_MS);
             if self.random.u8(..4) == 0 {
                 fault(self);
@@ -58,12 +58,12 @@ impl World {
     }
 
     /// Ends a node by a leave or a crash, and starts a program on its host.
-    fn replace(&mut self, host: usize, program: (u16, u16)) {
+    fn restart_with_program(&mut self, host: usize, program: (u16, u16)) {
         if self.nodes().any(|(_, node)| node.replication.stats.diverged.load(Relaxed) > 0) {
             self.fail("a replica has not understood an effect");
         }
-        if self.staying().len() > 3 && self.random.bool() {
-            self.leave(host);
+        if self.active_hosts().len() > 3 && self.random.bool() {
+            self.terminate_if_enough_remain(host);
             self.run_while(SETTLE_MS, |world| world.hosts[host].node.is_some());
         } else {
             self.kill(host);

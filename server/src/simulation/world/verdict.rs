@@ -7,27 +7,27 @@ use std::{
 
 use rondache_cluster::{coordinator::placement::Placement, table::Row};
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
-use rondache_store::replicate::testing::content_of;
+use rondache_store::replicate::testing::slot_key_digests;
 
-use super::{BEGAN_UNIX_MS, Faults, Situation, World};
+use super::{BEGAN_UNIX_MS, CoveragePoint, Faults, World};
 use crate::simulation::{
-    clients::{QUEUE_SLOTS, SeenError, Subject, TtlWrite, queue_of, tag_of, value_of},
+    clients::{CheckedKey, QUEUE_SLOTS, SeenError, TtlWrite, hash_tag_of, list_key_of, value_of},
     node::SimNode,
 };
 
 /// The longest time that a slot may have no executor if only one fault happens at a time: 2 s until the death is
 /// confirmed, and then the failover.
-const IDLE_MAX_MS: u64 = 3_500;
+const SLOT_UNSERVED_MAX_MS: u64 = 3_500;
 /// The longest time for which two nodes that have a quorum, and see each other, may execute one slot.
 const TWO_WRITERS_MAX_MS: u64 = 3_500;
 /// How long a node may keep a slot's data if the slot table does not list the node for that slot.
-const ABANDONED_MAX_MS: u64 = 2_000;
+const LEFTOVER_DATA_MAX_MS: u64 = 2_000;
 /// How often the slot tables are checked.
 const TABLE_CHECK_MS: u64 = 50;
 
 /// The state of the checks.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
+pub(super) struct InvariantState {
     /// The owner of each slot and epoch.
     firm: BTreeMap<(u16, u64), Identity>,
     /// The failovers that were recorded: slot, epoch and new owner.
@@ -50,33 +50,33 @@ impl World {
         };
         if let Some(error) = self.history.errors.iter().find(|error| self.is_strict && !was_frozen(error)) {
             let views: Vec<_> =
-                self.nodes().map(|(host, node)| (host, node.others(), node.view.has_quorum())).collect();
+                self.nodes().map(|(host, node)| (host, node.other_live_members(), node.view.has_quorum())).collect();
             let SeenError { host, called_ms, reply } = error;
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
         if self.now_ms.is_multiple_of(TABLE_CHECK_MS) {
-            self.check_owners();
-            self.note_situations();
+            self.check_one_owner_per_epoch();
+            self.record_coverage();
         }
         for slot in 0..self.options.slots {
-            self.check_executors(slot);
+            self.check_slot_served_by_one_node(slot);
         }
     }
 
-    fn note_situations(&mut self) {
+    fn record_coverage(&mut self) {
         let of_node = |(_, node): (usize, &SimNode)| {
             let failovers = node.coordinator().failovers();
             [
-                (Situation::Failover, failovers.firm + failovers.provisional),
-                (Situation::EmptyBeginning, failovers.cold),
-                (Situation::Outdated, node.replication.stats.outdated_keys.load(Relaxed)),
-                (Situation::Restored, node.node.snapshots.state.lock().loaded_keys),
-                (Situation::Eviction, node.node.stats.sum(|stats| stats.evicted.get())),
-                (Situation::MergedRead, node.node.stats.sum(|stats| stats.merged_reads.get())),
+                (CoveragePoint::Failover, failovers.firm + failovers.provisional),
+                (CoveragePoint::EmptyBeginning, failovers.cold),
+                (CoveragePoint::Outdated, node.replication.stats.outdated_keys.load(Relaxed)),
+                (CoveragePoint::Restored, node.node.snapshots.state.lock().loaded_keys),
+                (CoveragePoint::Eviction, node.node.stats.sum(|stats| stats.evicted.get())),
+                (CoveragePoint::MergedRead, node.node.stats.sum(|stats| stats.merged_reads.get())),
             ]
         };
-        let counts: Vec<(Situation, u64)> = self.nodes().flat_map(of_node).collect();
+        let counts: Vec<(CoveragePoint, u64)> = self.nodes().flat_map(of_node).collect();
         self.reached.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(situation, _)| situation));
     }
 
@@ -86,33 +86,37 @@ impl World {
         self.set_clients_running(false);
         self.run(500);
         self.check_catalog();
-        self.check_ledger();
-        let (mut history, promise) = (std::mem::take(&mut self.history), self.faults.promise(&self.options));
-        let elements = |slot: u16| match self.executor(slot).run_alone(&format!("LRANGE {} 0 -1", queue_of(slot))) {
-            Value::Array(elements) => elements.iter().filter_map(value_of).collect::<Vec<i64>>(),
-            other => panic!("LRANGE was answered {other:?}"),
-        };
+        self.check_canary_keys();
+        let (mut history, promise) = (std::mem::take(&mut self.history), self.faults.expected_guarantee(&self.options));
+        let elements =
+            |slot: u16| match self.owner_of_tag(slot).run_in_new_session(&format!("LRANGE {} 0 -1", list_key_of(slot)))
+            {
+                Value::Array(elements) => elements.iter().filter_map(value_of).collect::<Vec<i64>>(),
+                other => panic!("LRANGE was answered {other:?}"),
+            };
         let left: Vec<i64> = QUEUE_SLOTS.into_iter().flat_map(elements).collect();
-        let read = |subject: Subject| value_of(&self.executor(subject.slot).run_alone(&subject.read()));
+        let read = |subject: CheckedKey| {
+            value_of(&self.owner_of_tag(subject.slot).run_in_new_session(&subject.read_command()))
+        };
         if let Err(why) = history.end_round((&self.faults, &self.options), read, &left, self.now()) {
             self.fail(&why);
         }
-        self.note(&("checked", promise));
-        self.reached.insert(Situation::Checked(promise));
-        (self.history, self.faults) = (history, Faults::among(self.nodes().count()));
-        self.fill_ledger();
+        self.add_to_trace(&("checked", promise));
+        self.reached.insert(CoveragePoint::Checked(promise));
+        (self.history, self.faults) = (history, Faults::with_node_count(self.nodes().count()));
+        self.write_canary_keys();
         self.set_clients_running(true);
     }
 
     /// The node that executes the commands for a slot's hash tag.
-    fn executor(&self, tagged: u16) -> &SimNode {
-        self.owner(self.options.slot_of(tagged))
+    fn owner_of_tag(&self, tagged: u16) -> &SimNode {
+        self.owner(self.options.actual_slot_of_tag(tagged))
     }
 
     pub(super) fn owner(&self, slot: u16) -> &SimNode {
         let executes = |(host, node): &(usize, &SimNode)| {
             self.switch_to_host(*host);
-            node.executes(slot)
+            node.serves_slot(slot)
         };
         self.nodes()
             .find(executes)
@@ -134,7 +138,7 @@ impl World {
         }
     }
 
-    fn check_owners(&mut self) {
+    fn check_one_owner_per_epoch(&mut self) {
         let mut owned = Vec::new();
         for node in self.hosts.iter().filter_map(|host| host.node.as_ref()).filter(|node| node.is_joined) {
             let table = node.coordinator().table();
@@ -152,10 +156,10 @@ impl World {
         }
     }
 
-    fn check_executors(&mut self, slot: u16) {
+    fn check_slot_served_by_one_node(&mut self, slot: u16) {
         let executes = |(host, node): &(usize, &SimNode)| {
             self.switch_to_host(*host);
-            self.is_running(*host) && node.executes(slot)
+            self.is_running(*host) && node.serves_slot(slot)
         };
         let nodes: Vec<&SimNode> = self.nodes().filter(executes).map(|(_, node)| node).collect();
         let sees_rival = |node: &&SimNode| {
@@ -165,8 +169,8 @@ impl World {
             |node: &&SimNode| node.view.has_quorum() && self.unanswered != Some(self.host_by_node[&node.identity]);
         let rivals = nodes.iter().copied().filter(sees_rival).filter(is_connected).count();
         let executors: Vec<Identity> = nodes.iter().map(|node| node.identity).collect();
-        executors.iter().for_each(|node| self.faults.note_executor(slot, *node, self.now_ms));
-        self.reached.extend((executors.len() > 1).then_some(Situation::TwoOwners));
+        executors.iter().for_each(|node| self.faults.record_slot_served_by(slot, *node, self.now_ms));
+        self.reached.extend((executors.len() > 1).then_some(CoveragePoint::TwoOwners));
         if rivals < 2 {
             self.checks.last_undisputed_ms.insert(slot, self.now_ms);
         }
@@ -179,7 +183,7 @@ impl World {
             return;
         }
         let since_ms = *self.checks.idle_since_ms.entry(slot).or_insert(self.now_ms);
-        if self.now_ms - since_ms > IDLE_MAX_MS {
+        if self.now_ms - since_ms > SLOT_UNSERVED_MAX_MS {
             let rows: Vec<_> = self.nodes().map(|(host, node)| (host, node.coordinator().table().row(slot))).collect();
             self.fail(&format!("nobody executes slot {slot} since {since_ms} ms: {rows:?}"));
         }
@@ -190,7 +194,7 @@ impl World {
     }
 
     /// Why the cluster has not settled yet. `None`: it has.
-    pub(super) fn unsettled(&self) -> Option<String> {
+    pub(super) fn unsettled_reason(&self) -> Option<String> {
         let (_, first) = self.nodes().next()?;
         let identities: Vec<Identity> = {
             let mut identities: Vec<Identity> = self.nodes().map(|(_, node)| node.identity).collect();
@@ -217,10 +221,10 @@ impl World {
         }
         let Some(placement) = first.coordinator().placement() else { return Some("there is no placement".to_owned()) };
         (0..self.options.slots)
-            .find_map(|slot| self.unsettled_slot(slot, placement, &first.coordinator().table().row(slot)?))
+            .find_map(|slot| self.slot_unsettled_reason(slot, placement, &first.coordinator().table().row(slot)?))
     }
 
-    fn unsettled_slot(&self, slot: u16, placement: &Placement, row: &Row) -> Option<String> {
+    fn slot_unsettled_reason(&self, slot: u16, placement: &Placement, row: &Row) -> Option<String> {
         let planned: Vec<Identity> = placement.nodes(slot).collect();
         let are: Vec<Identity> = std::iter::once(row.owner).chain(row.replicas.iter().copied()).collect();
         if planned != are || planned.len() != (self.options.replicas + 1).min(self.nodes().count()) {
@@ -229,7 +233,7 @@ impl World {
         for (host, node) in self.nodes() {
             self.switch_to_host(host);
             let (is_owner, routing) = (node.identity == row.owner, &node.node.cluster.routing);
-            if node.executes(slot) != is_owner {
+            if node.serves_slot(slot) != is_owner {
                 return Some(format!("slot {slot} of {:?}: host {host} executes it or not", row.owner));
             }
             if routing.is_replica(slot) != row.replicas.contains(&node.identity) {
@@ -240,7 +244,7 @@ impl World {
     }
 
     /// Checks that each slot has an owner, and as many replicas in sync as the remaining nodes can hold.
-    pub(in crate::simulation) fn check_replicated(&self) {
+    pub(in crate::simulation) fn check_replica_counts(&self) {
         let possible = self.options.replicas.min(self.nodes().count() - 1);
         for slot in 0..self.options.slots {
             let owner = self.owner(slot);
@@ -258,21 +262,21 @@ impl World {
 
     /// Checks that replicas have the same data as their owners, that no other node has any, and that no deadline is too
     /// late. The cluster must have settled, and the clients must be stopped.
-    pub(in crate::simulation) fn check_replicas(&mut self) {
-        self.run_while(ABANDONED_MAX_MS, |world| world.leftover().is_some());
-        if let Some((slot, host)) = self.leftover() {
-            let held = self.hosts[host].node.as_ref().map(|node| node.standing(slot));
+    pub(in crate::simulation) fn check_replica_contents(&mut self) {
+        self.run_while(LEFTOVER_DATA_MAX_MS, |world| world.find_leftover_slot_data().is_some());
+        if let Some((slot, host)) = self.find_leftover_slot_data() {
+            let held = self.hosts[host].node.as_ref().map(|node| node.slot_state(slot));
             self.fail(&format!("slot {slot}: host {host} holds something of it and is no replica: {held:?}"));
         }
         // Owners evict even without clients, so the streams must be quiet at the moment of the comparison.
-        self.run_while(2_000, |world| world.nodes().any(|(_, node)| !node.has_quiet_streams()));
-        if let Some(why) = self.unsettled() {
+        self.run_while(2_000, |world| world.nodes().any(|(_, node)| !node.are_streams_fully_acked()));
+        if let Some(why) = self.unsettled_reason() {
             self.fail(&format!("it was settled, and is so no more: {why}"));
         }
         for slot in 0..self.options.slots {
-            let content = content_of(&self.owner(slot).node.store, slot);
+            let content = slot_key_digests(&self.owner(slot).node.store, slot);
             for (host, node) in self.nodes() {
-                let held = content_of(&node.node.store, slot);
+                let held = slot_key_digests(&node.node.store, slot);
                 if node.node.cluster.routing.is_replica(slot) && held != content {
                     self.fail(&format!("slot {slot}: host {host} holds {held:?}, its owner {content:?}"));
                 }
@@ -282,13 +286,13 @@ impl World {
     }
 
     /// Finds a slot, and a host that has data of it although it neither executes nor replicates it.
-    fn leftover(&self) -> Option<(u16, usize)> {
+    fn find_leftover_slot_data(&self) -> Option<(u16, usize)> {
         let slots = 0..self.options.slots;
         slots.into_iter().find_map(|slot| {
             let holds = |(host, node): (usize, &SimNode)| {
                 self.switch_to_host(host);
-                let is_its = node.node.cluster.routing.is_replica(slot) || node.executes(slot);
-                (!is_its && !content_of(&node.node.store, slot).is_empty()).then_some((slot, host))
+                let is_its = node.node.cluster.routing.is_replica(slot) || node.serves_slot(slot);
+                (!is_its && !slot_key_digests(&node.node.store, slot).is_empty()).then_some((slot, host))
             };
             self.nodes().find_map(holds)
         })
@@ -297,8 +301,8 @@ impl World {
     /// Checks that no key expires later than its SET allows, by the clock of the node that executed it.
     fn check_deadlines(&self) {
         for slot in 0..self.options.slots {
-            let key = format!("{}ttl", tag_of(slot));
-            let run = |name: &str| self.executor(slot).run_alone(&format!("{name} {key}"));
+            let key = format!("{}ttl", hash_tag_of(slot));
+            let run = |name: &str| self.owner_of_tag(slot).run_in_new_session(&format!("{name} {key}"));
             let (Some(value), Value::Integer(deadline_ms)) = (value_of(&run("GET")), run("PEXPIRETIME")) else {
                 continue;
             };

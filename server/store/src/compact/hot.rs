@@ -12,19 +12,19 @@ use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
 /// One in this many reads is reported.
-pub(crate) const REPORT_EVERY: u64 = 8;
+pub(crate) const READS_PER_REPORT: u64 = 8;
 /// The maximum number of queued reports. Further ones are dropped until the compactor takes the queue.
 const REPORTS_MAX: usize = 1024;
 /// A key is hot with this many reports in one window: from about 20 reads per second on.
-const HOT_REPORTS: u8 = 3;
+const REPORTS_UNTIL_HOT: u8 = 3;
 const WINDOW_MS: u64 = 1_000;
 /// A window ends early with this many different keys.
 const WINDOW_KEYS_MAX: usize = 14_000;
-const PLAIN_MS: u64 = 60_000;
+const KEEP_UNCOMPRESSED_MS: u64 = 60_000;
 
 /// A read of a compressed string.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Read {
+pub(crate) struct CompressedRead {
     pub(crate) hash: u64,
     pub(crate) shard: u16,
     pub(crate) db: u8,
@@ -32,11 +32,11 @@ pub(crate) struct Read {
 
 /// The reads that the compactor has not seen yet. A leaf lock. Bound: [`REPORTS_MAX`].
 #[derive(Debug, Default)]
-pub(crate) struct Reports(Mutex<Vec<Read>>);
+pub(crate) struct ReadReportQueue(Mutex<Vec<CompressedRead>>);
 
-impl Reports {
+impl ReadReportQueue {
     /// Queues a report. Drops it if the queue is locked or full, so that a read never waits.
-    pub(crate) fn add(&self, read: Read) {
+    pub(crate) fn add(&self, read: CompressedRead) {
         if let Some(mut reads) = self.0.try_lock().filter(|reads| reads.len() < REPORTS_MAX) {
             reads.push(read);
         }
@@ -58,7 +58,7 @@ pub(super) struct HotKeys {
 
 impl HotKeys {
     /// Counts the new reports, and returns those of hot keys.
-    pub(super) fn take_hot(&mut self, reports: &Reports, now_ms: u64) -> Vec<Read> {
+    pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<CompressedRead> {
         while let Some((hash, _, len)) = self.by_time.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms) {
             self.plain.remove(&hash);
             self.plain_bytes -= u64::from(len);
@@ -69,19 +69,19 @@ impl HotKeys {
         }
         reads.retain(|read| {
             let count = self.counts.entry(read.hash).or_default();
-            *count = (*count + 1) % HOT_REPORTS;
+            *count = (*count + 1) % REPORTS_UNTIL_HOT;
             *count == 0
         });
         reads
     }
 
-    pub(super) fn keep_plain(&mut self, hash: u64, len: usize, now_ms: u64) {
+    pub(super) fn keep_uncompressed(&mut self, hash: u64, len: usize, now_ms: u64) {
         self.plain.insert(hash);
-        self.by_time.push_back((hash, now_ms + PLAIN_MS, len as u32));
+        self.by_time.push_back((hash, now_ms + KEEP_UNCOMPRESSED_MS, len as u32));
         self.plain_bytes += len as u64;
     }
 
-    pub(super) fn stays_plain(&self, hash: impl FnOnce() -> u64) -> bool {
+    pub(super) fn stays_uncompressed(&self, hash: impl FnOnce() -> u64) -> bool {
         !self.plain.is_empty() && self.plain.contains(&hash())
     }
 }

@@ -14,8 +14,9 @@
 //! A packed hash takes part as the string of its [flat form](crate::types::flat).
 //!
 //! A page is free only when all of its blocks have left it. In the order of hashes that would happen at the very end of
-//! a round, and the process would grow until then. So a *round* has [`STRIPES`] *passes*, and each pass takes only the
-//! entries in one stripe of the addresses. A bucket has the addresses, so the other entries are not even loaded.
+//! a round, and the process would grow until then. So a *round* has [`ADDRESS_STRIPES`] *passes*, and each pass takes
+//! only the entries in one stripe of the addresses. A bucket has the addresses, so the other entries are not even
+//! loaded.
 //!
 //! Links between nodes carry plain values, so nodes need not agree on dictionaries. A receiver that has to compress
 //! asks its senders to pause.
@@ -37,8 +38,8 @@ use std::{
 use smallvec::SmallVec;
 
 use self::{
-    families::{COMPRESSED_PERCENT_MAX, Families, Name, Use},
-    hot::{HotKeys, Read, Reports},
+    families::{COMPRESSED_PERCENT_MAX, CompressionFamilies, FamilyId, StringAction},
+    hot::{CompressedRead, HotKeys, ReadReportQueue},
 };
 use crate::{
     SHARDS, Store,
@@ -54,10 +55,10 @@ use crate::{
 };
 
 /// The shortest string that is compressed.
-const LEN_MIN: usize = 128;
+const COMPRESSIBLE_LEN_MIN: usize = 128;
 
 /// The number of address stripes. A round makes one pass over the store for each.
-pub const STRIPES: usize = 16;
+pub const ADDRESS_STRIPES: usize = 16;
 /// Stripes repeat every 2 MiB, so each is a fair sample of the entries. One is 128 KiB wide, which is several times the
 /// allocator's runs of pages for small blocks.
 const STRIPE_BITS: u32 = 17;
@@ -65,11 +66,11 @@ const STRIPE_BITS: u32 = 17;
 const STEP_BUCKETS: usize = 128;
 /// A step ends at the next bucket once it has copied or moved this many bytes.
 const STEP_BYTES: usize = 8 * 1024;
-/// Hot strings that were decompressed again may use `1 / HOT_SHARE` of the memory limit.
-const HOT_SHARE: u64 = 16;
+/// Hot strings that were decompressed again may use the memory limit divided by this.
+const HOT_STRING_MEMORY_DIVISOR: u64 = 16;
 
 /// The allocator, as far as compaction needs it.
-pub trait Pages {
+pub trait DefragHints {
     /// Whether moving the block helps to free its page.
     fn is_sparse(&self, block: *const u8) -> bool;
     /// Makes the calling thread's next blocks fill the gaps of the heap that `block` is in.
@@ -77,9 +78,9 @@ pub trait Pages {
 }
 
 /// A fallback for allocators without page statistics. It never asks to move a block.
-pub struct UnknownPages;
+pub struct NoDefragHints;
 
-impl Pages for UnknownPages {
+impl DefragHints for NoDefragHints {
     fn is_sparse(&self, _: *const u8) -> bool {
         false
     }
@@ -89,7 +90,7 @@ impl Pages for UnknownPages {
 
 /// The strings to compress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Strings {
+pub enum CompressionScope {
     /// No strings.
     None,
     /// Strings that the node holds as a replica, which clients seldom read.
@@ -100,9 +101,9 @@ pub enum Strings {
 
 /// What the compaction walk should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Task {
+pub struct CompactionTask {
     /// The strings to compress.
-    pub strings: Strings,
+    pub strings: CompressionScope,
     /// Whether to move blocks out of sparse pages.
     pub defragments: bool,
     /// The node's limit in bytes, of which dictionaries and plain strings get a part.
@@ -111,7 +112,7 @@ pub struct Task {
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Work {
+pub struct StepStats {
     /// The bytes of the entries that were looked at.
     pub visited_bytes: u64,
     /// The bytes that compression has freed.
@@ -151,7 +152,7 @@ impl Savings {
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     totals: Arc<Totals>,
-    pub(crate) reports: Reports,
+    pub(crate) reports: ReadReportQueue,
     flushes: AtomicU64,
 }
 
@@ -186,8 +187,8 @@ struct Cursor {
 }
 
 /// A string that was copied out of the store. The ranges are in the compactor's buffers.
-struct Copied {
-    name: Name,
+struct CopiedString {
+    name: FamilyId,
     key: Range<usize>,
     plain: Range<usize>,
     encoded: Option<(Arc<Dictionary>, Range<usize>)>,
@@ -196,9 +197,9 @@ struct Copied {
 /// Compacts a store in small steps. A store has at most one.
 pub struct Compactor<'s> {
     store: &'s Store,
-    pages: &'s dyn Pages,
+    pages: &'s dyn DefragHints,
     cursor: Cursor,
-    families: Families,
+    families: CompressionFamilies,
     hot: HotKeys,
     /// [`Shared::flushes`] when the families were last forgotten.
     flushes: u64,
@@ -207,7 +208,7 @@ pub struct Compactor<'s> {
 /// The strings of one step.
 #[derive(Default)]
 struct Batch {
-    strings: Vec<Copied>,
+    strings: Vec<CopiedString>,
     plain: Vec<u8>,
     encoded: Vec<u8>,
 }
@@ -215,32 +216,33 @@ struct Batch {
 impl<'s> Compactor<'s> {
     /// A compactor without dictionaries.
     #[must_use]
-    pub fn new(store: &'s Store, pages: &'s dyn Pages) -> Self {
+    pub fn new(store: &'s Store, pages: &'s dyn DefragHints) -> Self {
         let (cursor, families, hot) = Default::default();
         Self { store, pages, cursor, families, hot, flushes: 0 }
     }
 
     /// Drops dictionaries that are no longer needed, and makes hot strings plain as far as `room_bytes` allows. To be
     /// called several times a second, also while there is no task. `now_ms` is any clock that never goes back.
-    pub fn tend(&mut self, task: Task, mut room_bytes: u64, now_ms: u64) {
-        self.notice_flush();
+    pub fn maintain(&mut self, task: CompactionTask, mut room_bytes: u64, now_ms: u64) {
+        self.reset_if_flushed();
         self.families.drop_unused(now_ms);
-        if task.strings == Strings::None {
+        if task.strings == CompressionScope::None {
             self.families.drop_sample();
         }
         for read in self.hot.take_hot(&self.store.compaction.reports, now_ms) {
-            let allowed_bytes = (task.limit_bytes / HOT_SHARE).saturating_sub(self.hot.plain_bytes).min(room_bytes);
-            if let Some(len) = self.make_plain(read, allowed_bytes) {
-                self.hot.keep_plain(read.hash, len, now_ms);
+            let allowed_bytes =
+                (task.limit_bytes / HOT_STRING_MEMORY_DIVISOR).saturating_sub(self.hot.plain_bytes).min(room_bytes);
+            if let Some(len) = self.decompress_hot_string(read, allowed_bytes) {
+                self.hot.keep_uncompressed(read.hash, len, now_ms);
                 room_bytes -= len as u64;
             }
         }
     }
 
     /// Walks a few buckets, which takes some 50 µs. A step that trains a dictionary takes some 10 ms, without a lock.
-    pub fn step(&mut self, task: Task, now_ms: u64) -> Work {
-        let (Cursor { shard, db, .. }, mut batch, mut work) = (self.cursor, Batch::default(), Work::default());
-        self.visit(task, now_ms, &mut batch, &mut work);
+    pub fn step(&mut self, task: CompactionTask, now_ms: u64) -> StepStats {
+        let (Cursor { shard, db, .. }, mut batch, mut work) = (self.cursor, Batch::default(), StepStats::default());
+        self.visit_next_buckets(task, now_ms, &mut batch, &mut work);
         if !batch.strings.is_empty() {
             work.saved_bytes = self.compress(batch, shard, db);
         }
@@ -265,31 +267,36 @@ impl<'s> Compactor<'s> {
             copied.encoded = dictionary.map(|dictionary| (dictionary, from..batch.encoded.len()));
         }
         let mut shard = self.store.lock(shard);
-        if self.notice_flush() {
+        if self.reset_if_flushed() {
             return 0;
         }
-        batch.strings.iter().filter_map(|copied| self.replace(&mut shard.db_mut(db).table, &batch, copied)).sum()
+        batch
+            .strings
+            .iter()
+            .filter_map(|copied| self.replace_if_unchanged(&mut shard.db_mut(db).table, &batch, copied))
+            .sum()
     }
 
     /// Returns whether there was a FLUSHALL since the last call.
-    fn notice_flush(&mut self) -> bool {
+    fn reset_if_flushed(&mut self) -> bool {
         let flushes = self.store.compaction.flushes.load(Relaxed);
         let has_flushed = std::mem::replace(&mut self.flushes, flushes) != flushes;
         if has_flushed {
-            self.families.forget();
+            self.families.reset();
         }
         has_flushed
     }
 
     /// Looks at the entries of the next buckets, and advances the cursor.
-    fn visit(&mut self, task: Task, now_ms: u64, batch: &mut Batch, work: &mut Work) {
+    fn visit_next_buckets(&mut self, task: CompactionTask, now_ms: u64, batch: &mut Batch, work: &mut StepStats) {
         let mut shard = self.store.lock(self.cursor.shard);
-        self.notice_flush();
+        self.reset_if_flushed();
         let (Cursor { db, stripe, .. }, owned) = (self.cursor, shard.owned_slots());
         let count = shard.db(db).filter(|content| content.table.len() > 0).map_or(0, |db| db.table.bucket_count());
         let buckets = self.cursor.bucket..count.min(self.cursor.bucket + STEP_BUCKETS);
         self.cursor.bucket = buckets.end;
-        let places = shard.db(db).map(|content| places_in(&content.table, buckets, stripe)).unwrap_or_default();
+        let places =
+            shard.db(db).map(|content| locations_in_stripe(&content.table, buckets, stripe)).unwrap_or_default();
         for (at, &place) in places.iter().enumerate() {
             if batch.plain.len() + work.moved_bytes as usize >= STEP_BYTES && places[at - 1].bucket != place.bucket {
                 self.cursor.bucket = place.bucket;
@@ -298,61 +305,76 @@ impl<'s> Compactor<'s> {
             let content = shard.db_mut(db);
             let entry = content.table.entry(place);
             let trailer = &mut [0; TRAILER_LEN];
-            work.visited_bytes += bytes_of(entry, trailer).map_or(entry.block_size(), |_| entry.memory_usage()) as u64;
+            work.visited_bytes +=
+                string_or_packed_hash(entry, trailer).map_or(entry.block_size(), |_| entry.memory_usage()) as u64;
             let is_wanted = || match task.strings {
-                Strings::None => false,
-                Strings::OfReplicas => !owned.has_key(content.database, entry.key()),
-                Strings::All => true,
+                CompressionScope::None => false,
+                CompressionScope::OfReplicas => !owned.has_key(content.database, entry.key()),
+                CompressionScope::All => true,
             };
-            let string = candidate(entry, trailer)
-                .filter(|_| is_wanted() && !self.hot.stays_plain(|| content.table.hash(entry.key())));
-            let is_copied = string.is_some_and(|string| self.take(entry.key(), string, now_ms, batch, work));
+            let string = compression_candidate(entry, trailer)
+                .filter(|_| is_wanted() && !self.hot.stays_uncompressed(|| content.table.hash(entry.key())));
+            let is_copied =
+                string.is_some_and(|string| self.add_to_sample_or_batch(entry.key(), string, now_ms, batch, work));
             if task.defragments && !is_copied {
                 self.defragment(&mut content.table, place, work);
             }
         }
         if self.cursor.bucket >= count {
-            self.leave_table(&shard, work);
+            self.advance_to_next_table(&shard, work);
         }
     }
 
-    fn leave_table(&mut self, shard: &Shard, work: &mut Work) {
+    fn advance_to_next_table(&mut self, shard: &Shard, work: &mut StepStats) {
         let cursor = &mut self.cursor;
         (cursor.db, cursor.bucket) =
             ((cursor.db + 1..shard.db_count()).find(|&db| shard.db(db).is_some()).unwrap_or(0), 0);
         if cursor.db == 0 {
             cursor.shard = (cursor.shard + 1) % SHARDS;
             work.ends_pass = cursor.shard == 0;
-            cursor.stripe = (cursor.stripe + usize::from(work.ends_pass)) % STRIPES;
+            cursor.stripe = (cursor.stripe + usize::from(work.ends_pass)) % ADDRESS_STRIPES;
         }
     }
 
     /// Copies a string into the training sample or the compression batch, depending on its family. Returns whether it
     /// went into the batch.
-    fn take(&mut self, key: &[u8], string: StringRef<'_>, now_ms: u64, batch: &mut Batch, work: &mut Work) -> bool {
-        let name = Name::of(key, string.len());
-        let usage = self.families.use_of(name, now_ms);
-        if usage == Use::Sample {
+    fn add_to_sample_or_batch(
+        &mut self,
+        key: &[u8],
+        string: StringRef<'_>,
+        now_ms: u64,
+        batch: &mut Batch,
+        work: &mut StepStats,
+    ) -> bool {
+        let name = FamilyId::of(key, string.len());
+        let usage = self.families.action_for(name, now_ms);
+        if usage == StringAction::Sample {
             self.families.add_to_sample(name, &string.joined());
             work.sampled_bytes += string.len() as u64;
         }
         // A string whose dictionary was withdrawn must be rewritten, as a plain string if there is no new dictionary.
-        let is_taken = usage == Use::Compress || usage == Use::Nothing && matches!(string, StringRef::Compressed(_));
+        let is_taken = usage == StringAction::Compress
+            || usage == StringAction::Nothing && matches!(string, StringRef::Compressed(_));
         if is_taken {
             let (start, middle) = (batch.plain.len(), batch.plain.len() + key.len());
             batch.plain.extend_from_slice(key);
             string.append_to(&mut batch.plain);
-            batch.strings.push(Copied { name, key: start..middle, plain: middle..batch.plain.len(), encoded: None });
+            batch.strings.push(CopiedString {
+                name,
+                key: start..middle,
+                plain: middle..batch.plain.len(),
+                encoded: None,
+            });
         }
         is_taken
     }
 
     /// Stores the compressed form, unless the string has changed since it was copied. Returns the bytes that it saves.
-    fn replace(&self, table: &mut Table, batch: &Batch, copied: &Copied) -> Option<u64> {
+    fn replace_if_unchanged(&self, table: &mut Table, batch: &Batch, copied: &CopiedString) -> Option<u64> {
         let (key, plain) = (&batch.plain[copied.key.clone()], &batch.plain[copied.plain.clone()]);
         let place = table.find(table.hash(key), key)?;
         let old = table.entry(place);
-        candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(plain))?;
+        compression_candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(plain))?;
         let len_max = (plain.len() * COMPRESSED_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
         self.pages.allocate_beside(old.address());
         let new = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
@@ -370,7 +392,7 @@ impl<'s> Compactor<'s> {
         Some(saved_bytes as u64)
     }
 
-    fn defragment(&self, table: &mut Table, place: Location, work: &mut Work) {
+    fn defragment(&self, table: &mut Table, place: Location, work: &mut StepStats) {
         let must_move = |block, len: usize| {
             let is_sparse = self.pages.is_sparse(block);
             if is_sparse {
@@ -384,7 +406,7 @@ impl<'s> Compactor<'s> {
 
     /// Decompresses a hot string in the store. Returns its length, or `None` if it is no longer compressed or exceeds
     /// `len_max`.
-    fn make_plain(&self, read: Read, len_max: u64) -> Option<usize> {
+    fn decompress_hot_string(&self, read: CompressedRead, len_max: u64) -> Option<usize> {
         let mut shard = self.store.lock(read.shard.into());
         let (table, mut new) = (&mut shard.db_mut(read.db.into()).table, None);
         table.scan((read.hash >> 32) as u32, |entry| {
@@ -403,13 +425,13 @@ impl<'s> Compactor<'s> {
 }
 
 /// The entries of a stripe in some buckets. Prefetches them.
-fn places_in(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[Location; 128]> {
+fn locations_in_stripe(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[Location; 128]> {
     let mut places = SmallVec::new();
     for index in buckets {
         let bucket = table.bucket(index);
         for lane in 0..LANES {
             let address = bucket.address(lane);
-            if (address >> STRIPE_BITS) % STRIPES == stripe && address != 0 {
+            if (address >> STRIPE_BITS) % ADDRESS_STRIPES == stripe && address != 0 {
                 prefetch_read(address);
                 places.push(Location { bucket: index, lane });
             }
@@ -419,12 +441,12 @@ fn places_in(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[L
 }
 
 /// The entry's string, or the flat form of its packed hash. `trailer` is room for the end of that form.
-fn bytes_of<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
+fn string_or_packed_hash<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
     match entry.value() {
-        Value::Flat(flat) if flat.kind() == Kind::Hash => entry.stored().as_string(),
+        Value::Flat(flat) if flat.kind() == Kind::Hash => entry.stored_representation().as_string(),
         Value::Object(Object::Hash(hash)) => {
             let (_, count, elements) = hash.as_packed()?;
-            *trailer = flat::trailer(count, 0);
+            *trailer = flat::encode_trailer(count, 0);
             Some(StringRef::Split(elements, trailer))
         }
         value => value.as_string(),
@@ -432,9 +454,9 @@ fn bytes_of<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Opti
 }
 
 /// The entry's string, if it may be compressed, or has to be compressed anew.
-fn candidate<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
-    bytes_of(entry, trailer).filter(|string| match string {
+fn compression_candidate<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
+    string_or_packed_hash(entry, trailer).filter(|string| match string {
         StringRef::Compressed(compressed) => compressed.dictionary.is_withdrawn.load(Relaxed),
-        _ => !entry.is_raw() && (LEN_MIN..=PLAIN_LEN_MAX).contains(&string.len()),
+        _ => !entry.is_raw() && (COMPRESSIBLE_LEN_MIN..=PLAIN_LEN_MAX).contains(&string.len()),
     })
 }

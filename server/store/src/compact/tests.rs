@@ -6,14 +6,15 @@ use super::*;
 use crate::{
     keyspace::{CommandContext, Keyspace, Ttl},
     observer::NoObserver,
-    rdb::{Format, file::Records},
+    rdb::{Format, file::RecordBuffer},
     types::{hash::Hash, limits::EncodingLimits},
 };
 
-const TASK: Task = Task { strings: Strings::All, defragments: false, limit_bytes: 256 << 20 };
+const TASK: CompactionTask =
+    CompactionTask { strings: CompressionScope::All, defragments: false, limit_bytes: 256 << 20 };
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::at(0) })
+    Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(0) })
 }
 
 fn with_key<R>(
@@ -22,7 +23,7 @@ fn with_key<R>(
     work: impl FnOnce(&mut Keyspace<'_>, &crate::key::Key<'_>) -> R,
 ) -> R {
     let key = ks.key(name.as_bytes());
-    ks.hold_one(key.shard());
+    ks.hold_shard(key.shard());
     let result = work(ks, &key);
     ks.release();
     result
@@ -43,7 +44,7 @@ fn record(kind: u64, number: usize) -> Vec<u8> {
     String::from_iter((0..15).map(field)).into_bytes()
 }
 
-fn noise(number: usize) -> Vec<u8> {
+fn incompressible_bytes(number: usize) -> Vec<u8> {
     let mut rng = fastrand::Rng::with_seed(number as u64);
     (0..500).map(|_| rng.u8(..)).collect()
 }
@@ -55,21 +56,21 @@ fn fill(store: &Store, numbers: Range<usize>, pair: impl Fn(usize) -> (String, V
     }
 }
 
-fn user(number: usize) -> (String, Vec<u8>) {
+fn user_key_and_value(number: usize) -> (String, Vec<u8>) {
     (format!("user:{number}"), record(1, number))
 }
 
 /// Walks whole rounds. Each takes a second.
-fn walk(compactor: &mut Compactor<'_>, task: Task, seconds: Range<u64>) {
+fn run_compaction_rounds(compactor: &mut Compactor<'_>, task: CompactionTask, seconds: Range<u64>) {
     for now_ms in seconds.map(|second| second * 1000) {
-        for _ in 0..STRIPES {
+        for _ in 0..ADDRESS_STRIPES {
             while !compactor.step(task, now_ms).ends_pass {}
         }
-        compactor.tend(task, u64::MAX, now_ms);
+        compactor.maintain(task, u64::MAX, now_ms);
     }
 }
 
-fn ratio(store: &Store) -> f64 {
+fn compression_ratio(store: &Store) -> f64 {
     store.savings().plain_bytes as f64 / store.savings().stored_bytes as f64
 }
 
@@ -77,15 +78,18 @@ fn ratio(store: &Store) -> f64 {
 fn strings_shrink_and_are_read_as_before() {
     let store = Store::new(1);
     let page = |number| (format!("page:{number}"), (0..100).flat_map(|part| record(2, number + part)).collect());
-    fill(&store, 0..4000, user);
+    fill(&store, 0..4000, user_key_and_value);
     fill(&store, 0..200, page);
     let mut ks = keyspace(&store);
-    let usage = |ks: &mut Keyspace<'_>| with_key(ks, "user:7", |ks, key| ks.peek(key).unwrap().plain_memory_usage());
+    let usage =
+        |ks: &mut Keyspace<'_>| with_key(ks, "user:7", |ks, key| ks.peek(key).unwrap().uncompressed_memory_usage());
     let before = usage(&mut ks);
-    walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..3);
+    run_compaction_rounds(&mut Compactor::new(&store, &NoDefragHints), TASK, 0..3);
     assert_eq!((store.savings().values, store.savings().dictionaries), (4200, 2));
-    assert!(ratio(&store) > 4.0, "{}", ratio(&store));
-    assert!((0..4000).map(user).chain((0..200).map(page)).all(|(name, value)| get(&mut ks, &name) == value));
+    assert!(compression_ratio(&store) > 4.0, "{}", compression_ratio(&store));
+    assert!(
+        (0..4000).map(user_key_and_value).chain((0..200).map(page)).all(|(name, value)| get(&mut ks, &name) == value)
+    );
     assert_eq!(usage(&mut ks), before);
     drop(ks.flush(Some(0), &mut crate::slots::SlotMask::all()));
     assert_eq!(store.savings(), Savings::default());
@@ -94,35 +98,38 @@ fn strings_shrink_and_are_read_as_before() {
 #[test]
 fn string_that_is_changed_in_place_stays_plain_until_it_is_replaced() {
     let store = Store::new(1);
-    let (mut compactor, mut ks) = (Compactor::new(&store, &UnknownPages), keyspace(&store));
-    fill(&store, 0..3000, user);
-    walk(&mut compactor, TASK, 0..2);
+    let (mut compactor, mut ks) = (Compactor::new(&store, &NoDefragHints), keyspace(&store));
+    fill(&store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 0..2);
     with_key(&mut ks, "user:1", |ks, key| ks.resize_string(key, 600).unwrap());
     with_key(&mut ks, "user:2", |ks, key| ks.string_bytes_mut(key).unwrap().unwrap()[0] = b'x');
     with_key(&mut ks, "user:3", |ks, key| ks.set_deadline(key, Some(9)));
     assert!(is_compressed(&mut ks, "user:3"));
-    walk(&mut compactor, TASK, 2..3);
-    assert!(get(&mut ks, "user:1").starts_with(&user(1).1) && get(&mut ks, "user:2")[1..] == user(2).1[1..]);
+    run_compaction_rounds(&mut compactor, TASK, 2..3);
+    assert!(
+        get(&mut ks, "user:1").starts_with(&user_key_and_value(1).1)
+            && get(&mut ks, "user:2")[1..] == user_key_and_value(2).1[1..]
+    );
     assert_eq!(store.savings().values, 2998);
-    fill(&store, 1..3, user);
-    walk(&mut compactor, TASK, 3..4);
+    fill(&store, 1..3, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 3..4);
     assert_eq!(store.savings().values, 3000);
 }
 
 #[test]
 fn write_between_copy_and_replacement_is_kept() {
     let store = Store::new(1);
-    let mut compactor = Compactor::new(&store, &UnknownPages);
-    fill(&store, 0..3000, user);
-    walk(&mut compactor, TASK, 0..2);
-    fill(&store, 0..1, user);
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    fill(&store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 0..2);
+    fill(&store, 0..1, user_key_and_value);
     let mut batch = Batch::default();
     while batch.strings.is_empty() {
-        compactor.visit(TASK, 2000, &mut batch, &mut Work::default());
+        compactor.visit_next_buckets(TASK, 2000, &mut batch, &mut StepStats::default());
     }
-    let mut newer = user(0).1;
+    let mut newer = user_key_and_value(0).1;
     newer[100] ^= 1;
-    fill(&store, 0..1, |number| (user(number).0, newer.clone()));
+    fill(&store, 0..1, |number| (user_key_and_value(number).0, newer.clone()));
     assert_eq!(compactor.compress(batch, store.key(0, b"user:0").shard(), 0), 0);
     assert_eq!(get(&mut keyspace(&store), "user:0"), newer);
 }
@@ -130,32 +137,38 @@ fn write_between_copy_and_replacement_is_kept() {
 #[test]
 fn string_that_is_read_often_becomes_plain_if_there_is_room() {
     let store = Store::new(1);
-    let (mut compactor, mut ks) = (Compactor::new(&store, &UnknownPages), keyspace(&store));
-    fill(&store, 0..3000, user);
-    walk(&mut compactor, TASK, 0..2);
+    let (mut compactor, mut ks) = (Compactor::new(&store, &NoDefragHints), keyspace(&store));
+    fill(&store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 0..2);
     for (room_bytes, stays_compressed) in [(100, true), (1000, false)] {
         (0..100).for_each(|_| drop(get(&mut ks, "user:5")));
-        (0..3000).for_each(|number| drop(get(&mut ks, &user(number).0)));
-        compactor.tend(TASK, room_bytes, 2000);
+        (0..3000).for_each(|number| drop(get(&mut ks, &user_key_and_value(number).0)));
+        compactor.maintain(TASK, room_bytes, 2000);
         assert_eq!(is_compressed(&mut ks, "user:5"), stays_compressed);
     }
-    walk(&mut compactor, TASK, 3..4);
+    run_compaction_rounds(&mut compactor, TASK, 3..4);
     assert_eq!(store.savings().values, 2999);
-    walk(&mut compactor, TASK, 70..72);
+    run_compaction_rounds(&mut compactor, TASK, 70..72);
     assert_eq!(store.savings().values, 3000);
 }
 
 #[test]
 fn random_bytes_get_no_dictionary_and_do_not_spoil_other_strings() {
     let store = Store::new(1);
-    let mut compactor = Compactor::new(&store, &UnknownPages);
-    fill(&store, 0..4000, |number| (format!("blob:{number}"), noise(number)));
-    walk(&mut compactor, TASK, 0..2);
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    fill(&store, 0..4000, |number| (format!("blob:{number}"), incompressible_bytes(number)));
+    run_compaction_rounds(&mut compactor, TASK, 0..2);
     assert_eq!(store.savings(), Savings::default());
-    fill(&store, 0..6000, |number| if number % 2 == 0 { user(number) } else { (user(number).0, noise(number)) });
-    walk(&mut compactor, TASK, 2..5);
+    fill(&store, 0..6000, |number| {
+        if number % 2 == 0 {
+            user_key_and_value(number)
+        } else {
+            (user_key_and_value(number).0, incompressible_bytes(number))
+        }
+    });
+    run_compaction_rounds(&mut compactor, TASK, 2..5);
     let mut ks = keyspace(&store);
-    assert!((0..6000).step_by(2).all(|number| is_compressed(&mut ks, &user(number).0)));
+    assert!((0..6000).step_by(2).all(|number| is_compressed(&mut ks, &user_key_and_value(number).0)));
     assert_eq!(store.savings().dictionaries, 1);
 }
 
@@ -164,19 +177,20 @@ fn countless_prefixes_share_one_dictionary() {
     let store = Store::new(1);
     let letters = |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
     fill(&store, 0..20_000, |number| (format!("{}:cart", letters(number)), record(1, number)));
-    walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..2);
+    run_compaction_rounds(&mut Compactor::new(&store, &NoDefragHints), TASK, 0..2);
     assert_eq!((store.savings().values, store.savings().dictionaries), (20_000, 1));
 }
 
 #[test]
 fn dictionaries_follow_the_values_and_stay_few() {
     let store = Store::new(1);
-    let (mut compactor, task) = (Compactor::new(&store, &UnknownPages), Task { limit_bytes: 32 << 20, ..TASK });
-    let pair = |number: usize| (user(number).0, record(number as u64 / 4000, number));
+    let (mut compactor, task) =
+        (Compactor::new(&store, &NoDefragHints), CompactionTask { limit_bytes: 32 << 20, ..TASK });
+    let pair = |number: usize| (user_key_and_value(number).0, record(number as u64 / 4000, number));
     for kind in 0..8 {
         let before = store.savings().stored_bytes;
         fill(&store, kind * 4000..(kind + 1) * 4000, pair);
-        walk(&mut compactor, task, kind as u64 * 40..kind as u64 * 40 + 3);
+        run_compaction_rounds(&mut compactor, task, kind as u64 * 40..kind as u64 * 40 + 3);
         assert!(store.savings().dictionaries <= 5, "{:?}", store.savings());
         // Check only the first kinds. Later the oldest dictionaries are withdrawn, and their strings grow again.
         assert!(kind > 2 || store.savings().stored_bytes - before < 4000 * 500 / 3, "{kind}: {:?}", store.savings());
@@ -188,27 +202,27 @@ fn dictionaries_follow_the_values_and_stay_few() {
 #[test]
 fn strings_that_are_deleted_during_a_snapshot_wait_for_it_compressed() {
     let store = Store::new(1);
-    fill(&store, 0..3000, user);
-    walk(&mut Compactor::new(&store, &UnknownPages), TASK, 0..2);
-    let (mut ks, mut records) = (keyspace(&store), Records::default());
+    fill(&store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut Compactor::new(&store, &NoDefragHints), TASK, 0..2);
+    let (mut ks, mut records) = (keyspace(&store), RecordBuffer::default());
     let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
-    (0..3000).for_each(|number| assert!(with_key(&mut ks, &user(number).0, |ks, key| ks.remove(key))));
-    snapshot.take_ahead(&mut records);
+    (0..3000).for_each(|number| assert!(with_key(&mut ks, &user_key_and_value(number).0, |ks, key| ks.remove(key))));
+    snapshot.take_saved_old_values(&mut records);
     assert_eq!((records.bytes_len(), store.savings().values), (0, 3000));
     while snapshot.step(&mut records).unwrap() {}
-    assert!(records.bytes_len() > (0..3000).map(|number| user(number).1.len()).sum());
+    assert!(records.bytes_len() > (0..3000).map(|number| user_key_and_value(number).1.len()).sum());
     assert_eq!(store.savings().values, 0);
 }
 
 #[test]
 fn no_dictionary_outlasts_flushall() {
     let store = Store::new(1);
-    let mut compactor = Compactor::new(&store, &UnknownPages);
-    fill(&store, 0..3000, user);
-    walk(&mut compactor, TASK, 0..2);
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    fill(&store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 0..2);
     drop(keyspace(&store).flush(None, &mut crate::slots::SlotMask::all()));
-    fill(&store, 0..10, user);
-    walk(&mut compactor, TASK, 1..2);
+    fill(&store, 0..10, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 1..2);
     assert_eq!(store.savings(), Savings::default());
 }
 
@@ -216,7 +230,7 @@ fn no_dictionary_outlasts_flushall() {
 fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
     #[derive(Default)]
     struct AllSparse(Cell<usize>);
-    impl Pages for AllSparse {
+    impl DefragHints for AllSparse {
         fn is_sparse(&self, _: *const u8) -> bool {
             true
         }
@@ -227,26 +241,33 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
     }
     let (store, pages) = (Store::new(1), AllSparse::default());
     let (mut compactor, mut ks) = (Compactor::new(&store, &pages), keyspace(&store));
-    fill(&store, 0..3000, user);
-    walk(&mut compactor, TASK, 0..2);
-    let sized = |number: usize| (format!("{number}"), noise(number).repeat(120)[..number * 131].to_vec());
+    fill(&store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 0..2);
+    let sized =
+        |number: usize| (format!("{number}"), incompressible_bytes(number).repeat(120)[..number * 131].to_vec());
     fill(&store, 0..400, sized);
     let mut hash = Hash::default();
-    hash.insert(b"field", &noise(1), 0, &EncodingLimits::default());
+    hash.insert(b"field", &incompressible_bytes(1), 0, &EncodingLimits::default());
     with_key(&mut ks, "hash", |ks, key| ks.put_object(key, crate::object::Object::Hash(hash.clone()), Ttl::At(7)));
     let savings = store.savings();
     pages.0.set(0);
-    walk(&mut compactor, Task { strings: Strings::None, defragments: true, ..TASK }, 2..3);
+    run_compaction_rounds(
+        &mut compactor,
+        CompactionTask { strings: CompressionScope::None, defragments: true, ..TASK },
+        2..3,
+    );
     assert!(pages.0.get() > 3400);
-    assert!((0..3000).map(user).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value));
+    assert!(
+        (0..3000).map(user_key_and_value).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value)
+    );
     with_key(&mut ks, "hash", |ks, key| {
         assert_eq!((ks.read_object(key), ks.deadline_ms(key)), (Ok(Some(Cow::Borrowed(&hash))), Some(Some(7))))
     });
     assert_eq!(store.savings(), savings);
 }
 
-/// Every tenth is too long to be flat while it is plain.
-fn session(number: usize) -> (String, Hash) {
+/// The key and hash of a test session. Every tenth hash is too long to be stored inside its entry without compression.
+fn session_key_and_hash(number: usize) -> (String, Hash) {
     let mut hash = Hash::default();
     for field in 0..if number.is_multiple_of(10) { 6 } else { 1 } {
         hash.insert(&[field], &record(1, number + usize::from(field)), 0, &EncodingLimits::default());
@@ -257,29 +278,31 @@ fn session(number: usize) -> (String, Hash) {
 #[test]
 fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     let store = Store::new(1);
-    let (mut compactor, mut ks) = (Compactor::new(&store, &UnknownPages), keyspace(&store));
-    for (name, hash) in (0..2000).map(session) {
+    let (mut compactor, mut ks) = (Compactor::new(&store, &NoDefragHints), keyspace(&store));
+    for (name, hash) in (0..2000).map(session_key_and_hash) {
         with_key(&mut ks, &name, |ks, key| ks.put_object(key, Object::Hash(hash), Ttl::At(9)));
     }
     let save = |ks: &mut Keyspace<'_>, deleted: Range<usize>| {
-        let (mut snapshot, mut records) = (ks.begin_snapshot(Format::Redis, usize::MAX, |_| true), Records::default());
-        deleted.for_each(|number| assert!(with_key(ks, &session(number).0, |ks, key| ks.remove(key))));
+        let (mut snapshot, mut records) =
+            (ks.begin_snapshot(Format::Redis, usize::MAX, |_| true), RecordBuffer::default());
+        deleted.for_each(|number| assert!(with_key(ks, &session_key_and_hash(number).0, |ks, key| ks.remove(key))));
         while snapshot.step(&mut records).unwrap() {}
         records.bytes_len()
     };
     let is_intact = |ks: &mut Keyspace<'_>, number: usize| {
-        let (name, hash) = session(number);
+        let (name, hash) = session_key_and_hash(number);
         with_key(ks, &name, |ks, key| {
             ks.read_object::<Hash>(key).unwrap().is_some_and(|read| *read == hash && read.encoding() == "hashtable")
         })
     };
     let usage = |ks: &mut Keyspace<'_>| {
-        ["session:0", "session:1"].map(|name| with_key(ks, name, |ks, key| ks.peek(key).unwrap().plain_memory_usage()))
+        ["session:0", "session:1"]
+            .map(|name| with_key(ks, name, |ks, key| ks.peek(key).unwrap().uncompressed_memory_usage()))
     };
     let (saved_bytes, plain_usage) = (save(&mut ks, 0..0), usage(&mut ks));
-    walk(&mut compactor, TASK, 0..3);
+    run_compaction_rounds(&mut compactor, TASK, 0..3);
     assert_eq!(usage(&mut ks), plain_usage);
-    assert!(store.savings().values == 2000 && ratio(&store) > 3.0, "{:?}", store.savings());
+    assert!(store.savings().values == 2000 && compression_ratio(&store) > 3.0, "{:?}", store.savings());
     for name in ["session:0", "session:1"] {
         with_key(&mut ks, name, |ks, key| {
             assert!(ks.object_or_insert::<Hash>(key).unwrap().insert(b"new", b"", 0, &EncodingLimits::default()));
@@ -287,11 +310,11 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
         });
     }
     assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));
-    compactor.tend(TASK, u64::MAX, 3000);
+    compactor.maintain(TASK, u64::MAX, 3000);
     assert_eq!(store.savings().values, 1998, "hot hashes are plain, and changed ones are not");
     (0..2000).for_each(|_| with_key(&mut ks, "session:0", |ks, key| drop(ks.object_mut::<Hash>(key))));
     assert_eq!(store.savings().values, 1997, "a hash with many writes is plain");
-    walk(&mut compactor, TASK, 4..5);
+    run_compaction_rounds(&mut compactor, TASK, 4..5);
     assert_eq!(store.savings().values, 1998);
     assert!((0..2000).all(|number| is_intact(&mut ks, number)));
     assert_eq!(save(&mut ks, 100..200), saved_bytes);

@@ -9,7 +9,7 @@ use zstd::zstd_safe::zstd_sys::{
 /// The maximum size of a dictionary. Twice the size would save only 1 to 3 % more.
 const DICTIONARY_LEN_MAX: usize = 64 * 1024;
 /// The sample is at least this many times as long as its dictionary.
-const SAMPLE_FACTOR: usize = 8;
+const SAMPLE_TO_DICTIONARY_RATIO_MIN: usize = 8;
 
 /// Trains a dictionary on `pieces`. Returns `None` if there are too few.
 ///
@@ -18,7 +18,7 @@ const SAMPLE_FACTOR: usize = 8;
 pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
     let lens: Vec<usize> = pieces.clone().map(<[u8]>::len).collect();
     let sample = pieces.collect::<Vec<_>>().concat();
-    let mut dictionary = vec![0; (sample.len() / SAMPLE_FACTOR).min(DICTIONARY_LEN_MAX)];
+    let mut dictionary = vec![0; (sample.len() / SAMPLE_TO_DICTIONARY_RATIO_MIN).min(DICTIONARY_LEN_MAX)];
     let parameters = ZDICT_fastCover_params_t {
         k: 600,
         d: 8,

@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 
 use rondache_protocol::bus::identity::Identity;
 
-use super::{Candidates, Scope, kept::Keep};
+use super::{Candidates, Scope, kept::EvictionExemptions};
 use crate::{
     SHARDS, Store,
     keyspace::Keyspace,
@@ -19,11 +19,11 @@ use crate::{
 /// A census is reused for this long.
 const AGE_MAX_MS: u64 = 100;
 /// A census is also renewed when a quarter of its keys may have been evicted, but not before this many uses.
-const USES_MIN: usize = 32;
+const USES_BEFORE_RECOUNT_MIN: usize = 32;
 /// The largest number of buckets that eviction examines while it holds a shard's lock once.
 pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;
 /// After this many random shards without a victim, all shards are searched in order.
-pub(super) const DRAWS_MAX: usize = 64;
+pub(super) const RANDOM_SHARD_ATTEMPTS_MAX: usize = 64;
 
 /// The number of eviction candidates in each shard at one moment.
 #[derive(Debug)]
@@ -41,12 +41,12 @@ impl Census {
         let mut census = Self { keys: 0, held_keys: 0, sums: Vec::with_capacity(SHARDS) };
         for index in 0..SHARDS {
             let shard = store.lock(index);
-            let filter = Filter::new(&shard, candidates);
-            let mut sum = census.total();
+            let filter = CandidateFilter::new(&shard, candidates);
+            let mut sum = census.candidate_count();
             for (db, content) in (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?))) {
-                census.keys += content.len_of(filter.slots);
+                census.keys += content.len_in_slots(filter.slots);
                 census.held_keys += content.table.len();
-                sum += filter.count((db, content));
+                sum += filter.estimated_candidates((db, content));
             }
             census.sums.push(sum);
         }
@@ -54,32 +54,32 @@ impl Census {
     }
 
     /// The number of candidates.
-    pub(super) fn total(&self) -> usize {
+    pub(super) fn candidate_count(&self) -> usize {
         self.sums.last().copied().unwrap_or(0)
     }
 
     /// The number of candidates in a shard.
-    pub(super) fn count(&self, shard: usize) -> usize {
+    pub(super) fn candidates_in_shard(&self, shard: usize) -> usize {
         self.sums[shard] - shard.checked_sub(1).map_or(0, |lower| self.sums[lower])
     }
 
     /// The shard of a random candidate.
-    pub(super) fn draw(&self, rng: &mut fastrand::Rng) -> Option<usize> {
-        let nth = rng.choice(0..self.total())?;
+    pub(super) fn weighted_random_shard(&self, rng: &mut fastrand::Rng) -> Option<usize> {
+        let nth = rng.choice(0..self.candidate_count())?;
         Some(self.sums.partition_point(|&sum| sum <= nth))
     }
 }
 
 /// A cached census, with the limits for reusing it.
 #[derive(Debug)]
-pub(super) struct Recent {
+pub(super) struct CachedCensus {
     of: (Scope, Option<Identity>),
     taken_ms: u64,
     uses_left: usize,
     census: Arc<Census>,
 }
 
-impl Recent {
+impl CachedCensus {
     fn is_valid(&self, now_ms: u64) -> bool {
         self.uses_left > 0 && self.taken_ms.abs_diff(now_ms) <= AGE_MAX_MS
     }
@@ -87,13 +87,13 @@ impl Recent {
 
 /// Decides which keys of a locked shard may be evicted.
 #[derive(Clone, Copy)]
-pub(super) struct Filter<'k> {
-    keep: &'k Keep,
+pub(super) struct CandidateFilter<'k> {
+    keep: &'k EvictionExemptions,
     scope: Scope,
     slots: ShardSlots,
 }
 
-impl<'k> Filter<'k> {
+impl<'k> CandidateFilter<'k> {
     pub(super) fn new(shard: &Shard, candidates: Candidates<'k>) -> Self {
         let replicated = |replica| shard.slots_replicated_by(replica);
         Self {
@@ -105,11 +105,11 @@ impl<'k> Filter<'k> {
 
     /// The number of candidates in a database. It is an upper bound if only keys with a TTL count, or prefixes are
     /// kept.
-    pub(super) fn count(self, (db, content): (usize, &Db)) -> usize {
+    pub(super) fn estimated_candidates(self, (db, content): (usize, &Db)) -> usize {
         match self.scope {
             _ if self.keep.has_database(db) => 0,
-            Scope::All => content.len_of(self.slots),
-            Scope::Volatile => content.len_of(self.slots).min(content.volatile),
+            Scope::All => content.len_in_slots(self.slots),
+            Scope::Volatile => content.len_in_slots(self.slots).min(content.volatile),
         }
     }
 
@@ -121,7 +121,7 @@ impl<'k> Filter<'k> {
     }
 
     /// The candidates in some buckets of a database.
-    pub(super) fn places(
+    pub(super) fn candidate_locations(
         self,
         (db, content): (usize, &Db),
         buckets: impl Iterator<Item = usize>,
@@ -132,15 +132,15 @@ impl<'k> Filter<'k> {
     }
 
     /// The buckets from `from` on that may be examined under one lock. Empty if the database has no candidate.
-    pub(super) fn buckets(self, (db, content): (usize, &Db), from: usize) -> Range<usize> {
-        let end = if self.count((db, content)) == 0 { 0 } else { content.table.bucket_count() };
+    pub(super) fn next_bucket_range(self, (db, content): (usize, &Db), from: usize) -> Range<usize> {
+        let end = if self.estimated_candidates((db, content)) == 0 { 0 } else { content.table.bucket_count() };
         from..end.min(from + BUCKETS_PER_LOCK_MAX)
     }
 }
 
 impl Keyspace<'_> {
     /// Returns a recent census. Releases all shards.
-    pub fn census(&mut self, candidates: Candidates<'_>) -> Arc<Census> {
+    pub fn eviction_census(&mut self, candidates: Candidates<'_>) -> Arc<Census> {
         self.release();
         let (store, now_ms, of) = (self.store(), self.now_ms(), (candidates.scope, candidates.replica));
         for recent in store.evictor.censuses.lock().iter_mut() {
@@ -150,10 +150,10 @@ impl Keyspace<'_> {
             }
         }
         let census = Arc::new(Census::take(store, candidates));
-        let uses_left = (census.total() / 4).max(USES_MIN);
+        let uses_left = (census.candidate_count() / 4).max(USES_BEFORE_RECOUNT_MIN);
         let mut censuses = store.evictor.censuses.lock();
         censuses.retain(|recent| recent.of != of && recent.is_valid(now_ms));
-        censuses.push(Recent { of, taken_ms: now_ms, uses_left, census: census.clone() });
+        censuses.push(CachedCensus { of, taken_ms: now_ms, uses_left, census: census.clone() });
         census
     }
 
@@ -185,21 +185,21 @@ impl Keyspace<'_> {
 
     /// Searches a shard in steps, between which its lock is released. The shard is locked afterwards.
     fn find_candidate(&mut self, shard: usize, candidates: Candidates<'_>) -> Option<(usize, Location)> {
-        self.hold_one(shard);
+        self.hold_shard(shard);
         for db in 0..self.shard(shard).db_count() {
             let mut from = 0;
             while let Some(content) = self.shard(shard).db(db) {
-                let filter = Filter::new(self.shard(shard), candidates);
-                let buckets = filter.buckets((db, content), from);
+                let filter = CandidateFilter::new(self.shard(shard), candidates);
+                let buckets = filter.next_bucket_range((db, content), from);
                 if buckets.is_empty() {
                     break;
                 }
                 from = buckets.end;
-                if let Some(place) = filter.places((db, content), buckets).next() {
+                if let Some(place) = filter.candidate_locations((db, content), buckets).next() {
                     return Some((db, place));
                 }
                 self.release();
-                self.hold_one(shard);
+                self.hold_shard(shard);
             }
         }
         None

@@ -15,7 +15,7 @@ pub(super) struct Ghost {
 impl Ghost {
     /// Remembers a key. `entries` is the number of entries in the cache, which determines the ghost's size.
     pub(super) fn put(&mut self, hash: u64, entries: usize) {
-        self.fit(entries);
+        self.resize_for_entries(entries);
         let at = self.bucket_of(hash);
         self.buckets[at] = ((self.buckets[at] << LANE_BITS) | fingerprint(hash)) & BUCKET_MASK;
     }
@@ -41,7 +41,7 @@ impl Ghost {
 
     /// Adapts the size to that of the cache. Buckets are in hash order, so each bucket's content moves to the same
     /// relative position in the new array. A few fingerprints at the boundaries are lost.
-    fn fit(&mut self, entries: usize) {
+    fn resize_for_entries(&mut self, entries: usize) {
         let wanted = ((entries as f64 * super::GHOST_RATIO) as usize).div_ceil(LANES as usize).max(1);
         let len = self.buckets.len();
         if len != 0 && wanted <= len + len / 8 && wanted * 2 >= len {
@@ -94,7 +94,7 @@ mod tests {
         let mut ghost = Ghost::default();
         let hashes: Vec<u64> = (0..200).map(|_| rng.u64(..)).collect();
         hashes.iter().for_each(|&hash| ghost.put(hash, 10_000));
-        ghost.fit(40_000);
+        ghost.resize_for_entries(40_000);
         assert!(hashes.iter().filter(|&&hash| ghost.take(hash)).count() >= 180);
     }
 }

@@ -2,19 +2,19 @@
 
 use crate::{DATABASES, SHARDS, Store};
 
-/// The buckets that one step of a [`Tally`] reads under a shard's lock.
+/// The buckets that one step of a [`KeptKeysMeter`] reads under a shard's lock.
 const STEP_BUCKETS: usize = 16;
 
 /// The databases and prefixes whose keys are never evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keep {
+pub struct EvictionExemptions {
     /// One bit for each database whose keys are all kept.
     pub databases: u16,
     /// Keys with these prefixes are kept in every database.
     pub prefixes: Vec<String>,
 }
 
-impl Keep {
+impl EvictionExemptions {
     /// Whether no key is kept.
     #[inline]
     #[must_use]
@@ -38,7 +38,7 @@ impl Keep {
 /// Measures the memory of the kept keys, those of replicas included, by an endless walk over all shards. A sample would
 /// miss one long queue among millions of keys.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct KeptKeysMeter {
     /// For each visited shard: the bytes of its kept keys, and the number of steps that measuring them took.
     shards: Vec<(u64, u64)>,
     /// The bytes and steps summed over `shards`.
@@ -49,7 +49,7 @@ pub struct Tally {
     cursor: (usize, usize, u32),
 }
 
-impl Tally {
+impl KeptKeysMeter {
     /// The memory in bytes, as of each shard's last visit.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -63,7 +63,7 @@ impl Tally {
     }
 
     /// Measures some more keys. Returns `false` if their shard is locked.
-    pub fn step(&mut self, store: &Store, keep: &Keep) -> bool {
+    pub fn step(&mut self, store: &Store, keep: &EvictionExemptions) -> bool {
         let (index, db, position) = &mut self.cursor;
         let Some(shard) = store.try_lock(*index) else { return false };
         self.partial.1 += 1;

@@ -45,14 +45,14 @@ use parking_lot::Mutex;
 use rondache_protocol::bus::identity::Identity;
 
 use self::{
-    census::{BUCKETS_PER_LOCK_MAX, Recent},
+    census::{BUCKETS_PER_LOCK_MAX, CachedCensus},
     ghost::Ghost,
-    kept::Keep,
+    kept::EvictionExemptions,
     ring::{Record, Ring},
 };
 use super::{
     DATABASES, SHARDS, Store,
-    bucket::{META_FREQUENCY, META_SMALL},
+    bucket::{META_FREQUENCY, META_IN_SMALL_QUEUE},
     entry::EntryRef,
     object::Kind,
 };
@@ -61,15 +61,15 @@ use super::{
 pub const EVICTION_EFFECT: &[u8] = b"UNLINK";
 
 /// The number of independently locked parts of the eviction state.
-const DOMAINS: usize = 4;
+const LOCK_DOMAINS: usize = 4;
 /// The small queue's share of the entries, in percent.
-pub(crate) const SMALL_PERCENT: usize = 12;
+pub(crate) const SMALL_QUEUE_PERCENT: usize = 12;
 /// While there is no need to evict, the small queue may hold this percentage of the entries.
-pub(crate) const SMALL_PERCENT_MAX: usize = 50;
+pub(crate) const SMALL_QUEUE_PERCENT_MAX: usize = 50;
 /// A shorter small queue is not shortened any further.
-const SMALL_LEN_MIN: usize = 64;
+const SMALL_QUEUE_LEN_MIN: usize = 64;
 /// The largest number of keys that one batch moves from the small queue to main, which limits the delay of a batch.
-const AGED_PER_BATCH_MAX: usize = 256;
+const MOVED_TO_MAIN_PER_BATCH_MAX: usize = 256;
 /// The initial frequency of a new key that was evicted recently, according to the ghost queue.
 pub(crate) const FREQUENCY_GHOST_HIT: u8 = 1;
 
@@ -93,18 +93,19 @@ pub struct Candidates<'k> {
     /// If set, only keys of slots that are replicated to the given node may be evicted.
     pub replica: Option<Identity>,
     /// The kept keys, which must not be evicted.
-    pub keep: &'k Keep,
+    pub keep: &'k EvictionExemptions,
 }
 
 #[cfg(any(test, feature = "testing"))]
 impl Candidates<'static> {
     /// Every key of this node's slots.
-    pub const ALL: Self = Self { scope: Scope::All, replica: None, keep: &Keep { databases: 0, prefixes: Vec::new() } };
+    pub const ALL: Self =
+        Self { scope: Scope::All, replica: None, keep: &EvictionExemptions { databases: 0, prefixes: Vec::new() } };
 }
 
-/// A part of the eviction state. Shard *s* belongs to domain *s* mod [`DOMAINS`].
+/// A part of the eviction state. Shard *s* belongs to domain *s* mod [`LOCK_DOMAINS`].
 #[derive(Debug, Default)]
-struct Domain {
+struct EvictionDomain {
     /// Guards the queues. Lock order: after a shard. No other lock is taken while it is held.
     queues: Mutex<Queues>,
     /// The length of this domain's small queue.
@@ -126,10 +127,10 @@ struct Queues {
 pub(crate) struct Evictor {
     is_on: AtomicBool,
     volatile_only: AtomicBool,
-    domains: [CachePadded<Domain>; DOMAINS],
+    domains: [CachePadded<EvictionDomain>; LOCK_DOMAINS],
     /// The cached candidate counts, at most one per kind of candidates. No other lock is taken while this one is held.
-    censuses: Mutex<Vec<Recent>>,
-    /// See [`Store::has_evicted_data`].
+    censuses: Mutex<Vec<CachedCensus>>,
+    /// See [`Store::has_evicted_non_cache_data`].
     has_evicted_data: AtomicBool,
 }
 
@@ -142,7 +143,7 @@ impl Evictor {
 
     /// Records a new key. Returns the eviction state to store in its bucket. The key's shard must be locked.
     pub(super) fn admit(&self, shard: usize, hash: u64, is_volatile: bool) -> u8 {
-        self.domains[shard % DOMAINS].entries.fetch_add(1, Relaxed);
+        self.domains[shard % LOCK_DOMAINS].entries.fetch_add(1, Relaxed);
         if !is_volatile && self.volatile_only.load(Relaxed) {
             return 0;
         }
@@ -153,24 +154,24 @@ impl Evictor {
         }
         queues.ring.push(Record::new(shard, hash));
         domain.ring_len.store(queues.ring.len(), Relaxed);
-        META_SMALL
+        META_IN_SMALL_QUEUE
     }
 
     /// Records that keys were removed, for whatever reason. Their records stay in the ring until they reach its head.
-    pub(super) fn forget(&self, shard: usize, count: usize) {
-        let entries = &self.domains[shard % DOMAINS].entries;
+    pub(super) fn note_keys_removed(&self, shard: usize, count: usize) {
+        let entries = &self.domains[shard % LOCK_DOMAINS].entries;
         // Saturating, because keys that existed before the evictor was turned on may be counted late.
         let _ = entries.fetch_update(Relaxed, Relaxed, |len| Some(len.saturating_sub(count)));
     }
 
-    pub(super) fn note_evicted(&self, entry: EntryRef<'_>) {
+    pub(super) fn flag_if_non_cache_data_evicted(&self, entry: EntryRef<'_>) {
         let is_data = || entry.deadline_ms().is_none() || matches!(entry.value().kind(), Kind::List | Kind::Stream);
         if !self.has_evicted_data.load(Relaxed) && is_data() {
             self.has_evicted_data.store(true, Relaxed);
         }
     }
 
-    fn ring_len(&self) -> usize {
+    fn small_queue_len(&self) -> usize {
         self.domains.iter().map(|domain| domain.ring_len.load(Relaxed)).sum()
     }
 
@@ -178,7 +179,7 @@ impl Evictor {
         self.domains.iter().map(|domain| domain.entries.load(Relaxed)).sum()
     }
 
-    fn pop(&self, domain: usize) -> Option<Record> {
+    fn pop_small_queue(&self, domain: usize) -> Option<Record> {
         let domain = &self.domains[domain];
         let mut queues = domain.queues.lock();
         let record = queues.ring.pop();
@@ -186,19 +187,19 @@ impl Evictor {
         record
     }
 
-    fn remember(&self, hash: u64) {
-        self.domain_of(hash).queues.lock().ghost.put(hash, self.entries() / DOMAINS);
+    fn add_to_ghost_queue(&self, hash: u64) {
+        self.domain_of(hash).queues.lock().ghost.put(hash, self.entries() / LOCK_DOMAINS);
     }
 
     /// The eviction domain that holds a key's small queue and ghost queue. Neither the table nor the ghost uses these
     /// bits of the hash.
-    fn domain_of(&self, hash: u64) -> &Domain {
-        &self.domains[(hash >> 24) as usize % DOMAINS]
+    fn domain_of(&self, hash: u64) -> &EvictionDomain {
+        &self.domains[(hash >> 24) as usize % LOCK_DOMAINS]
     }
 
     /// Picks two random domains, and returns the one with the longer small queue.
-    fn fuller(&self, random: u64) -> usize {
-        let (a, b) = (random as usize % DOMAINS, (random >> 32) as usize % DOMAINS);
+    fn fuller_of_two_random_domains(&self, random: u64) -> usize {
+        let (a, b) = (random as usize % LOCK_DOMAINS, (random >> 32) as usize % LOCK_DOMAINS);
         std::cmp::max_by_key(a, b, |&domain| self.domains[domain].ring_len.load(Relaxed))
     }
 }
@@ -206,7 +207,7 @@ impl Evictor {
 impl Store {
     /// Whether a list, a stream or a key without a TTL was evicted since the start. Such keys often cannot be reloaded
     /// from an origin.
-    pub fn has_evicted_data(&self) -> bool {
+    pub fn has_evicted_non_cache_data(&self) -> bool {
         self.evictor.has_evicted_data.load(Relaxed)
     }
 
@@ -223,14 +224,14 @@ impl Store {
         }
         if on {
             for shard in 0..SHARDS {
-                (0..DATABASES).for_each(|db| self.clear_marks(shard, db));
-                self.evictor.domains[shard % DOMAINS].entries.fetch_add(self.lock(shard).len(), Relaxed);
+                (0..DATABASES).for_each(|db| self.clear_eviction_bits(shard, db));
+                self.evictor.domains[shard % LOCK_DOMAINS].entries.fetch_add(self.lock(shard).len(), Relaxed);
             }
         }
     }
 
     /// Resets the eviction state of a table's keys, in steps.
-    fn clear_marks(&self, shard: usize, db: usize) {
+    fn clear_eviction_bits(&self, shard: usize, db: usize) {
         for from in (0..).step_by(BUCKETS_PER_LOCK_MAX) {
             let guard = self.lock(shard);
             let Some(content) = guard.db(db).filter(|content| from < content.table.bucket_count()) else { return };
@@ -247,18 +248,18 @@ impl Store {
         let evictor = &self.evictor;
         // Do not lock while a script is over its time limit: this thread may be running that script, and would
         // deadlock.
-        if !evictor.is_on.load(Acquire) || self.is_overdue() {
+        if !evictor.is_on.load(Acquire) || self.is_script_overdue() {
             return false;
         }
-        for _ in 0..AGED_PER_BATCH_MAX {
-            let len_max = (evictor.entries() * SMALL_PERCENT_MAX / 100).max(SMALL_LEN_MIN);
-            if evictor.ring_len() <= len_max {
+        for _ in 0..MOVED_TO_MAIN_PER_BATCH_MAX {
+            let len_max = (evictor.entries() * SMALL_QUEUE_PERCENT_MAX / 100).max(SMALL_QUEUE_LEN_MIN);
+            if evictor.small_queue_len() <= len_max {
                 return false;
             }
-            let fullest = (0..DOMAINS).max_by_key(|&domain| evictor.domains[domain].ring_len.load(Relaxed));
-            let Some(record) = fullest.and_then(|domain| evictor.pop(domain)) else { return false };
+            let fullest = (0..LOCK_DOMAINS).max_by_key(|&domain| evictor.domains[domain].ring_len.load(Relaxed));
+            let Some(record) = fullest.and_then(|domain| evictor.pop_small_queue(domain)) else { return false };
             let mut shard = self.lock(record.shard());
-            if let Some((db, place)) = shard.find_small(record.partial_hash()) {
+            if let Some((db, place)) = shard.find_in_small_queue(record.partial_hash()) {
                 let bucket = shard.db_mut(db).table.bucket(place.bucket);
                 bucket.set_meta(place.lane, bucket.meta(place.lane) & META_FREQUENCY);
             }

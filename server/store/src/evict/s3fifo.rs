@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{
-    Candidates, DOMAINS, SMALL_PERCENT,
-    census::{Census, DRAWS_MAX, Filter},
+    Candidates, LOCK_DOMAINS, SMALL_QUEUE_PERCENT,
+    census::{CandidateFilter, Census, RANDOM_SHARD_ATTEMPTS_MAX},
 };
 use crate::{
     SHARDS,
-    bucket::{META_FREQUENCY, META_SMALL},
+    bucket::{META_FREQUENCY, META_IN_SMALL_QUEUE},
     keyspace::Keyspace,
-    shard::{Db, Hand, Shard},
+    shard::{ClockHand, Db, Shard},
     table::Location,
 };
 
@@ -18,16 +18,16 @@ use crate::{
 /// used entry of its current step.
 const WALK_LEN_MAX: usize = 128;
 /// The largest number of records of the small queue that one call examines.
-const POPS_MAX: usize = 4096;
+const SMALL_QUEUE_POPS_MAX: usize = 4096;
 /// The maximum number of steps that a domain's clock hand takes before another shard is drawn.
-const STEPS_MAX: usize = 32;
+const CLOCK_HAND_STEPS_MAX: usize = 32;
 /// A shard is large if it has more than this many candidates, and this many times those of an average shard.
-const LARGE_FACTOR: usize = 64;
+const LARGE_SHARD_FACTOR: usize = 64;
 
 /// Whether the shard is so large that the domain's clock hand skips it. Otherwise the hand would stay there for long,
 /// and evict from no other shard meanwhile.
 fn is_large(census: &Census, shard: usize) -> bool {
-    census.count(shard) > LARGE_FACTOR * census.total().div_ceil(SHARDS)
+    census.candidates_in_shard(shard) > LARGE_SHARD_FACTOR * census.candidate_count().div_ceil(SHARDS)
 }
 
 impl Keyspace<'_> {
@@ -35,10 +35,10 @@ impl Keyspace<'_> {
     pub fn evict_s3fifo(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         self.release();
         let evictor = &self.store().evictor;
-        let is_small_due = || evictor.ring_len() * 100 > SMALL_PERCENT * evictor.entries();
+        let is_small_due = || evictor.small_queue_len() * 100 > SMALL_QUEUE_PERCENT * evictor.entries();
         self.evict_small_while(is_small_due, candidates, rng)
             || self.evict_main(candidates, rng)
-            || self.evict_small_while(|| evictor.ring_len() > 0, candidates, rng)
+            || self.evict_small_while(|| evictor.small_queue_len() > 0, candidates, rng)
             || self.evict_any(candidates, rng)
     }
 
@@ -48,17 +48,19 @@ impl Keyspace<'_> {
         candidates: Candidates<'_>,
         rng: &mut fastrand::Rng,
     ) -> bool {
-        (0..POPS_MAX).take_while(|_| holds()).any(|_| self.evict_small(candidates, rng))
+        (0..SMALL_QUEUE_POPS_MAX).take_while(|_| holds()).any(|_| self.evict_small(candidates, rng))
     }
 
     /// Examines the oldest new key: promotes it, or evicts it and returns `true`.
     fn evict_small(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let evictor = &self.store().evictor;
-        let Some(record) = evictor.pop(evictor.fuller(rng.u64(..))) else { return false };
+        let Some(record) = evictor.pop_small_queue(evictor.fuller_of_two_random_domains(rng.u64(..))) else {
+            return false;
+        };
         let shard = record.shard();
-        self.hold_one(shard);
-        let filter = Filter::new(self.shard(shard), candidates);
-        let found = self.shard(shard).find_small(record.partial_hash());
+        self.hold_shard(shard);
+        let filter = CandidateFilter::new(self.shard(shard), candidates);
+        let found = self.shard(shard).find_in_small_queue(record.partial_hash());
         let evicted = found.and_then(|(db, place)| {
             let content = self.shard(shard).db(db)?;
             let bucket = content.table.bucket(place.bucket);
@@ -71,7 +73,7 @@ impl Keyspace<'_> {
         });
         self.release();
         if let Some(hash) = evicted {
-            evictor.remember(hash);
+            evictor.add_to_ghost_queue(hash);
         }
         evicted.is_some()
     }
@@ -79,13 +81,13 @@ impl Keyspace<'_> {
     /// Evicts from the main queue: draws a random candidate's shard and advances its clock hand, until a key is
     /// evicted.
     fn evict_main(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
-        let census = self.census(candidates);
+        let census = self.eviction_census(candidates);
         let mut seen = 0;
-        (0..DRAWS_MAX).map_while(|_| census.draw(rng)).any(|shard| {
+        (0..RANDOM_SHARD_ATTEMPTS_MAX).map_while(|_| census.weighted_random_shard(rng)).any(|shard| {
             if !is_large(&census, shard) {
-                return self.move_domain_hand(shard % DOMAINS, &census, candidates, &mut seen);
+                return self.move_domain_hand(shard % LOCK_DOMAINS, &census, candidates, &mut seen);
             }
-            self.hold_one(shard);
+            self.hold_shard(shard);
             let victim = self.shard_mut(shard).move_hand(candidates, &mut seen);
             self.evict_and_release(shard, victim)
         })
@@ -100,15 +102,17 @@ impl Keyspace<'_> {
         seen: &mut usize,
     ) -> bool {
         let hand = &self.store().evictor.domains[domain].hand;
-        let shard_at = |position: usize| (position * DOMAINS + domain) % SHARDS;
-        let is_visited = |shard: usize| census.count(shard) > 0 && !is_large(census, shard);
-        (0..STEPS_MAX).any(|_| {
+        let shard_at = |position: usize| (position * LOCK_DOMAINS + domain) % SHARDS;
+        let is_visited = |shard: usize| census.candidates_in_shard(shard) > 0 && !is_large(census, shard);
+        (0..CLOCK_HAND_STEPS_MAX).any(|_| {
             let from = hand.load(Relaxed);
-            let Some(at) = (from..from + SHARDS / DOMAINS).find(|&at| is_visited(shard_at(at))) else { return false };
+            let Some(at) = (from..from + SHARDS / LOCK_DOMAINS).find(|&at| is_visited(shard_at(at))) else {
+                return false;
+            };
             let shard = shard_at(at);
-            self.hold_one(shard);
+            self.hold_shard(shard);
             let victim = self.shard_mut(shard).move_hand(candidates, seen);
-            let has_ended = victim.is_none() && self.shard(shard).hand == Hand::default();
+            let has_ended = victim.is_none() && self.shard(shard).hand == ClockHand::default();
             // Another thread may have moved the hand in the meantime.
             let _ = hand.compare_exchange(from, (at + usize::from(has_ended)) % SHARDS, Relaxed, Relaxed);
             self.evict_and_release(shard, victim)
@@ -120,35 +124,39 @@ impl Shard {
     /// Moves the shard's clock hand by one step, or up to a key to evict. After the last bucket it is at the start
     /// again. `seen` counts the candidates that were spared.
     fn move_hand(&mut self, candidates: Candidates<'_>, seen: &mut usize) -> Option<(usize, Location)> {
-        let filter = Filter::new(self, candidates);
+        let filter = CandidateFilter::new(self, candidates);
         for db in self.hand.db..self.db_count() {
             let Some(content) = self.db(db) else { continue };
-            let from = if db == self.hand.db { self.hand } else { Hand::default() };
-            let buckets = filter.buckets((db, content), from.bucket);
+            let from = if db == self.hand.db { self.hand } else { ClockHand::default() };
+            let buckets = filter.next_bucket_range((db, content), from.bucket);
             if buckets.is_empty() {
                 continue;
             }
-            let next = Hand { db, bucket: buckets.end, lane: 0 };
+            let next = ClockHand { db, bucket: buckets.end, lane: 0 };
             let mut last = next;
-            let places =
-                filter.places((db, content), buckets).filter(|at| (at.bucket, at.lane) >= (from.bucket, from.lane));
-            let victim =
-                age(content, places.inspect(|at| last = Hand { db, bucket: at.bucket, lane: at.lane + 1 }), seen);
+            let places = filter
+                .candidate_locations((db, content), buckets)
+                .filter(|at| (at.bucket, at.lane) >= (from.bucket, from.lane));
+            let victim = age_until_victim(
+                content,
+                places.inspect(|at| last = ClockHand { db, bucket: at.bucket, lane: at.lane + 1 }),
+                seen,
+            );
             self.hand = if victim.is_some() { last } else { next };
             return victim.map(|place| (db, place));
         }
-        self.hand = Hand::default();
+        self.hand = ClockHand::default();
         None
     }
 }
 
 /// Decrements the frequencies of keys in the main queue until it finds one to evict, and returns that key's location.
-fn age(content: &Db, places: impl Iterator<Item = Location>, seen: &mut usize) -> Option<Location> {
+fn age_until_victim(content: &Db, places: impl Iterator<Item = Location>, seen: &mut usize) -> Option<Location> {
     let mut least: Option<(u8, Location)> = None;
     for place in places {
         let bucket = content.table.bucket(place.bucket);
         let meta = bucket.meta(place.lane);
-        if meta & META_SMALL != 0 {
+        if meta & META_IN_SMALL_QUEUE != 0 {
             continue;
         }
         let frequency = meta & META_FREQUENCY;

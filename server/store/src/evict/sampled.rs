@@ -2,7 +2,7 @@
 
 use super::{
     Candidates,
-    census::{BUCKETS_PER_LOCK_MAX, DRAWS_MAX, Filter},
+    census::{BUCKETS_PER_LOCK_MAX, CandidateFilter, RANDOM_SHARD_ATTEMPTS_MAX},
 };
 use crate::{
     entry::{ACCESS_MAX, EntryRef},
@@ -35,13 +35,13 @@ impl Keyspace<'_> {
         samples: usize,
         rng: &mut fastrand::Rng,
     ) -> bool {
-        let (census, now_ms) = (self.census(candidates), self.now_ms());
-        for _ in 0..DRAWS_MAX {
-            let Some(shard) = census.draw(rng) else { break };
-            self.hold_one(shard);
+        let (census, now_ms) = (self.eviction_census(candidates), self.now_ms());
+        for _ in 0..RANDOM_SHARD_ATTEMPTS_MAX {
+            let Some(shard) = census.weighted_random_shard(rng) else { break };
+            self.hold_shard(shard);
             let locked = self.shard(shard);
-            let sample = sample(locked, Filter::new(locked, candidates), samples, rng);
-            let worst = sample.max_by_key(|&(_, _, entry)| badness(entry, criterion, now_ms));
+            let sample = sample(locked, CandidateFilter::new(locked, candidates), samples, rng);
+            let worst = sample.max_by_key(|&(_, _, entry)| eviction_score(entry, criterion, now_ms));
             let victim = worst.map(|(db, place, _)| (db, place));
             if self.evict_and_release(shard, victim) {
                 return true;
@@ -54,26 +54,27 @@ impl Keyspace<'_> {
 /// About `len` candidates of a shard. Each database contributes in proportion to its candidates.
 fn sample<'s>(
     shard: &'s Shard,
-    filter: Filter<'_>,
+    filter: CandidateFilter<'_>,
     len: usize,
     rng: &mut fastrand::Rng,
 ) -> impl Iterator<Item = (usize, Location, EntryRef<'s>)> {
     let databases = (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?)));
-    let total = databases.clone().map(|database| filter.count(database)).sum::<usize>().max(1);
+    let total = databases.clone().map(|database| filter.estimated_candidates(database)).sum::<usize>().max(1);
     databases.flat_map(move |(db, content)| {
-        let (candidates, count) = (filter.count((db, content)), content.table.bucket_count());
+        let (candidates, count) = (filter.estimated_candidates((db, content)), content.table.bucket_count());
         let first = rng.usize(..count);
         let buckets = (first..count).chain(0..first).take((BUCKETS_PER_LOCK_MAX * candidates).div_ceil(total));
-        let places = filter.places((db, content), buckets).take((len * candidates + rng.usize(..total)) / total);
+        let places =
+            filter.candidate_locations((db, content), buckets).take((len * candidates + rng.usize(..total)) / total);
         places.map(move |place| (db, place, content.table.entry(place)))
     })
 }
 
-fn badness(entry: EntryRef<'_>, criterion: Criterion, now_ms: u64) -> u64 {
+fn eviction_score(entry: EntryRef<'_>, criterion: Criterion, now_ms: u64) -> u64 {
     match criterion {
-        Criterion::Idle => u64::from(((now_ms / 1000) as u32).wrapping_sub(entry.access()) & ACCESS_MAX),
+        Criterion::Idle => u64::from(((now_ms / 1000) as u32).wrapping_sub(entry.access_clock()) & ACCESS_MAX),
         Criterion::Rare(decay_minutes) => {
-            u64::from(255 - lfu::count(entry.access(), (now_ms / 60_000) as u32, decay_minutes))
+            u64::from(255 - lfu::decayed_count(entry.access_clock(), (now_ms / 60_000) as u32, decay_minutes))
         }
         Criterion::Deadline => u64::MAX - entry.deadline_ms().unwrap_or(u64::MAX),
         Criterion::Random => 0,

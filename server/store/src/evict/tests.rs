@@ -7,21 +7,21 @@ use crate::{
     observer::NoObserver,
 };
 
-type Policy = fn(&mut Keyspace<'_>, Candidates<'_>, &mut fastrand::Rng) -> bool;
+type EvictFn = fn(&mut Keyspace<'_>, Candidates<'_>, &mut fastrand::Rng) -> bool;
 
-const POLICIES: [Policy; 3] = [
+const POLICIES: [EvictFn; 3] = [
     |ks, candidates, rng| ks.evict_s3fifo(candidates, rng),
     |ks, candidates, rng| ks.evict_sampled(candidates, Criterion::Idle, 16, rng),
     |ks, candidates, rng| ks.evict_sampled(candidates, Criterion::Random, 1, rng),
 ];
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, CommandContext::at(0))
+    Keyspace::new(store, &NoObserver, CommandContext::background_at(0))
 }
 
 fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {
     let key = ks.key(name.as_bytes());
-    ks.hold_one(key.shard());
+    ks.hold_shard(key.shard());
     ks.put_string(&key, b"v", ttl);
     ks.release();
 }
@@ -66,7 +66,7 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
     let read_used = |ks: &mut Keyspace<'_>| {
         let is_hit = |name: &String| {
             let key = ks.key(name.as_bytes());
-            ks.hold_one(key.shard());
+            ks.hold_shard(key.shard());
             ks.read_with(&key, true).is_some()
         };
         (0..50_000).step_by(10).map(|number| number.to_string()).filter(is_hit).count()

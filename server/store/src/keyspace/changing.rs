@@ -6,9 +6,9 @@ impl<'s> Keyspace<'s> {
     /// Finds a key for a write. Deletes an expired key, and returns `None` for it. Saves the old value for a running
     /// snapshot, so every write must begin here, even one that creates the key.
     #[inline]
-    pub(crate) fn locate(&mut self, key: &Key<'_>) -> Option<Location> {
+    pub(crate) fn locate_for_write(&mut self, key: &Key<'_>) -> Option<Location> {
         if self.store.snapshot.is_on() {
-            self.save_ahead(key);
+            self.snapshot_before_write(key);
         }
         let table = &self.db_mut(key).table;
         let place = table.find(key.hash, key.bytes)?;
@@ -16,17 +16,17 @@ impl<'s> Keyspace<'s> {
         if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms)
             && !self.is_stale(key)
         {
-            self.expire_at(key, place);
+            self.remove_expired_at(key, place);
             self.db_mut(key).table.shrink_if_sparse();
             return None;
         }
         Some(place)
     }
 
-    /// Finds a key for a write with [`Keyspace::locate`], and records an access for eviction.
+    /// Finds a key for a write with [`Keyspace::locate_for_write`], and records an access for eviction.
     #[inline]
     pub(crate) fn locate_and_touch(&mut self, key: &Key<'_>) -> Option<Location> {
-        let place = self.locate(key)?;
+        let place = self.locate_for_write(key)?;
         if let Some(db) = self.db(key) {
             self.note_access(db.table.entry(place));
             if self.lookups.counts_frequency {
@@ -37,7 +37,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Stores a long string without a copy, or a short one with a copy.
-    pub fn put_shared(&mut self, key: &Key<'_>, value: SharedString, ttl: Ttl) {
+    pub fn put_shared_string(&mut self, key: &Key<'_>, value: SharedString, ttl: Ttl) {
         if value.len() <= EMBEDDED_LEN_MAX {
             return self.put_string(key, &StringRef::Long(&value).joined(), ttl);
         }
@@ -50,19 +50,21 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Stores a decoded value, and replaces any old one.
-    pub fn put_restored(&mut self, key: &Key<'_>, value: Restored<'_>, ttl: Ttl) {
+    pub fn put_restored(&mut self, key: &Key<'_>, value: RestoredValue<'_>, ttl: Ttl) {
         match value {
-            Restored::String(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => self.put_string(key, &bytes, ttl),
-            Restored::String(bytes) => self.put_shared(key, Arc::new(LongString::from_vec(bytes.into_owned())), ttl),
-            Restored::Object(object) => self.put_object(key, object, ttl),
+            RestoredValue::String(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => self.put_string(key, &bytes, ttl),
+            RestoredValue::String(bytes) => {
+                self.put_shared_string(key, Arc::new(LongString::from_vec(bytes.into_owned())), ttl)
+            }
+            RestoredValue::Object(object) => self.put_object(key, object, ttl),
         }
     }
 
     pub(crate) fn put_payload(&mut self, key: &Key<'_>, payload: Payload<'_>, ttl: Ttl) {
         let place = self.locate_and_touch(key);
         let (old_deadline_ms, access, old_marks) = match place.map(|place| self.db_mut(key).table.entry(place)) {
-            Some(old) => (old.deadline_ms(), old.access(), old.marks()),
-            None => (None, self.fresh_access(), Marks::empty()),
+            Some(old) => (old.deadline_ms(), old.access_clock(), old.marks()),
+            None => (None, self.initial_access_bits(), Marks::empty()),
         };
         let marks = if ttl == Ttl::Keep { old_marks } else { Marks::empty() };
         let deadline_ms = match ttl {
@@ -74,15 +76,15 @@ impl<'s> Keyspace<'s> {
             Payload::Object(Object::Hash(hash)) => hash.earliest_deadline(),
             _ => None,
         };
-        let entry = EntryBox::new(key.bytes, payload, deadline_ms, access).marked(marks);
+        let entry = EntryBox::new(key.bytes, payload, deadline_ms, access).with_marks(marks);
         match place {
             None => self.insert(key, entry),
             Some(place) => {
                 let db = self.db_mut(key);
-                db.count_deadline(old_deadline_ms, deadline_ms);
+                db.track_deadline_change(old_deadline_ms, deadline_ms);
                 let old = db.table.replace(place, entry);
                 db.forget_field_deadlines(key.bytes);
-                self.discard(old);
+                self.free_entry(old);
             }
         }
         if let Some(deadline_ms) = field_deadline_ms {
@@ -109,7 +111,7 @@ impl<'s> Keyspace<'s> {
         let Some(place) = self.locate_and_touch(key) else { return Ok(None) };
         let table = &mut self.db_mut(key).table;
         if matches!(table.entry(place).value(), Value::String(StringRef::Split(..) | StringRef::Compressed(_))) {
-            table.update(place, |old| (old.join(), ()));
+            table.update(place, |old| (old.into_contiguous(), ()));
         }
         let guard = table.entry_mut(place);
         guard.as_ref().mark_raw();
@@ -122,12 +124,17 @@ impl<'s> Keyspace<'s> {
     /// # Errors
     /// The key holds a collection.
     pub fn resize_string(&mut self, key: &Key<'_>, len: usize) -> Result<(), WrongType> {
-        let access = self.fresh_access();
+        let access = self.initial_access_bits();
         let Some(place) = self.locate_and_touch(key) else {
             let entry = if len <= EMBEDDED_LEN_MAX {
-                EntryBox::undivided(key.bytes, Payload::Bytes(&vec![0; len]), None, access)
+                EntryBox::new_unsplit(key.bytes, Payload::Bytes(&vec![0; len]), None, access)
             } else {
-                EntryBox::new(key.bytes, Payload::Shared(Arc::new(LongString::undivided(vec![0; len]))), None, access)
+                EntryBox::new(
+                    key.bytes,
+                    Payload::Shared(Arc::new(LongString::from_single_piece(vec![0; len]))),
+                    None,
+                    access,
+                )
             };
             entry.as_ref().mark_raw();
             self.insert(key, entry);
@@ -139,7 +146,7 @@ impl<'s> Keyspace<'s> {
             return Err(WrongType);
         }
         entry.as_ref().mark_raw();
-        if let Some(bytes) = entry.shared_mut() {
+        if let Some(bytes) = entry.long_string_mut() {
             bytes.resize(len, 0);
             return Ok(());
         }
@@ -152,49 +159,49 @@ impl<'s> Keyspace<'s> {
             view.value().as_string().unwrap_or_default().append_to(&mut bytes);
             bytes.resize(len, 0);
             let payload = match len > EMBEDDED_LEN_MAX {
-                true => Payload::Shared(Arc::new(LongString::undivided(bytes))),
+                true => Payload::Shared(Arc::new(LongString::from_single_piece(bytes))),
                 false => Payload::Bytes(&bytes),
             };
-            let entry = EntryBox::undivided(view.key(), payload, view.deadline_ms(), view.access());
-            let entry = entry.marked(view.marks());
+            let entry = EntryBox::new_unsplit(view.key(), payload, view.deadline_ms(), view.access_clock());
+            let entry = entry.with_marks(view.marks());
             entry.as_ref().mark_raw();
             (entry, ())
         });
         Ok(())
     }
 
-    /// Deletes the key if its collection is empty, with a `del` event. Call it after [`Keyspace::changed`].
-    pub fn remove_if_empty<T: Typed>(&mut self, key: &Key<'_>) -> bool {
+    /// Deletes the key if its collection is empty, with a `del` event. Call it after [`Keyspace::notify_change`].
+    pub fn remove_if_empty<T: CollectionType>(&mut self, key: &Key<'_>) -> bool {
         let is_empty = match self.peek(key).map(EntryRef::value) {
-            Some(Value::Object(object)) => T::from_object(object).is_some_and(Typed::is_empty),
+            Some(Value::Object(object)) => T::from_object(object).is_some_and(CollectionType::is_empty),
             Some(Value::Flat(flat)) => flat.kind() == T::KIND && flat.is_empty(),
             _ => false,
         };
         if is_empty && self.remove(key) {
             // Do not record a deletion in the change list: the other side of a partition may have added elements.
-            self.touched(key);
+            self.signal_modified(key);
             self.sample_change(key, EventClass::GENERIC, "del");
-            self.event(key, EventClass::GENERIC, "del");
+            self.publish_event(key, EventClass::GENERIC, "del");
         }
         is_empty
     }
 
-    /// Deletes a key, and returns whether it existed. If so, the caller must call [`Keyspace::changed`]. The shield is
-    /// notified in either case, and the deletion of a missing key is added to the change list.
+    /// Deletes a key, and returns whether it existed. If so, the caller must call [`Keyspace::notify_change`]. The
+    /// shield is notified in either case, and the deletion of a missing key is added to the change list.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
         if self.is_shielding() {
             self.note_removal(key);
         }
-        match self.locate(key) {
+        match self.locate_for_write(key) {
             None => {
-                self.note_absent(key);
+                self.record_write_to_absent(key);
                 // Tell the hit-ratio simulation anyway: a larger cache might still hold the key.
                 self.sample_change(key, EventClass::GENERIC, "del");
                 false
             }
             Some(place) => {
-                let entry = self.take_at(key, place);
-                self.discard(entry);
+                let entry = self.unlink_and_shrink(key, place);
+                self.free_entry(entry);
                 true
             }
         }
@@ -205,17 +212,17 @@ impl<'s> Keyspace<'s> {
         if self.is_shielding() {
             self.note_removal(key);
         }
-        let place = self.locate(key)?;
-        let entry = self.take_at(key, place);
+        let place = self.locate_for_write(key)?;
+        let entry = self.unlink_and_shrink(key, place);
         let deadline_ms = entry.as_ref().deadline_ms();
         Some((entry.into_value(), deadline_ms))
     }
 
     /// Stores the result of [`Keyspace::take`].
-    pub fn put_taken(&mut self, key: &Key<'_>, taken: OwnedValue, deadline_ms: Option<u64>) {
+    pub fn put_owned_value(&mut self, key: &Key<'_>, taken: OwnedValue, deadline_ms: Option<u64>) {
         let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
         match taken {
-            OwnedValue::String(bytes) => self.put_shared(key, bytes, ttl),
+            OwnedValue::String(bytes) => self.put_shared_string(key, bytes, ttl),
             OwnedValue::Object(object) => self.put_object(key, object, ttl),
         }
     }
@@ -223,10 +230,10 @@ impl<'s> Keyspace<'s> {
     /// Sets or removes the deadline of a key. Returns `false` if there is no such key. If the deadline is in the past,
     /// the caller must delete the key instead.
     pub fn set_deadline(&mut self, key: &Key<'_>, deadline_ms: Option<u64>) -> bool {
-        let Some(place) = self.locate(key) else { return false };
+        let Some(place) = self.locate_for_write(key) else { return false };
         let db = self.db_mut(key);
         let old_deadline_ms = db.table.entry(place).deadline_ms();
-        db.count_deadline(old_deadline_ms, deadline_ms);
+        db.track_deadline_change(old_deadline_ms, deadline_ms);
         if !db.table.entry_mut(place).set_deadline_in_place(deadline_ms) {
             db.table.update(place, |entry| (entry.rebuild(None, deadline_ms), ()));
         }
@@ -234,16 +241,16 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Sets the access clock and the shield's marks, which a replica receives from the owner in `KeyRecord::access`.
-    pub fn set_history(&mut self, key: &Key<'_>, history: u32) {
+    pub fn set_access_and_marks(&mut self, key: &Key<'_>, history: u32) {
         if let Some(entry) = self.peek(key) {
-            entry.set_history(history);
+            entry.restore_access_and_marks(history);
         }
     }
 
     /// Sets the access clock of a key (RESTORE's IDLETIME and FREQ).
     pub fn set_access(&mut self, key: &Key<'_>, access: u32) {
         if let Some(entry) = self.peek(key) {
-            entry.set_access(access);
+            entry.set_access_clock(access);
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Effects {
     /// Whether a transaction is running. Its effects must stay together.
     pub(super) is_transaction: bool,
     /// The slots written since this list was last taken, with their replication positions.
-    written: Vec<Written>,
+    written: Vec<WrittenSlot>,
 }
 
 impl<'s> Keyspace<'s> {
@@ -33,11 +33,11 @@ impl<'s> Keyspace<'s> {
     ///
     /// If the key has expired, it is removed first. Otherwise its expiry could follow this effect, and delete at the
     /// replicas what the effect has stored. So a handler may record its effects before or after it changes the key.
-    pub fn effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
+    pub fn record_effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         if self.records_effects() {
-            self.locate(key);
+            self.locate_for_write(key);
             self.effects.pending.is_explicit = true;
-            self.list_change(key, ChangeKind::Lapse);
+            self.add_to_change_list(key, ChangeKind::Lapse);
             self.push_effect(key.slot, args.iter().copied());
         }
     }
@@ -45,7 +45,7 @@ impl<'s> Keyspace<'s> {
     /// Adds a change of a key to the slot's change list. A change that no client made is recorded as
     /// `ChangeKind::Lapse`.
     #[inline]
-    pub(crate) fn list_change(&mut self, key: &Key<'_>, kind: ChangeKind) {
+    pub(crate) fn add_to_change_list(&mut self, key: &Key<'_>, kind: ChangeKind) {
         if !self.store.records_effects() {
             return;
         }
@@ -56,8 +56,8 @@ impl<'s> Keyspace<'s> {
         let is_uncounted = self.circumstances.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
-        shard.list_change(ChangeEntry { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
-        store.shards[key.shard()].slots_hint.publish_changes_end(shard.changes_end());
+        shard.add_to_change_list(ChangeEntry { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
+        store.shards[key.shard()].slots_hint.publish_changes_end(shard.change_list_end_address());
     }
 
     pub(crate) fn change_time_ms(&self) -> u32 {
@@ -69,16 +69,16 @@ impl<'s> Keyspace<'s> {
 
     /// Records that a client tried to delete or change a missing key or field. A node on the other side of a partition
     /// may still have it.
-    pub fn note_absent(&mut self, key: &Key<'_>) {
+    pub fn record_write_to_absent(&mut self, key: &Key<'_>) {
         if self.circumstances.role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
-            self.list_change(key, ChangeKind::Absent);
+            self.add_to_change_list(key, ChangeKind::Absent);
         }
     }
 
     /// Records that a client has shortened the TTL of a key or a field. A node on the other side of a partition would
     /// otherwise keep the value for too long.
-    pub fn note_shortened(&mut self, key: &Key<'_>) {
-        self.list_change(key, ChangeKind::Absent);
+    pub fn record_shortened_ttl(&mut self, key: &Key<'_>) {
+        self.add_to_change_list(key, ChangeKind::Absent);
     }
 
     /// Counts `count` changes, and adds the key to the change list. Does not notify watching, blocked or caching
@@ -86,12 +86,12 @@ impl<'s> Keyspace<'s> {
     pub fn count_changes(&mut self, key: &Key<'_>, count: u64) {
         if count > 0 {
             self.counts.changes += count;
-            self.list_change(key, ChangeKind::Touch);
+            self.add_to_change_list(key, ChangeKind::Touch);
         }
     }
 
     /// Keeps the command itself from being replicated. Effects that its handler records are still sent.
-    pub fn no_effect(&mut self) {
+    pub fn skip_command_replication(&mut self) {
         self.effects.pending.is_explicit = true;
     }
 
@@ -104,7 +104,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Records an effect that does not result from the running command, such as an expiry.
-    pub(crate) fn queue_effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
+    pub(crate) fn record_background_effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         if self.records_effects() {
             self.push_effect(key.slot, args.iter().copied());
         }
@@ -153,13 +153,13 @@ impl<'s> Keyspace<'s> {
 
     /// Starts to group the effects of nested commands, such as a script's, into one unit. Returns whether a transaction
     /// is already grouping them.
-    pub fn begin_nested(&mut self) -> bool {
+    pub fn begin_effect_group(&mut self) -> bool {
         std::mem::replace(&mut self.effects.is_transaction, true)
     }
 
-    /// Ends the grouping. `was_transaction` is the result of [`Keyspace::begin_nested`]. The effects are sent when the
-    /// outer command ends. That command itself is not replicated.
-    pub fn end_nested(&mut self, was_transaction: bool) {
+    /// Ends the grouping. `was_transaction` is the result of [`Keyspace::begin_effect_group`]. The effects are sent
+    /// when the outer command ends. That command itself is not replicated.
+    pub fn end_effect_group(&mut self, was_transaction: bool) {
         self.effects.is_transaction = was_transaction;
         if !was_transaction {
             self.shield.replaced.clear();
@@ -169,8 +169,8 @@ impl<'s> Keyspace<'s> {
 
     /// The memory of the effects that wait for the end of the running transaction or script, in bytes.
     #[must_use]
-    pub fn pending_bytes(&self) -> usize {
-        self.effects.pending.bytes()
+    pub fn pending_effect_bytes(&self) -> usize {
+        self.effects.pending.memory_usage()
     }
 
     /// Appends the pending effects to the streams of the slots' replicas. The shards must be locked. If `reply` is
@@ -195,7 +195,7 @@ impl<'s> Keyspace<'s> {
             }
             let shard = self.shard_mut(usize::from(slot) % SHARDS);
             if let Some(at) = shard.append_effects(slot, &pending, forwarded, &mut wakes) {
-                self.note_written(Written { slot, at });
+                self.note_written_slot(WrittenSlot { slot, at });
             }
         }
         pending.clear();
@@ -204,12 +204,12 @@ impl<'s> Keyspace<'s> {
 
     /// Stores the reply of a remote write that has changed nothing. Otherwise a retry would run it again, after later
     /// writes of its pipeline: the DEL of a missing key would delete the value that the next command has set.
-    pub fn remember_unchanged(&mut self, slot: u16, reply: &[u8]) {
+    pub fn remember_noop_write_reply(&mut self, slot: u16, reply: &[u8]) {
         let shard = usize::from(slot) % SHARDS;
         let Some(id) = self.circumstances.write_id.filter(|_| self.holds(shard)) else { return };
         let (forwarded, now_ms) = (RemoteWrite { id, reply, retention: self.options.retention }, self.now_ms());
         let mut wakes = std::mem::take(&mut self.effects.wakes);
-        self.shard_mut(shard).append_unchanged(slot, forwarded, now_ms, &mut wakes);
+        self.shard_mut(shard).append_noop_write(slot, forwarded, now_ms, &mut wakes);
         self.effects.wakes = wakes;
     }
 
@@ -222,7 +222,7 @@ impl<'s> Keyspace<'s> {
 
     /// Appends an extra effect after those of the running command. It carries no write id, so a retry of the command
     /// cannot match it.
-    pub(super) fn append_own_effect(&mut self, slot: u16, words: &[&[u8]]) {
+    pub(super) fn append_standalone_effect(&mut self, slot: u16, words: &[&[u8]]) {
         if !self.records_effects() {
             return;
         }
@@ -232,7 +232,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    fn note_written(&mut self, written: Written) {
+    fn note_written_slot(&mut self, written: WrittenSlot) {
         match self.effects.written.last_mut() {
             Some(last) if last.slot == written.slot => *last = written,
             _ => self.effects.written.push(written),
@@ -241,19 +241,19 @@ impl<'s> Keyspace<'s> {
 
     /// The slots written since this list was last taken or cleared, with their replication positions.
     #[inline]
-    pub fn written(&self) -> &[Written] {
+    pub fn written_slots(&self) -> &[WrittenSlot] {
         &self.effects.written
     }
 
     /// Clears the list of written slots.
     #[inline]
-    pub fn forget_written(&mut self) {
+    pub fn clear_written_slots(&mut self) {
         self.effects.written.clear();
     }
 
     /// Empties the list of written slots. `visit` gets each slot whose shard is locked, with the replicas that must
     /// acknowledge the write: their streams, and the position of the write in each stream.
-    pub fn take_written_to(&mut self, mut visit: impl FnMut(Written, Vec<(Arc<Outgoing>, u64)>)) {
+    pub fn drain_written_slots(&mut self, mut visit: impl FnMut(WrittenSlot, Vec<(Arc<Outgoing>, u64)>)) {
         for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;
             if self.holds(shard) {
@@ -266,12 +266,12 @@ impl<'s> Keyspace<'s> {
     /// acknowledgements as the write itself.
     pub fn note_retried_write(&mut self, slot: u16) {
         let at = self.shard(usize::from(slot) % SHARDS).position(slot);
-        self.note_written(Written { slot, at });
+        self.note_written_slot(WrittenSlot { slot, at });
     }
 
     /// The number of replicas that could take the slot over. The slot's shard must be locked.
-    pub fn listed_replicas(&self, slot: u16) -> usize {
-        self.shard(usize::from(slot) % SHARDS).listed_replicas(slot)
+    pub fn listed_replica_count(&self, slot: u16) -> usize {
+        self.shard(usize::from(slot) % SHARDS).listed_replica_count(slot)
     }
 
     /// Whether the slot's shard is locked, and one of its replicas has no memory for further writes.
@@ -284,7 +284,7 @@ impl<'s> Keyspace<'s> {
     /// Looks up whether a retried remote write, first sent `age_ms` ago, has already run. The slot's shard must be
     /// locked.
     #[must_use]
-    pub fn retried(&self, slot: u16, id: WriteId, age_ms: u32) -> RetryStatus {
+    pub fn retry_status(&self, slot: u16, id: WriteId, age_ms: u32) -> RetryStatus {
         let tried_ms = self.options.retention.now_boot_ms.saturating_sub(u64::from(age_ms));
         let slots = self.shard(usize::from(slot) % SHARDS).slots.as_ref();
         slots.map_or(RetryStatus::NotExecuted, |slots| slots.recent.find(slot, id, tried_ms))

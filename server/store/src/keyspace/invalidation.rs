@@ -9,14 +9,14 @@ use crate::{
 };
 
 /// The work of one step, in visited entries. It takes about 100 µs if none of them is in the CPU cache.
-const STEP_ENTRIES: usize = 384;
+const ENTRIES_PER_STEP: usize = 384;
 
 /// A deletion, and the visit of a shard, cost as much as this many visited entries.
-const ENTRIES_PER_DELETION: usize = 12;
+const DELETION_COST_IN_ENTRIES: usize = 12;
 
 /// The progress of one invalidation at one node.
 #[derive(Debug)]
-pub struct Invalidation {
+pub struct PrefixInvalidation {
     prefix: Box<[u8]>,
     shard: usize,
     /// The position in the shard's table. `None`: before its first entry.
@@ -25,7 +25,7 @@ pub struct Invalidation {
     deleted: u64,
 }
 
-impl Invalidation {
+impl PrefixInvalidation {
     /// An invalidation that has not begun.
     #[must_use]
     pub fn new(prefix: &[u8], slots: SlotMask) -> Self {
@@ -40,13 +40,13 @@ impl Invalidation {
 
     /// The number of deleted keys.
     #[must_use]
-    pub fn deleted(&self) -> u64 {
+    pub fn deleted_count(&self) -> u64 {
         self.deleted
     }
 
     /// The slots that the invalidation has covered. Final only after the last step.
     #[must_use]
-    pub fn slots(&self) -> &SlotMask {
+    pub fn covered_slots(&self) -> &SlotMask {
         &self.slots
     }
 }
@@ -54,31 +54,32 @@ impl Invalidation {
 impl Keyspace<'_> {
     /// Does one step in the selected database, and returns whether it was the last. No shard may be locked, except that
     /// of a whole database, which stays locked.
-    pub fn invalidate(&mut self, walk: &mut Invalidation) -> bool {
+    pub fn invalidate_prefix_step(&mut self, walk: &mut PrefixInvalidation) -> bool {
         let (shards, mut work) = (self.shards_of(self.circumstances.db), 0);
         if walk.shard == 0 && walk.position.is_none() {
             self.store.invalidated.add(self.circumstances.db, &walk.prefix, self.now_ms());
             walk.shard = shards.start;
         }
-        while walk.shard < shards.end && work < STEP_ENTRIES {
-            self.hold_one(walk.shard);
-            work += self.invalidate_in_shard(walk, STEP_ENTRIES - work);
+        while walk.shard < shards.end && work < ENTRIES_PER_STEP {
+            self.hold_shard(walk.shard);
+            work += self.invalidate_in_shard(walk, ENTRIES_PER_STEP - work);
             self.flush_effects(None);
         }
         if shards.len() > 1 {
             self.release();
         }
-        self.no_effect();
+        self.skip_command_replication();
         self.shield.is_invalidating = walk.shard == shards.end;
         self.shield.is_invalidating
     }
 
     /// Deletes the matching keys in the next part of the locked shard, and advances `walk`. Returns the work done, in
-    /// the unit of `STEP_ENTRIES`.
-    fn invalidate_in_shard(&mut self, walk: &mut Invalidation, work_max: usize) -> usize {
+    /// the unit of `ENTRIES_PER_STEP`.
+    fn invalidate_in_shard(&mut self, walk: &mut PrefixInvalidation, work_max: usize) -> usize {
         let (db, shard) = (self.circumstances.db, walk.shard);
         let owned = walk.slots.keep_owned(shard, self.shard(shard));
-        let (mut found, mut work) = (Vec::<Box<[u8]>>::new(), if owned.is_empty() { 1 } else { ENTRIES_PER_DELETION });
+        let (mut found, mut work) =
+            (Vec::<Box<[u8]>>::new(), if owned.is_empty() { 1 } else { DELETION_COST_IN_ENTRIES });
         let content = self.shard(shard).db(db).filter(|content| content.table.len() > 0 && !owned.is_empty());
         walk.position = content.and_then(|content| {
             let mut position = walk.position.unwrap_or(0);
@@ -86,7 +87,7 @@ impl Keyspace<'_> {
                 position = content.table.scan(position, |entry| {
                     work += 1;
                     if entry.key().starts_with(&walk.prefix) && owned.has_key(content.database, entry.key()) {
-                        work += ENTRIES_PER_DELETION;
+                        work += DELETION_COST_IN_ENTRIES;
                         found.push(entry.key().into());
                     }
                 })?;
@@ -99,12 +100,12 @@ impl Keyspace<'_> {
             let key = self.key(bytes);
             if self.remove(&key) {
                 walk.deleted += 1;
-                self.changed(&key, EventClass::GENERIC, "del");
-                self.effect(&key, &[b"DEL", key.bytes]);
+                self.notify_change(&key, EventClass::GENERIC, "del");
+                self.record_effect(&key, &[b"DEL", key.bytes]);
             }
         }
         if walk.position.is_none() {
-            self.list_flush(shard, owned);
+            self.add_flush_to_change_lists(shard, owned);
             walk.shard += 1;
         }
         work
@@ -112,7 +113,7 @@ impl Keyspace<'_> {
 
     /// Records the invalidation as a flush, because a change list cannot hold a prefix. A node on the other side of a
     /// partition may have more keys with the prefix.
-    fn list_flush(&mut self, shard: usize, slots: ShardSlots) {
+    fn add_flush_to_change_lists(&mut self, shard: usize, slots: ShardSlots) {
         if !self.records_effects() || self.database().whole_slot().is_some() {
             return;
         }
@@ -121,7 +122,7 @@ impl Keyspace<'_> {
         for slot in slots.indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;
             self.shard_mut(shard)
-                .list_change(ChangeEntry { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);
+                .add_to_change_list(ChangeEntry { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);
             self.append_empty_effect(slot);
         }
     }

@@ -20,7 +20,7 @@ enum HeldShards<'s> {
 
 /// The index of a shard's guard. Not inlined, so that the search does not lengthen the code of commands on one key.
 #[inline(never)]
-fn index_among(guards: &[(usize, ShardGuard<'_>)], shard: usize) -> usize {
+fn guard_index(guards: &[(usize, ShardGuard<'_>)], shard: usize) -> usize {
     guards
         .binary_search_by_key(&shard, |(held, _)| *held)
         .expect("a command touches only keys that its table entry names")
@@ -38,7 +38,7 @@ pub(super) struct Locks<'s> {
 
 /// The shards to lock.
 #[derive(Debug)]
-pub enum Shards<'a> {
+pub enum ShardsToLock<'a> {
     /// Exactly this shard.
     One(usize),
     /// Exactly these shards. They need not be sorted or distinct.
@@ -64,23 +64,23 @@ impl<'s> Keyspace<'s> {
     /// # Errors
     /// A script has held one of the shards for too long. No shard is locked then.
     #[inline(always)]
-    pub fn lock(&mut self, shards: Shards<'_>) -> Result<(), Busy> {
+    pub fn lock(&mut self, shards: ShardsToLock<'_>) -> Result<(), Busy> {
         match shards {
-            Shards::One(shard) => self.lock_one(shard, LockWait::UntilBusy),
-            Shards::Many(shards) => self.lock_many(shards, LockWait::UntilBusy),
-            Shards::All if self.holds_all() => Ok(()),
-            Shards::All => self.lock_many(&mut (0..SHARDS).collect(), LockWait::UntilBusy),
+            ShardsToLock::One(shard) => self.lock_one(shard, LockWait::UntilBusy),
+            ShardsToLock::Many(shards) => self.lock_many(shards, LockWait::UntilBusy),
+            ShardsToLock::All if self.holds_all() => Ok(()),
+            ShardsToLock::All => self.lock_many(&mut (0..SHARDS).collect(), LockWait::UntilBusy),
         }
     }
 
     /// Locks exactly one shard, however long that takes. Does nothing if it is already the only one.
     #[inline]
-    pub fn hold_one(&mut self, shard: usize) {
+    pub fn hold_shard(&mut self, shard: usize) {
         let _ = self.lock_one(shard, LockWait::Unlimited);
     }
 
     /// Locks exactly the given shards, however long that takes. They need not be sorted or distinct.
-    pub fn hold_many(&mut self, shards: &mut Vec<usize>) {
+    pub fn hold_shards(&mut self, shards: &mut Vec<usize>) {
         let _ = self.lock_many(shards, LockWait::Unlimited);
     }
 
@@ -90,7 +90,7 @@ impl<'s> Keyspace<'s> {
             self.release();
             let guard = match self.store.try_lock(shard) {
                 Some(guard) => guard,
-                None => self.wait_for(shard, patience)?,
+                None => self.wait_for_shard(shard, patience)?,
             };
             self.locks.held = HeldShards::One(shard, guard);
         }
@@ -98,28 +98,28 @@ impl<'s> Keyspace<'s> {
     }
 
     #[cold]
-    fn wait_for(&self, shard: usize, patience: LockWait) -> Result<ShardGuard<'s>, Busy> {
+    fn wait_for_shard(&self, shard: usize, patience: LockWait) -> Result<ShardGuard<'s>, Busy> {
         if patience == LockWait::Unlimited {
             return Ok(self.store.lock(shard));
         }
         loop {
             match self.store.lock_for(shard, BUSY_CHECK_INTERVAL) {
                 Some(guard) => return Ok(guard),
-                None if self.store.is_overdue() => return Err(Busy),
+                None if self.store.is_script_overdue() => return Err(Busy),
                 None => {}
             }
         }
     }
 
     /// Locks exactly one shard if it is free. Returns `false` if it is not, and then no shard is locked.
-    pub fn try_hold_one(&mut self, shard: usize) -> bool {
+    pub fn try_hold_shard(&mut self, shard: usize) -> bool {
         self.release();
         self.locks.held = self.store.try_lock(shard).map_or(HeldShards::None, |guard| HeldShards::One(shard, guard));
         self.holds(shard)
     }
 
     /// Releases all shards, then waits up to `patience` to lock this one. Returns whether it is locked.
-    pub fn try_hold_one_for(&mut self, shard: usize, patience: Duration) -> bool {
+    pub fn try_hold_shard_for(&mut self, shard: usize, patience: Duration) -> bool {
         self.release();
         self.locks.held =
             self.store.lock_for(shard, patience).map_or(HeldShards::None, |guard| HeldShards::One(shard, guard));
@@ -139,7 +139,7 @@ impl<'s> Keyspace<'s> {
                 Some(guard) => guards.push((shard, guard)),
                 None => {
                     guards.clear();
-                    drop(self.wait_for(shard, patience)?);
+                    drop(self.wait_for_shard(shard, patience)?);
                 }
             }
         }
@@ -150,7 +150,7 @@ impl<'s> Keyspace<'s> {
     /// Locks every shard.
     pub fn hold_all(&mut self) {
         if !self.holds_all() {
-            self.hold_many(&mut (0..SHARDS).collect());
+            self.hold_shards(&mut (0..SHARDS).collect());
         }
     }
 
@@ -160,7 +160,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Locks one more shard. Returns `false` if it is still locked by another thread at the deadline.
-    pub fn hold_also(&mut self, shard: usize, deadline: Instant) -> bool {
+    pub fn try_hold_extra_shard(&mut self, shard: usize, deadline: Instant) -> bool {
         if self.holds(shard) {
             return true;
         }
@@ -218,7 +218,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Calls `visit` with every slot that this node owns, and its shard.
-    pub fn for_each_slot(&mut self, mut visit: impl FnMut(&Shard, u16)) {
+    pub fn for_each_served_slot(&mut self, mut visit: impl FnMut(&Shard, u16)) {
         self.for_each_shard(|index, shard| {
             let slots = shard.served_slots();
             slots.indexes().for_each(|at| visit(shard, (at * SHARDS + index) as u16));
@@ -230,7 +230,7 @@ impl<'s> Keyspace<'s> {
         if self.holds(shard) {
             let guard = self.guard_mut(shard);
             let result = visit(guard);
-            guard.publish();
+            guard.publish_table_hint();
             return result;
         }
         assert!(
@@ -244,7 +244,7 @@ impl<'s> Keyspace<'s> {
     pub(crate) fn shard(&self, shard: usize) -> &Shard {
         match &self.locks.held {
             HeldShards::One(held, guard) if *held == shard => guard,
-            HeldShards::Many(guards) => &guards[index_among(guards, shard)].1,
+            HeldShards::Many(guards) => &guards[guard_index(guards, shard)].1,
             _ => unreachable!("a command touched a key that its table entry does not name"),
         }
     }
@@ -260,7 +260,7 @@ impl<'s> Keyspace<'s> {
         match &mut self.locks.held {
             HeldShards::One(held, guard) if *held == shard => guard,
             HeldShards::Many(guards) => {
-                let at = index_among(guards, shard);
+                let at = guard_index(guards, shard);
                 &mut guards[at].1
             }
             _ => unreachable!("a command touched a key that its table entry does not name"),

@@ -26,8 +26,8 @@ use rondache_protocol::{
 };
 
 pub use self::{
-    collection::Edit,
-    locks::{Busy, Shards},
+    collection::CollectionMut,
+    locks::{Busy, ShardsToLock},
 };
 use self::{
     effects::Effects,
@@ -37,12 +37,12 @@ use self::{
 pub use crate::entry::OwnedValue;
 use crate::{
     SHARDS, Store,
-    compact::hot::{REPORT_EVERY, Read},
+    compact::hot::{CompressedRead, READS_PER_REPORT},
     entry::{EMBEDDED_LEN_MAX, EntryBox, EntryRef, Marks, Payload, Value},
     key::Key,
-    object::{Kind, Object, Typed, WrongType},
+    object::{CollectionType, Kind, Object, WrongType},
     observer::{EventClass, Interest, Observer},
-    rdb::Restored,
+    rdb::RestoredValue,
     replicate::{
         outgoing::Outgoing,
         recent::{Retention, RetryStatus},
@@ -98,7 +98,7 @@ pub enum AccessPolicy {
     },
 }
 
-/// The context of one command, such as its database, time and client: see [`Keyspace::begin`].
+/// The context of one command, such as its database, time and client: see [`Keyspace::begin_command`].
 #[derive(Clone, Copy, Debug)]
 pub struct CommandContext {
     /// The database that the client selected.
@@ -120,7 +120,7 @@ pub struct CommandContext {
 impl CommandContext {
     /// The context for work that no client requested, in database 0. `now_ms` is a Unix time.
     #[must_use]
-    pub const fn at(now_ms: u64) -> Self {
+    pub const fn background_at(now_ms: u64) -> Self {
         let (role, reader) = (ExpiryRole::Owner, ReadingClient::NON_WAITING);
         Self { db: 0, now_ms, client_id: 0, touch: false, role, write_id: None, reader }
     }
@@ -169,7 +169,7 @@ pub struct KeyspaceCounts {
 
 /// The replication position of a slot after a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WrittenSlot {
     /// The slot.
     pub slot: u16,
     /// The slot's position.
@@ -178,13 +178,13 @@ pub struct Written {
 
 /// The counters and flags that reads update. They are cells, because reads take `&self`.
 #[derive(Default)]
-struct Lookups {
+struct LookupState {
     /// Whether accesses are counted in the entries' two frequency bits (S3-FIFO).
     counts_frequency: bool,
     random: Cell<u64>,
     hits: Cell<u64>,
     misses: Cell<u64>,
-    /// Whether a read has missed a key or a field since the last [`Keyspace::take_missed`].
+    /// Whether a read has missed a key or a field since the last [`Keyspace::take_miss_flag`].
     has_missed: Cell<bool>,
     /// Whether a read has found an expired key, which a read cannot delete.
     found_expired: Cell<bool>,
@@ -198,7 +198,7 @@ pub struct Keyspace<'s> {
     pub(crate) options: Options<'s>,
     pub(crate) circumstances: CommandContext,
     locks: Locks<'s>,
-    lookups: Lookups,
+    lookups: LookupState,
     /// The counts since they were last taken.
     pub(crate) counts: KeyspaceCounts,
     /// Changed keys that blocked clients wait for.
@@ -231,7 +231,7 @@ impl<'s> Keyspace<'s> {
             options,
             circumstances,
             locks: Locks::default(),
-            lookups: Lookups { counts_frequency, random, ..Lookups::default() },
+            lookups: LookupState { counts_frequency, random, ..LookupState::default() },
             counts: KeyspaceCounts::default(),
             ready: Vec::new(),
             effects: Effects::default(),
@@ -241,18 +241,18 @@ impl<'s> Keyspace<'s> {
 
     /// Begins a command, and replaces the whole context of the previous one.
     #[inline]
-    pub fn begin(&mut self, circumstances: CommandContext) {
+    pub fn begin_command(&mut self, circumstances: CommandContext) {
         self.circumstances = circumstances;
     }
 
     /// The context of the running command.
     #[inline]
     #[must_use]
-    pub fn circumstances(&self) -> &CommandContext {
+    pub fn command_context(&self) -> &CommandContext {
         &self.circumstances
     }
 
-    /// The options.
+    /// The options that apply to all commands of this keyspace.
     #[must_use]
     pub fn options(&self) -> &Options<'s> {
         &self.options
@@ -260,7 +260,7 @@ impl<'s> Keyspace<'s> {
 
     /// Selects a database for the rest of the command.
     #[inline]
-    pub fn select(&mut self, db: usize) {
+    pub fn select_db(&mut self, db: usize) {
         self.circumstances.db = db;
     }
 
@@ -275,12 +275,12 @@ impl<'s> Keyspace<'s> {
     /// The number of changes to keys since the counts were last taken.
     #[inline]
     #[must_use]
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.counts.changes
     }
 
     /// Decrements the change counter.
-    pub fn forget_change(&mut self) {
+    pub fn decrement_change_count(&mut self) {
         self.counts.changes -= 1;
     }
 
@@ -291,7 +291,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Counts a TTL that was shortened by jitter.
-    pub fn count_jittered(&mut self) {
+    pub fn count_jittered_ttl(&mut self) {
         self.counts.ttls_jittered += 1;
     }
 
@@ -329,22 +329,22 @@ impl<'s> Keyspace<'s> {
 
     #[inline]
     fn insert(&mut self, key: &Key<'_>, entry: EntryBox) {
-        self.insert_at(key, entry);
+        self.insert_and_locate(key, entry);
     }
 
-    fn insert_at(&mut self, key: &Key<'_>, entry: EntryBox) -> Location {
+    fn insert_and_locate(&mut self, key: &Key<'_>, entry: EntryBox) -> Location {
         let db = self.db_mut(key);
-        db.count_deadline(None, entry.as_ref().deadline_ms());
-        *db.slot_count_mut(key.slot) += 1;
+        db.track_deadline_change(None, entry.as_ref().deadline_ms());
+        *db.slot_key_count_mut(key.slot) += 1;
         let is_volatile = entry.as_ref().deadline_ms().is_some();
         let evictor = &self.store.evictor;
         let meta = if evictor.is_on() { evictor.admit(key.shard(), key.hash, is_volatile) } else { 0 };
         let place = self.db_mut(key).table.insert(key.hash, entry, meta);
-        self.event(key, EventClass::NEW, "new");
+        self.publish_event(key, EventClass::NEW, "new");
         place
     }
 
-    fn take_at(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
+    fn unlink_and_shrink(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
         let entry = self.unlink_at(key, place);
         self.db_mut(key).table.shrink_if_sparse();
         entry
@@ -353,15 +353,15 @@ impl<'s> Keyspace<'s> {
     fn unlink_at(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
         if self.store.snapshot.is_on() {
             let db = self.circumstances.db;
-            self.shard_mut(key.shard()).save_pieces_ahead(db, Some(key.bytes));
+            self.shard_mut(key.shard()).snapshot_large_values_before_write(db, Some(key.bytes));
         }
         let db = self.db_mut(key);
         let entry = db.table.remove(key.hash, place);
-        db.count_deadline(entry.as_ref().deadline_ms(), None);
+        db.track_deadline_change(entry.as_ref().deadline_ms(), None);
         db.forget_field_deadlines(key.bytes);
-        *db.slot_count_mut(key.slot) -= 1;
+        *db.slot_key_count_mut(key.slot) -= 1;
         if self.store.evictor.is_on() {
-            self.store.evictor.forget(key.shard(), 1);
+            self.store.evictor.note_keys_removed(key.shard(), 1);
         }
         entry
     }
@@ -375,29 +375,29 @@ impl<'s> Keyspace<'s> {
         };
         let key = self.store.key(db, &bytes);
         let selected = std::mem::replace(&mut self.circumstances.db, db);
-        let entry = self.take_at(&key, place);
-        self.store.evictor.note_evicted(entry.as_ref());
+        let entry = self.unlink_and_shrink(&key, place);
+        self.store.evictor.flag_if_non_cache_data_evicted(entry.as_ref());
         // Do not free the entry in the background: a write is waiting for this memory.
         self.locks.garbage.push(entry);
         self.counts.evicted += 1;
-        self.queue_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
-        self.changed_without_client(&key, EventClass::EVICTED, "evicted");
+        self.record_background_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
+        self.notify_background_change(&key, EventClass::EVICTED, "evicted");
         self.circumstances.db = selected;
         key.hash
     }
 
     /// Deletes an expired key. Does not shrink the table: the sweep does that once, at its end.
-    pub(super) fn expire_at(&mut self, key: &Key<'_>, place: Location) {
+    pub(super) fn remove_expired_at(&mut self, key: &Key<'_>, place: Location) {
         let entry = self.unlink_at(key, place);
-        self.discard(entry);
+        self.free_entry(entry);
         self.counts.expired += 1;
         if self.circumstances.role == ExpiryRole::Owner {
-            self.queue_effect(key, &[b"DEL", key.bytes]);
+            self.record_background_effect(key, &[b"DEL", key.bytes]);
         }
-        self.changed_without_client(key, EventClass::EXPIRED, "expired");
+        self.notify_background_change(key, EventClass::EXPIRED, "expired");
     }
 
-    fn discard(&mut self, entry: EntryBox) {
+    fn free_entry(&mut self, entry: EntryBox) {
         if matches!(
             entry.as_ref().value(),
             Value::String(StringRef::Whole(_) | StringRef::Split(..) | StringRef::Compressed(_)) | Value::Flat(_)
@@ -416,12 +416,16 @@ impl<'s> Keyspace<'s> {
     #[inline]
     fn note_access(&self, entry: EntryRef<'_>) {
         let access = match self.options.access_policy {
-            AccessPolicy::Clock => self.fresh_access(),
-            AccessPolicy::Lfu { log_factor, decay_minutes } => {
-                super::lfu::accessed(entry.access(), self.minute(), log_factor, decay_minutes, self.next_random())
-            }
+            AccessPolicy::Clock => self.initial_access_bits(),
+            AccessPolicy::Lfu { log_factor, decay_minutes } => super::lfu::bits_after_access(
+                entry.access_clock(),
+                self.now_minutes(),
+                log_factor,
+                decay_minutes,
+                self.next_random(),
+            ),
         };
-        entry.set_access(access);
+        entry.set_access_clock(access);
     }
 
     /// Returns a cheap pseudo-random number. Only its upper 32 bits are well distributed.
@@ -434,22 +438,22 @@ impl<'s> Keyspace<'s> {
     /// Reports a random sample of the reads of compressed strings, so that the compactor can find hot ones.
     #[cold]
     fn note_compressed_read(&self, key: &Key<'_>) {
-        if self.next_random() < u64::MAX / REPORT_EVERY {
-            let read = Read { hash: key.hash, shard: key.shard() as u16, db: self.circumstances.db as u8 };
+        if self.next_random() < u64::MAX / READS_PER_REPORT {
+            let read = CompressedRead { hash: key.hash, shard: key.shard() as u16, db: self.circumstances.db as u8 };
             self.store.compaction.reports.add(read);
         }
     }
 
     /// The initial access clock of a new entry: the present second or, under LFU, the minute and the initial counter.
     #[inline]
-    fn fresh_access(&self) -> u32 {
+    fn initial_access_bits(&self) -> u32 {
         match self.options.access_policy {
             AccessPolicy::Clock => (self.circumstances.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
-            AccessPolicy::Lfu { .. } => super::lfu::fresh(self.minute()),
+            AccessPolicy::Lfu { .. } => super::lfu::initial_access_bits(self.now_minutes()),
         }
     }
 
-    fn minute(&self) -> u32 {
+    fn now_minutes(&self) -> u32 {
         (self.circumstances.now_ms / 60_000) as u32
     }
 }
@@ -465,7 +469,7 @@ impl<'s> Keyspace<'s> {
     /// EXISTS and TTL do not set it, TOUCH always does.
     #[inline]
     pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
-        let found = self.look(key, touch);
+        let found = self.lookup_uncounted(key, touch);
         let count = |counter: &Cell<u64>| counter.replace(counter.get() + 1).wrapping_add(self.options.random);
         if found.is_some() {
             self.sample_read(key, found, touch, count(&self.lookups.hits));
@@ -474,7 +478,7 @@ impl<'s> Keyspace<'s> {
         self.sample_miss(key, touch, count(&self.lookups.misses));
         self.lookups.has_missed.set(true);
         if self.interest.events().contains(EventClass::KEY_MISS) {
-            self.observer.event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
+            self.observer.on_keyspace_event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
         }
         None
     }
@@ -482,13 +486,13 @@ impl<'s> Keyspace<'s> {
     /// The entry of `key`, unless it has expired. Counts neither as an access nor as a hit or a miss.
     #[inline]
     pub fn peek(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        self.look(key, false)
+        self.lookup_uncounted(key, false)
     }
 
     /// The entry of `key`, unless it has expired. Counts as an access if `touch` is set, but never as a hit or a miss.
     #[inline(always)]
     #[must_use]
-    pub fn look(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
+    pub fn lookup_uncounted(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let table = &self.db(key)?.table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
@@ -511,7 +515,8 @@ impl<'s> Keyspace<'s> {
     /// Whether an entry is past its TTL and any `STALE` period. All commands treat such a key as missing.
     #[inline]
     pub(crate) fn has_expired(&self, entry: EntryRef<'_>) -> bool {
-        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms) && self.has_ended(entry)
+        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms)
+            && self.is_past_stale_period(entry)
     }
 
     /// Reads a string. Returns `None` if the key does not exist.
@@ -548,7 +553,7 @@ impl<'s> Keyspace<'s> {
 
     /// The key's entry, even if it has expired.
     #[must_use]
-    pub fn stored(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
+    pub fn peek_including_expired(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
         let table = &self.db(key)?.table;
         table.find(key.hash, key.bytes).map(|place| table.entry(place))
     }
@@ -565,66 +570,66 @@ impl<'s> Keyspace<'s> {
     /// after the command. Clients that have cached it get an invalidation. The event is published. Every handler that
     /// changes a key must call this once per event.
     #[inline]
-    pub fn changed(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
-        self.touched_as(key, kind_of_event(event));
+    pub fn notify_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+        self.signal_modified_as(key, change_kind_of_event(event));
         self.sample_change(key, class, event);
-        self.event(key, class, event);
+        self.publish_event(key, class, event);
     }
 
     /// Reports a change that no client caused, such as an expiry or an eviction. Even the running command's client gets
     /// an invalidation, although it may have turned off those for its own writes.
-    pub(crate) fn changed_without_client(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+    pub(crate) fn notify_background_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         let met_by = std::mem::take(&mut self.circumstances.client_id);
-        self.changed(key, class, event);
+        self.notify_change(key, class, event);
         self.circumstances.client_id = met_by;
     }
 
-    /// Reports a change to watching, blocked and caching clients, but publishes no event. The change is listed as one
-    /// that outdates no value on another node.
+    /// Reports a change to watching, blocked and caching clients, but publishes no event. The change list records it as
+    /// a `Touch`, which deletes no key on another node after a partition.
     #[inline]
-    pub fn touched(&mut self, key: &Key<'_>) {
-        self.touched_as(key, ChangeKind::Touch);
+    pub fn signal_modified(&mut self, key: &Key<'_>) {
+        self.signal_modified_as(key, ChangeKind::Touch);
     }
 
     #[inline]
-    fn touched_as(&mut self, key: &Key<'_>, kind: ChangeKind) {
+    fn signal_modified_as(&mut self, key: &Key<'_>, kind: ChangeKind) {
         self.counts.changes += 1;
-        self.list_change(key, kind);
+        self.add_to_change_list(key, kind);
         let db = self.circumstances.db;
         let shard = self.shard_mut(key.shard());
         let observed = shard.watchers.is_some() || shard.waiters.is_some();
         if observed {
             if let Some(watchers) = &mut shard.watchers
-                && let Some(flags) = watchers.remove(&waiters::KeyOf(db, key.bytes))
+                && let Some(flags) = watchers.remove(&waiters::DbKeyRef(db, key.bytes))
             {
                 flags.iter().for_each(waiters::WatchFlag::raise);
             }
-            if shard.waiters.as_ref().is_some_and(|waiters| waiters.has_line(db, key.bytes)) {
+            if shard.waiters.as_ref().is_some_and(|waiters| waiters.has_waiters(db, key.bytes)) {
                 self.ready.push((db, key.bytes.into()));
             }
         }
-        if self.interest.tracking() {
-            self.observer.invalidated(self.circumstances.client_id, db, key.bytes);
+        if self.interest.is_tracking() {
+            self.observer.on_key_invalidated(self.circumstances.client_id, db, key.bytes);
         }
     }
 
     /// Publishes a keyspace event.
     #[inline]
-    pub fn event(&self, key: &Key<'_>, class: EventClass, event: &str) {
+    pub fn publish_event(&self, key: &Key<'_>, class: EventClass, event: &str) {
         if self.interest.events().intersects(class) {
-            self.observer.event(class, event, self.circumstances.db, key.bytes);
+            self.observer.on_keyspace_event(class, event, self.circumstances.db, key.bytes);
         }
     }
 
-    /// Deletes the expired ones among `keys`, if a read has found any expired key since the last call. Returns whether
-    /// a read has. On a replica it deletes nothing, and returns `false`.
+    /// If a read has found an expired key since the last call, deletes the expired keys among `keys` and returns
+    /// `true`. On a replica it deletes nothing, and returns `false`.
     pub fn delete_found_expired(&mut self, keys: &[Key<'_>]) -> bool {
         if !self.lookups.found_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
             return false;
         }
         for key in keys {
             if self.may_expire(key) {
-                self.locate(key);
+                self.locate_for_write(key);
             }
         }
         true
@@ -641,7 +646,7 @@ impl<'s> Keyspace<'s> {
     pub fn mark_ready_if_awaited(&mut self, key: &Key<'_>) -> bool {
         let db = self.circumstances.db;
         let waiters = self.shard(key.shard()).waiters.as_ref();
-        let is_awaited = waiters.is_some_and(|waiters| waiters.has_takers(db, key.bytes));
+        let is_awaited = waiters.is_some_and(|waiters| waiters.has_consuming_waiters(db, key.bytes));
         if is_awaited {
             self.ready.push((db, key.bytes.into()));
         }
@@ -649,13 +654,13 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Takes the keys that changed while clients were blocked on them.
-    pub fn take_ready(&mut self) -> Vec<(usize, Box<[u8]>)> {
+    pub fn take_ready_keys(&mut self) -> Vec<(usize, Box<[u8]>)> {
         std::mem::take(&mut self.ready)
     }
 
-    /// Whether [`Keyspace::take_ready`] would return any key.
+    /// Whether [`Keyspace::take_ready_keys`] would return any key.
     #[must_use]
-    pub fn has_ready(&self) -> bool {
+    pub fn has_ready_keys(&self) -> bool {
         !self.ready.is_empty()
     }
 
@@ -677,7 +682,7 @@ impl<'s> Keyspace<'s> {
 /// Classifies a keyspace event for the change list, by what it does to the key's earlier string or hash. `expired`
 /// during a client's command means that the client set a deadline in the past.
 #[inline]
-fn kind_of_event(event: &str) -> ChangeKind {
+fn change_kind_of_event(event: &str) -> ChangeKind {
     match event {
         "set" | "del" | "expired" | "restore" | "rename_from" | "rename_to" | "move_from" | "move_to" | "copy_to" => {
             ChangeKind::Replace

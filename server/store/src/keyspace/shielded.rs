@@ -8,25 +8,27 @@
 
 use std::sync::atomic::Ordering;
 
-use rondache_protocol::bus::forward::Patience;
+use rondache_protocol::bus::forward::LoadWaitMode;
 
 use super::*;
 use crate::shield::{
-    load::{FillOutcome, KeyState, Lease, LoadRecord, Reader, SHOWN_MS, Token, Verdict, WrappingTime},
-    records::{Records, record_id},
+    load::{
+        EXISTENCE_SHOWN_GRACE_MS, FillOutcome, KeyState, Lease, LoadRecord, ReadVerdict, Reader, Token, WrappingTime,
+    },
+    records::{LoadRecords, record_id},
     rules::{self, LEASE_MS_MAX, Rule, RuleTimes, Rules},
-    tally::{HITS_SAMPLED, LoadEnd, Wait},
+    tally::{HITS_PER_SAMPLE, LoadEnd, WaitGuard},
 };
 
 /// The largest number of clients that are blocked on one key. Further ones get nil at once.
 const WAITERS_MAX: usize = 4096;
 
 /// The largest number of deletions that a transaction can turn into replacements: see [`Keyspace::note_removal`].
-const REPLACED_MAX: usize = 256;
+const UNDOABLE_REMOVALS_MAX: usize = 256;
 
 /// The client that stores a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writer {
+pub enum WriterKind {
     /// A client that has loaded the value from the origin, or has just changed the origin.
     Client,
     /// A client that stores only if the key is missing (SET NX). Unless the key is being loaded, the shield assumes
@@ -42,7 +44,7 @@ pub struct ReadingClient {
     /// The id of the client's connection, or 0 if unknown.
     pub id: u64,
     /// Whether the client can wait for another client's load, and how.
-    pub patience: Patience,
+    pub patience: LoadWaitMode,
     /// How long the request has already waited (ms).
     pub waited_ms: u32,
 }
@@ -58,7 +60,7 @@ pub struct ShieldedTtl {
 
 /// The options of a FETCH command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fetch {
+pub struct FetchOptions {
     /// How long to wait for another client's load (ms). `None`: as long as the key's rule says.
     pub wait_ms: Option<u32>,
     /// Whether the client wants to reload the value although it is not due yet.
@@ -69,7 +71,7 @@ pub struct Fetch {
 
 impl ReadingClient {
     /// An unknown client that cannot wait.
-    pub const NON_WAITING: Self = Self { id: 0, patience: Patience::None, waited_ms: 0 };
+    pub const NON_WAITING: Self = Self { id: 0, patience: LoadWaitMode::None, waited_ms: 0 };
 }
 
 /// The shield's state in a keyspace.
@@ -78,7 +80,7 @@ pub(super) struct Shield<'s> {
     due_window_ms: u64,
     /// The protected keys that the running transaction has deleted, with their load records from before the deletion.
     pub(super) replaced: Vec<(u64, LoadRecord)>,
-    /// Whether a command has deleted or replaced a protected value since the last [`Keyspace::take_invalidating`].
+    /// Whether a command has deleted or replaced a protected value since the last [`Keyspace::take_invalidation_flag`].
     pub(super) is_invalidating: bool,
     /// The rule under which a lease ended most recently, among rules that limit concurrent loads. Its queued keys are
     /// offered the free lease.
@@ -112,7 +114,7 @@ impl<'s> Keyspace<'s> {
         }
         let Some(entry) = found else { return true };
         // Add a random offset: the hit count restarts with each batch, and a batch may have only one read.
-        if self.lookups.hits.get().wrapping_add(self.lookups.random.get()).is_multiple_of(HITS_SAMPLED) {
+        if self.lookups.hits.get().wrapping_add(self.lookups.random.get()).is_multiple_of(HITS_PER_SAMPLE) {
             self.count_sampled_hit(key);
         }
         entry.deadline_ms().is_some_and(|deadline_ms| {
@@ -129,66 +131,67 @@ impl<'s> Keyspace<'s> {
     }
 
     fn rule_of(&self, key: &Key<'_>) -> Option<&'s Rule> {
-        self.options.rules?.protecting(key.bytes)
+        self.options.rules?.protecting_rule(key.bytes)
     }
 
     /// The rule that applies to a FETCH of the key. A key without a rule gets the default one.
     fn rule_of_fetched(&self, key: &Key<'_>) -> Option<&'s Rule> {
-        Some(self.options.rules?.of_fetched(key.bytes))
+        Some(self.options.rules?.rule_for_fetch(key.bytes))
     }
 
-    pub(super) fn moment(&self) -> WrappingTime {
-        WrappingTime::at(self.circumstances.now_ms)
+    pub(super) fn wrapping_now(&self) -> WrappingTime {
+        WrappingTime::from_unix_ms(self.circumstances.now_ms)
     }
 
-    fn loads_mut(&mut self, key: &Key<'_>) -> &mut Records {
+    fn load_records_mut(&mut self, key: &Key<'_>) -> &mut LoadRecords {
         let store = self.store;
         let loads = self.shard_mut(key.shard()).loads.get_or_insert_default();
-        loads.widen_if_full(&store.enlarged_shards);
+        loads.enlarge_if_full(&store.enlarged_shards);
         loads
     }
 
     /// Returns the shield's load record for a key, if there is one.
-    fn load_of(&mut self, key: &Key<'_>) -> Option<&mut LoadRecord> {
+    fn load_record_mut(&mut self, key: &Key<'_>) -> Option<&mut LoadRecord> {
         let (db, invalidated, rule) = (self.circumstances.db, &self.store.invalidated, self.rule_of_fetched(key)?);
         let load = self.shard_mut(key.shard()).loads.as_mut()?.get(record_id(db, key))?;
-        invalidated.apply(load, db, key.bytes, rule.times());
+        invalidated.apply_missed_invalidations(load, db, key.bytes, rule.effective_times());
         Some(load)
     }
 
     /// Returns the shield's load record for a key, and creates it if needed. Returns `None` if there is no room for it.
-    fn load_or_new(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut LoadRecord> {
-        let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.moment());
+    fn load_record_or_insert(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut LoadRecord> {
+        let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.wrapping_now());
         let name = record_id(db, key);
         let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let now_ms = self.now_ms();
-        let new = || invalidated.new_load(random as u32, rule.options.lag_ms, now_ms);
-        let load = self.loads_mut(key).get_or_add(name, rule, new, now)?;
-        invalidated.apply(load, db, key.bytes, rule.times());
+        let new = || invalidated.new_load_record(random as u32, rule.options.lag_ms, now_ms);
+        let load = self.load_records_mut(key).get_or_add(name, rule, new, now)?;
+        invalidated.apply_missed_invalidations(load, db, key.bytes, rule.effective_times());
         Some(load)
     }
 
     /// Whether an entry is past both its TTL and its rule's `STALE` period.
     #[cold]
-    pub(super) fn has_ended(&self, entry: EntryRef<'_>) -> bool {
-        end_ms(self.options.rules, entry).is_some_and(|end_ms| end_ms <= self.now_ms())
+    pub(super) fn is_past_stale_period(&self, entry: EntryRef<'_>) -> bool {
+        removal_time_ms(self.options.rules, entry).is_some_and(|end_ms| end_ms <= self.now_ms())
     }
 
     /// Whether the key is past its TTL, but still within its rule's `STALE` period.
     #[cold]
     pub(super) fn is_stale(&self, key: &Key<'_>) -> bool {
         let is_late = |entry: EntryRef<'_>| entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms());
-        self.is_shielding() && self.stored(key).is_some_and(|entry| is_late(entry) && !self.has_ended(entry))
+        self.is_shielding()
+            && self.peek_including_expired(key).is_some_and(|entry| is_late(entry) && !self.is_past_stale_period(entry))
     }
 
-    /// Records that a client was told that the key exists, as by EXISTS. Returns whether a GET might soon have returned
-    /// nil for the key to trigger a reload.
-    pub fn note_shown(&mut self, key: &Key<'_>) -> bool {
-        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
-        let soon = self.find_at(key, &rule.options, self.now_ms() + u64::from(SHOWN_MS));
+    /// Records that a command such as EXISTS has reported that the key exists. Returns whether the value is in doubt or
+    /// soon due, so that the shield could otherwise hide it from the next GET.
+    pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
+        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
+        let soon = self.key_state_at(key, &rule.options, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
         let may_be_hidden = matches!(soon, Some(KeyState::Due | KeyState::InDoubt));
-        if may_be_hidden && let Some(load) = self.load_or_new(key, rule) {
-            load.note_shown(now);
+        if may_be_hidden && let Some(load) = self.load_record_or_insert(key, rule) {
+            load.note_existence_shown(now);
         }
         may_be_hidden
     }
@@ -196,11 +199,13 @@ impl<'s> Keyspace<'s> {
     /// Called when a GET has returned a stale value. Clients that always ask first whether the key exists never get a
     /// lease. They reload only a missing key, so expire the key if no load has begun one `LEASE` after its TTL.
     pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
-        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
+        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
             self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));
-        if stale_ms >= u64::from(rule.times().lease_ms)
-            && self.load_of(key).is_some_and(|load| load.is_shown(now) && !load.is_open(LEASE_MS_MAX, now))
+        if stale_ms >= u64::from(rule.effective_times().lease_ms)
+            && self
+                .load_record_mut(key)
+                .is_some_and(|load| load.was_existence_just_shown(now) && !load.has_pending_load(LEASE_MS_MAX, now))
         {
             self.expire_if_stale(key);
         }
@@ -212,19 +217,19 @@ impl<'s> Keyspace<'s> {
             && self.holds(key.shard())
             && self.is_stale(key)
             && self.may_expire(key)
-            && let Some(place) = self.locate(key)
+            && let Some(place) = self.locate_for_write(key)
         {
             self.shield.is_invalidating = true;
-            self.expire_at(key, place);
+            self.remove_expired_at(key, place);
         }
     }
 
     /// Classifies the value of a protected key. Returns `None` if the value is fresh or is not a string.
-    fn find(&self, key: &Key<'_>, options: &rules::Options) -> Option<KeyState> {
-        self.find_at(key, options, self.now_ms())
+    fn key_state(&self, key: &Key<'_>, options: &rules::Options) -> Option<KeyState> {
+        self.key_state_at(key, options, self.now_ms())
     }
 
-    fn find_at(&self, key: &Key<'_>, options: &rules::Options, at_ms: u64) -> Option<KeyState> {
+    fn key_state_at(&self, key: &Key<'_>, options: &rules::Options, at_ms: u64) -> Option<KeyState> {
         let Some(entry) = self.peek(key) else { return Some(KeyState::Nothing) };
         entry.value().as_string()?;
         let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(at_ms));
@@ -236,17 +241,17 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Decides the reply to a read of a protected key. Returns `None` if the normal reply applies.
-    pub fn read_protected(&mut self, key: &Key<'_>, client: ReadingClient) -> Option<Verdict> {
+    pub fn read_protected(&mut self, key: &Key<'_>, client: ReadingClient) -> Option<ReadVerdict> {
         let rule = self.rule_of(key)?;
-        let found = self.find(key, &rule.options)?;
+        let found = self.key_state(key, &rule.options)?;
         self.read_under_rule(rule, key, found, client, None)
     }
 
     /// Decides the reply to a FETCH. The key need not have a rule. Returns `None` if the normal reply applies.
-    pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: Fetch) -> Option<Verdict> {
-        self.use_tokens();
+    pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: FetchOptions) -> Option<ReadVerdict> {
+        self.enable_lease_tokens();
         let rule = self.rule_of_fetched(key)?;
-        let found = match self.find(key, &rule.options) {
+        let found = match self.key_state(key, &rule.options) {
             Some(KeyState::Nothing) => KeyState::Nothing,
             _ if fetch.renews && self.peek(key)?.value().as_string().is_some() => KeyState::Due,
             found => found?,
@@ -256,7 +261,7 @@ impl<'s> Keyspace<'s> {
 
     /// Turns on the tracking of lease tokens. From now on a change of a key invalidates its tokens, even later in this
     /// batch.
-    fn use_tokens(&mut self) {
+    fn enable_lease_tokens(&mut self) {
         self.store.has_tokens.store(true, Ordering::Relaxed);
         self.shield.due_window_ms = self.shield.due_window_ms.max(1);
     }
@@ -269,41 +274,45 @@ impl<'s> Keyspace<'s> {
         key: &Key<'_>,
         found: KeyState,
         client: ReadingClient,
-        fetch: Option<Fetch>,
-    ) -> Option<Verdict> {
-        let (now, db, tally) = (self.moment(), self.circumstances.db, &rule.tally);
-        let (share, times @ RuleTimes { lease_ms, .. }) = (self.store.share_of(rule.options.loads_max), rule.times());
-        if found == KeyState::InDoubt && self.loads_mut(key).gap_ms(times, now) > 0 {
+        fetch: Option<FetchOptions>,
+    ) -> Option<ReadVerdict> {
+        let (now, db, tally) = (self.wrapping_now(), self.circumstances.db, &rule.tally);
+        let (share, times @ RuleTimes { lease_ms, .. }) =
+            (self.store.local_share_of_limit(rule.options.loads_max), rule.effective_times());
+        if found == KeyState::InDoubt && self.load_records_mut(key).untracked_load_doubt_ms(times, now) > 0 {
             return None;
         }
-        let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.line_len(db, key.bytes));
+        let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.queue_len(db, key.bytes));
         let limit_ms = fetch.and_then(|fetch| fetch.wait_ms).unwrap_or(rule.options.queue_wait_ms());
         let reader = Reader {
             // 32 bits are enough to tell the clients of one key apart.
             id: (client.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32,
             wait_ms: match client.patience {
-                Patience::None => 0,
+                LoadWaitMode::None => 0,
                 _ if waiters >= WAITERS_MAX && client.waited_ms == 0 => 0,
                 _ => limit_ms.saturating_sub(client.waited_ms),
             },
-            blocks: client.patience == Patience::Blocks,
+            blocks: client.patience == LoadWaitMode::Blocks,
             has_token: fetch.is_some(),
         };
         let times =
             RuleTimes { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), ..times };
-        let load = self.load_or_new(key, rule)?;
+        let load = self.load_record_or_insert(key, rule)?;
         if reader.has_token
-            && let Some(lease) = load.take_plain_lease()
+            && let Some(lease) = load.take_tokenless_lease()
         {
             tally.end_load(lease, LoadEnd::Exchanged, lease_ms, now);
         }
-        let verdict = load.read(found, reader, times, now, || tally.begin_load(share, reader.has_token, lease_ms, now));
+        let verdict = load
+            .decide_read(found, reader, times, now, || tally.try_begin_load(share, reader.has_token, lease_ms, now));
         let is_leased = load.is_leased(times.lease_ms, now);
         match verdict {
-            Verdict::Value if is_leased || found == KeyState::Due && !load.is_shown(now) => tally.count_saved(),
-            Verdict::Nil if !reader.has_token => tally.count_unleased(),
-            Verdict::Wait(wait_ms) if reader.blocks && !is_leased => {
-                tally.queue(db, key.bytes, now.after_ms(wait_ms), now);
+            ReadVerdict::Value if is_leased || found == KeyState::Due && !load.was_existence_just_shown(now) => {
+                tally.count_avoided_load()
+            }
+            ReadVerdict::Nil if !reader.has_token => tally.count_nil_without_lease(),
+            ReadVerdict::Wait(wait_ms) if reader.blocks && !is_leased => {
+                tally.queue_for_lease(db, key.bytes, now.after_ms(wait_ms), now);
             }
             _ => {}
         }
@@ -311,7 +320,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Subtracts the hits and misses of a read that will be retried, so that they are not counted twice.
-    pub fn forget_lookups(&self, hits: u64, misses: u64) {
+    pub fn subtract_hits_and_misses(&self, hits: u64, misses: u64) {
         self.lookups.hits.set(self.lookups.hits.get().saturating_sub(hits));
         self.lookups.misses.set(self.lookups.misses.get().saturating_sub(misses));
     }
@@ -323,16 +332,16 @@ impl<'s> Keyspace<'s> {
 
     /// Whether a read has missed since the last call.
     #[inline]
-    pub fn take_missed(&self) -> bool {
+    pub fn take_miss_flag(&self) -> bool {
         self.lookups.has_missed.take()
     }
 
     /// Records that a client found a key missing, without a lease. It may load the value and store it all the same.
     /// `is_get` means that the read was a GET in a transaction or a script.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
-        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
-        match self.load_or_new(key, rule) {
-            Some(load) if is_get => load.note_nil(now, now),
+        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
+        match self.load_record_or_insert(key, rule) {
+            Some(load) if is_get => load.note_nil_reply(now, now),
             Some(load) => load.note_miss(now, now),
             None => {}
         }
@@ -340,79 +349,81 @@ impl<'s> Keyspace<'s> {
 
     /// Counts a client that waits for another one's load, until the result is dropped.
     #[must_use]
-    pub fn begin_wait(&self, key: &Key<'_>) -> Option<Wait> {
-        Some(self.rule_of_fetched(key)?.tally.wait())
+    pub fn begin_wait_for_load(&self, key: &Key<'_>) -> Option<WaitGuard> {
+        Some(self.rule_of_fetched(key)?.tally.begin_wait())
     }
 
     /// Counts a client that has waited for another one's load, and gets the value.
-    pub fn count_saved(&self, key: &Key<'_>) {
+    pub fn count_avoided_load(&self, key: &Key<'_>) {
         if let Some(rule) = self.rule_of_fetched(key) {
-            rule.tally.count_saved();
+            rule.tally.count_avoided_load();
         }
     }
 
     /// Returns the state of the key's value if a client is loading a replacement for it.
-    fn being_replaced(&mut self, key: &Key<'_>) -> Option<KeyState> {
-        let (rule, now) = (self.rule_of(key)?, self.moment());
-        let found = self.find(key, &rule.options).filter(|found| *found != KeyState::Nothing)?;
-        self.load_of(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
+    fn state_if_reloading(&mut self, key: &Key<'_>) -> Option<KeyState> {
+        let (rule, now) = (self.rule_of(key)?, self.wrapping_now());
+        let found = self.key_state(key, &rule.options).filter(|found| *found != KeyState::Nothing)?;
+        self.load_record_mut(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
     }
 
     /// Whether SET NX may replace the present value: it is due or possibly outdated, and a client is loading the key.
     #[must_use]
     pub fn is_being_replaced(&mut self, key: &Key<'_>) -> bool {
-        self.being_replaced(key).is_some()
+        self.state_if_reloading(key).is_some()
     }
 
     /// Whether a client is reloading the key because its value is due, not because it may be outdated.
     #[must_use]
     pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
-        self.being_replaced(key) == Some(KeyState::Due)
+        self.state_if_reloading(key) == Some(KeyState::Due)
     }
 
     /// Whether a client may be loading a protected key. If so, a SET NX stores a loaded value rather than taking a
     /// lock.
     #[must_use]
     pub fn may_be_loading(&mut self, key: &Key<'_>) -> bool {
-        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return false };
-        self.load_of(key).is_some_and(|load| load.may_be_loading_string(rule.times().lease_ms, now))
+        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
+        self.load_record_mut(key).is_some_and(|load| load.may_be_loading_string(rule.effective_times().lease_ms, now))
     }
 
     /// Records a write of a string just before it happens, ends the key's lease, and returns the TTL and marks to
     /// store. `None`: no rule protects the key. `value` is compared with the present one; a missing `value` counts as
     /// different.
-    pub fn fill_protected(
+    pub fn prepare_protected_write(
         &mut self,
         key: &Key<'_>,
         value: Option<&[u8]>,
         ttl: Ttl,
-        writer: Writer,
+        writer: WriterKind,
     ) -> Option<ShieldedTtl> {
         let Some(rule) = self.rule_of(key) else {
             self.note_unprotected_change(key);
             return None;
         };
         self.undo_removal(key);
-        let (times, now) = (rule.times(), self.moment());
+        let (times, now) = (rule.effective_times(), self.wrapping_now());
         self.shield.is_invalidating |= self.peek(key).is_some();
-        let expects_set = self.load_of(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
+        let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
         // `LEASE auto` follows a percentile of the load times, so a very slow load can still deliver an outdated value.
-        let is_outdated =
-            rule.options.lease_ms.is_none() && self.load_of(key).is_some_and(|load| load.expects_outdated(now));
+        let is_outdated = rule.options.lease_ms.is_none()
+            && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
-        let is_lock = writer == Writer::Adding && !self.may_be_loading(key) && !self.is_being_replaced(key);
-        let fill = self.load_or_new(key, rule).map(|load| load.fill(is_same, times, now)).unwrap_or_default();
+        let is_lock = writer == WriterKind::Adding && !self.may_be_loading(key) && !self.is_being_replaced(key);
+        let fill =
+            self.load_record_or_insert(key, rule).map(|load| load.record_set(is_same, times, now)).unwrap_or_default();
         self.end_fill(rule, fill);
-        if writer == Writer::Script || is_lock {
+        if writer == WriterKind::Script || is_lock {
             return Some(ShieldedTtl { ttl, marks: Marks::NEVER_DUE });
         }
-        let doubt_ms = fill.doubt_ms.max(is_outdated.into()).max(self.loads_mut(key).gap_ms(times, now));
-        Some(self.protect(rule, key, ttl, doubt_ms))
+        let doubt_ms =
+            fill.doubt_ms.max(is_outdated.into()).max(self.load_records_mut(key).untracked_load_doubt_ms(times, now));
+        Some(self.shielded_ttl(rule, key, ttl, doubt_ms))
     }
 
     fn end_fill(&mut self, rule: &'s Rule, fill: FillOutcome) {
         if let Some(load_ms) = fill.load_ms {
-            rule.tally.record_load(load_ms, self.moment());
+            rule.tally.record_load_time(load_ms, self.wrapping_now());
         }
         self.end_load(rule, fill.lease, LoadEnd::Loaded);
     }
@@ -424,45 +435,50 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the TTL and marks for a value. With `doubt_ms` above 0 the value may be outdated, and its TTL is
     /// shortened. Otherwise the TTL stays, and the value is marked if the TTL is too short for an early refresh.
-    fn protect(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> ShieldedTtl {
+    fn shielded_ttl(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> ShieldedTtl {
         let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
         if doubt_ms > 0 {
-            rule.tally.count_in_doubt();
-            let end_ms = self.now_ms() + rule.times().life_in_doubt_ms(doubt_ms);
+            rule.tally.count_doubtful_value();
+            let end_ms = self.now_ms() + rule.effective_times().doubtful_value_ttl_ms(doubt_ms);
             return ShieldedTtl { ttl: Ttl::At(end_ms.min(deadline_ms.unwrap_or(end_ms))), marks: Marks::IN_DOUBT };
         }
-        let is_brief = deadline_ms.is_some_and(|deadline_ms| deadline_ms < self.now_ms() + rule.options.ttl_ms_min());
+        let is_brief = deadline_ms
+            .is_some_and(|deadline_ms| deadline_ms < self.now_ms() + rule.options.early_refresh_ttl_ms_min());
         ShieldedTtl { ttl, marks: if is_brief { Marks::BRIEF } else { Marks::empty() } }
     }
 
     /// Called when a command has written a hash, and its effects are recorded. Shortens the TTL of the whole hash if
     /// the write may come from a load that began before the key was last deleted.
-    pub fn protect_hash(&mut self, key: &Key<'_>) {
-        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return };
+    pub fn finish_protected_hash_write(&mut self, key: &Key<'_>) {
+        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         self.undo_removal(key);
-        let fill = self.load_of(key).map(|load| load.fill_hash(rule.times(), now)).unwrap_or_default();
+        let fill = self
+            .load_record_mut(key)
+            .map(|load| load.record_hash_write(rule.effective_times(), now))
+            .unwrap_or_default();
         self.end_fill(rule, fill);
-        let doubt_ms = fill.doubt_ms.max(self.lag_gap_ms(rule, key, now));
+        let doubt_ms = fill.doubt_ms.max(self.untracked_change_doubt_ms(rule, key, now));
         if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
             return;
         }
-        let ShieldedTtl { ttl, marks } = self.protect(rule, key, Ttl::Keep, doubt_ms);
+        let ShieldedTtl { ttl, marks } = self.shielded_ttl(rule, key, Ttl::Keep, doubt_ms);
         self.set_deadline(key, ttl.deadline_ms());
-        self.mark(key, marks);
+        self.set_marks(key, marks);
         let deadline = ttl.deadline_ms().unwrap_or(0).to_string();
-        self.append_own_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
+        self.append_standalone_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
-    /// For how long an untracked change puts loaded values in doubt (ms). At least 1 if that applied when this load
-    /// `began`, because the load may have taken longer than its `LEASE`.
-    fn lag_gap_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
+    /// How much longer loaded values count as possibly outdated, because the shard may have missed a change (ms). At
+    /// least 1 if that was so at `began`, because the load may have outlasted its `LEASE`.
+    fn untracked_change_doubt_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
-        let [then_ms, left_ms] = [began, self.moment()].map(|at| loads.lag_gap_ms(rule.times(), at));
+        let [then_ms, left_ms] =
+            [began, self.wrapping_now()].map(|at| loads.untracked_change_doubt_ms(rule.effective_times(), at));
         left_ms.max(then_ms.min(1))
     }
 
     /// Sets the marks of a key that was just stored.
-    pub fn mark(&mut self, key: &Key<'_>, marks: Marks) {
+    pub fn set_marks(&mut self, key: &Key<'_>, marks: Marks) {
         if let Some(entry) = self.peek(key) {
             entry.set_marks(marks);
         }
@@ -486,16 +502,18 @@ impl<'s> Keyspace<'s> {
     /// loaded in this way, and counting the deletion would mark each of their loads as possibly outdated.
     #[cold]
     pub fn note_removal(&mut self, key: &Key<'_>) {
-        let (Some(rule), now) = (self.rule_of(key), self.moment()) else { return self.note_unprotected_change(key) };
+        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else {
+            return self.note_unprotected_change(key);
+        };
         self.shield.is_invalidating = true;
-        let times = rule.times();
-        let Some(load) = self.load_or_new(key, rule) else { return };
+        let times = rule.effective_times();
+        let Some(load) = self.load_record_or_insert(key, rule) else { return };
         let useless = load.take_useless_lease(times, now);
-        load.void_tokens();
+        load.invalidate_tokens();
         let before = *load;
         load.note_change(times, now);
         self.end_load(rule, useless, LoadEnd::Fruitless);
-        if self.effects.is_transaction && self.shield.replaced.len() < REPLACED_MAX {
+        if self.effects.is_transaction && self.shield.replaced.len() < UNDOABLE_REMOVALS_MAX {
             self.shield.replaced.push((record_id(self.circumstances.db, key), before));
         }
     }
@@ -505,27 +523,27 @@ impl<'s> Keyspace<'s> {
         let name = record_id(self.circumstances.db, key);
         if let Some(at) = self.shield.replaced.iter().position(|(deleted, _)| *deleted == name) {
             let (_, before) = self.shield.replaced.swap_remove(at);
-            self.load_of(key).into_iter().for_each(|load| *load = before);
+            self.load_record_mut(key).into_iter().for_each(|load| *load = before);
         }
     }
 
     /// Invalidates any lease token that FETCH has issued for a key without a rule.
     fn note_unprotected_change(&mut self, key: &Key<'_>) {
-        let now = self.moment();
-        self.load_of(key).into_iter().for_each(|load| load.note_change(RuleTimes::default(), now));
+        let now = self.wrapping_now();
+        self.load_record_mut(key).into_iter().for_each(|load| load.note_change(RuleTimes::default(), now));
     }
 
     /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should
     /// have that write before the client gets its reply, or a failover could revive the old value.
     #[inline]
-    pub fn take_invalidating(&mut self) -> bool {
+    pub fn take_invalidation_flag(&mut self) -> bool {
         std::mem::take(&mut self.shield.is_invalidating)
     }
 
     /// Ends a lease. If clients wait because of the limit on loads, the first of them is served after the command.
     fn end_load(&mut self, rule: &'s Rule, lease: Option<Lease>, end: LoadEnd) {
         if let Some(lease) = lease {
-            rule.tally.end_load(lease, end, rule.times().lease_ms, self.moment());
+            rule.tally.end_load(lease, end, rule.effective_times().lease_ms, self.wrapping_now());
             self.offer_leases_of(rule);
         }
     }
@@ -543,34 +561,43 @@ impl<'s> Keyspace<'s> {
     /// serving that key: its clients may be gone or may have their value, and then the lease is still free.
     pub fn offer_free_lease(&mut self) {
         let Some(rule) = self.shield.offering_rule else { return };
-        let share = self.store.share_of(rule.options.loads_max);
-        self.ready.extend(rule.tally.next_queued(share, rule.times().lease_ms, self.moment()));
+        let share = self.store.local_share_of_limit(rule.options.loads_max);
+        self.ready.extend(rule.tally.pop_queued_if_lease_free(
+            share,
+            rule.effective_times().lease_ms,
+            self.wrapping_now(),
+        ));
     }
 
     /// The token of the lease that [`Keyspace::fetch`] has just given.
     #[must_use]
-    pub fn token(&mut self, key: &Key<'_>) -> Option<Token> {
-        self.load_of(key).map(|load| load.token())
+    pub fn lease_token(&mut self, key: &Key<'_>) -> Option<Token> {
+        self.load_record_mut(key).map(|load| load.token())
     }
 
     /// Decides how to store a value that was loaded with a token. `None`: the token is no longer valid, and its lease
     /// ends.
     pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<ShieldedTtl> {
-        let (rule, now) = (self.rule_of_fetched(key)?, self.moment());
-        let Some(fill) = self.load_of(key)?.fill_with_token(token, rule.times(), now) else {
+        let (rule, now) = (self.rule_of_fetched(key)?, self.wrapping_now());
+        let Some(fill) = self.load_record_mut(key)?.fill_with_token(token, rule.effective_times(), now) else {
             self.release_lease(key, token, None);
             return None;
         };
         self.end_fill(rule, fill);
-        Some(self.protect(rule, key, ttl, fill.doubt_ms.max(self.lag_gap_ms(rule, key, token.leased_at()))))
+        Some(self.shielded_ttl(
+            rule,
+            key,
+            ttl,
+            fill.doubt_ms.max(self.untracked_change_doubt_ms(rule, key, token.leased_at())),
+        ))
     }
 
     /// Deletes a key and invalidates all of its lease tokens. The reply waits for a replica, as if the key had a rule.
     pub fn invalidate_key(&mut self, key: &Key<'_>) {
-        self.use_tokens();
+        self.enable_lease_tokens();
         if self.remove(key) {
-            self.changed(key, EventClass::GENERIC, "del");
-            self.effect(key, &[b"DEL", key.bytes]);
+            self.notify_change(key, EventClass::GENERIC, "del");
+            self.record_effect(key, &[b"DEL", key.bytes]);
         }
         self.shield.is_invalidating = true;
     }
@@ -579,25 +606,25 @@ impl<'s> Keyspace<'s> {
     /// remembers for that long that the origin has none (negative caching). Returns `false` if the token is no longer
     /// valid or, without `absent_ms`, does not belong to the current lease.
     pub fn release_lease(&mut self, key: &Key<'_>, token: Token, absent_ms: Option<u32>) -> bool {
-        let (Some(rule), now, db) = (self.rule_of_fetched(key), self.moment(), self.circumstances.db) else {
+        let (Some(rule), now, db) = (self.rule_of_fetched(key), self.wrapping_now(), self.circumstances.db) else {
             return false;
         };
-        let gap_ms = self.lag_gap_ms(rule, key, token.leased_at());
-        let Some(load) = self.load_of(key) else { return false };
+        let gap_ms = self.untracked_change_doubt_ms(rule, key, token.leased_at());
+        let Some(load) = self.load_record_mut(key) else { return false };
         // A lagging origin may not have a new row yet, so cache the absence only briefly.
-        let doubt_ms = load.token_doubt_ms(token, rule.times(), now).max(gap_ms);
+        let doubt_ms = load.token_doubt_ms(token, rule.effective_times(), now).max(gap_ms);
         let absent_ms = absent_ms.map(|ms| if doubt_ms > 0 { ms.min(doubt_ms) } else { ms });
-        let lease = load.release(token);
+        let lease = load.release_lease(token);
         let absent_until = absent_ms.filter(|_| load.accepts(token)).map(|ms| now.after_ms(ms));
-        absent_until.into_iter().for_each(|until| load.note_absent(until));
+        absent_until.into_iter().for_each(|until| load.note_absent_at_origin(until));
         self.end_load(rule, lease, if absent_until.is_some() { LoadEnd::Loaded } else { LoadEnd::Fruitless });
-        if let Some(place) = absent_until.and_then(|_| self.locate(key)) {
-            let outdated = self.take_at(key, place);
-            self.discard(outdated);
-            self.changed(key, EventClass::GENERIC, "del");
-            self.effect(key, &[b"DEL", key.bytes]);
+        if let Some(place) = absent_until.and_then(|_| self.locate_for_write(key)) {
+            let outdated = self.unlink_and_shrink(key, place);
+            self.free_entry(outdated);
+            self.notify_change(key, EventClass::GENERIC, "del");
+            self.record_effect(key, &[b"DEL", key.bytes]);
         }
-        if self.shard(key.shard()).waiters.as_ref().is_some_and(|waiters| waiters.has_line(db, key.bytes)) {
+        if self.shard(key.shard()).waiters.as_ref().is_some_and(|waiters| waiters.has_waiters(db, key.bytes)) {
             self.ready.push((db, key.bytes.into()));
         }
         if absent_ms.is_some() { absent_until.is_some() } else { lease.is_some() }
@@ -612,10 +639,10 @@ impl Store {
 }
 
 /// When an entry is removed (Unix time in ms): at its deadline, or `STALE` later. `None`: never.
-pub(crate) fn end_ms(rules: Option<&Rules>, entry: EntryRef<'_>) -> Option<u64> {
+pub(crate) fn removal_time_ms(rules: Option<&Rules>, entry: EntryRef<'_>) -> Option<u64> {
     let deadline_ms = entry.deadline_ms()?;
     let may_be_stale =
         !entry.marks().intersects(Marks::NEVER_DUE | Marks::IN_DOUBT) && entry.value().as_string().is_some();
-    let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting(entry.key()));
+    let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting_rule(entry.key()));
     Some(deadline_ms.saturating_add(rule.map_or(0, |rule| rule.options.stale_ms.into())))
 }

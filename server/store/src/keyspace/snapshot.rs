@@ -18,16 +18,16 @@ use crate::{
     entry::EntryBox,
     key::Key,
     keyspace::Keyspace,
-    rdb::{Format, file::Records},
+    rdb::{Format, file::RecordBuffer},
     replicate::ShardSlots,
     shard::Shard,
-    snapshot::{UnsavedKeys, name_of, put},
+    snapshot::{UnsavedKeys, key_fingerprint, put_entry_unless_expired},
 };
 
 /// The maximum number of buckets that one step reads.
-const STEP_BUCKETS: usize = 16;
+const BUCKETS_PER_STEP: usize = 16;
 /// A step ends once it has encoded this many bytes. Its last bucket may exceed the limit.
-const STEP_BYTES: usize = 32 * 1024;
+const BYTES_PER_STEP: usize = 32 * 1024;
 
 /// A snapshot that is being taken. A store has at most one at a time.
 pub struct Snapshot<'s> {
@@ -74,7 +74,7 @@ impl<'s> Keyspace<'s> {
         for (index, unsaved) in unsaved.into_iter().enumerate() {
             let shard = self.shard_mut(index);
             for (db, content) in (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?))) {
-                snapshot.sizes[db] += content.len_of(unsaved.slots);
+                snapshot.sizes[db] += content.len_in_slots(unsaved.slots);
                 snapshot.has_field_deadlines |= content.field_deadlines.is_some();
             }
             shard.unsaved = Some(unsaved);
@@ -89,34 +89,34 @@ impl<'s> Keyspace<'s> {
     /// Called before a key is changed or created: saves its present value if the snapshot still needs it. Aborts the
     /// snapshot if the value is too large to copy.
     #[cold]
-    pub(crate) fn save_ahead(&mut self, key: &Key<'_>) {
+    pub(crate) fn snapshot_before_write(&mut self, key: &Key<'_>) {
         let (db, running) = (self.circumstances.db, &self.store().snapshot);
         let shard = self.shard_mut(key.shard());
-        shard.save_pieces_ahead(db, Some(key.bytes));
-        if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim(db, key.slot, key.hash))
-            && let (Some(entry), Some(unsaved)) = (self.stored(key), &self.shard(key.shard()).unsaved)
+        shard.snapshot_large_values_before_write(db, Some(key.bytes));
+        if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim_for_saving(db, key.slot, key.hash))
+            && let (Some(entry), Some(unsaved)) = (self.peek_including_expired(key), &self.shard(key.shard()).unsaved)
         {
             if let Some(compressed) = entry.as_compressed() {
                 running.compressed_ahead.lock().push((db, EntryBox::compressed(entry, compressed)));
             } else if entry.memory_usage() > unsaved.copied_bytes_max {
-                running.disturb();
+                running.abort();
             } else {
-                put(&mut running.ahead.lock(), db, entry, unsaved.format_and_time);
+                put_entry_unless_expired(&mut running.ahead.lock(), db, entry, unsaved.format_and_time);
             }
         }
     }
 }
 
 impl Snapshot<'_> {
-    /// Appends the next keys to `records`. Returns `false` when the walk has ended. Call [`Snapshot::take_ahead`] even
-    /// after the last step.
+    /// Appends the next keys to `records`. Returns `false` when the walk has ended. Call
+    /// [`Snapshot::take_saved_old_values`] even after the last step.
     ///
     /// # Errors
     /// The snapshot was aborted, and has to be taken again.
-    pub fn step(&mut self, records: &mut Records) -> Result<bool, SnapshotAborted> {
+    pub fn step(&mut self, records: &mut RecordBuffer) -> Result<bool, SnapshotAborted> {
         let saved_ahead = self.store.snapshot.compressed_ahead.lock().pop_if(|_| !self.is_inside_value);
         if let Some((db, entry)) = saved_ahead {
-            put(records, db, entry.as_ref(), self.format_and_time);
+            put_entry_unless_expired(records, db, entry.as_ref(), self.format_and_time);
             return Ok(true);
         }
         if self.shard == SHARDS {
@@ -129,22 +129,24 @@ impl Snapshot<'_> {
         let mut unsaved = shard.unsaved.take_if(|unsaved| !unsaved.has_failed).ok_or(SnapshotAborted)?;
         let pieces = std::mem::take(&mut unsaved.pieces_ahead);
         let removed = unsaved.removed.pop_if(|_| unsaved.large.is_empty());
-        let has_more = pieces.bytes_len() > 0 || removed.is_some() || shard.save_some(&mut unsaved, records);
+        let has_more = pieces.bytes_len() > 0 || removed.is_some() || shard.save_next_chunk(&mut unsaved, records);
         self.is_inside_value = unsaved.next_piece > 0;
         if has_more {
             shard.unsaved = Some(unsaved);
         }
-        // Flushed tables are freed without the lock, too.
+        // Unlock now, so that flushed tables are freed outside the lock.
         drop(shard);
         records.append(&pieces);
-        removed.into_iter().for_each(|(db, entry)| put(records, db, entry.as_ref(), self.format_and_time));
+        removed
+            .into_iter()
+            .for_each(|(db, entry)| put_entry_unless_expired(records, db, entry.as_ref(), self.format_and_time));
         self.shard += usize::from(!has_more);
         Ok(true)
     }
 
     /// Swaps `empty` with the old values that writes have saved ahead of the walk. Does nothing in the middle of a
     /// large collection.
-    pub fn take_ahead(&self, empty: &mut Records) {
+    pub fn take_saved_old_values(&self, empty: &mut RecordBuffer) {
         if !self.is_inside_value {
             std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);
         }
@@ -162,10 +164,10 @@ impl Drop for Snapshot<'_> {
 
 impl Store {
     /// Aborts the running snapshot if it holds flushed keys, to free their memory. Returns whether it did.
-    pub fn release_flushed_keys(&self) -> bool {
+    pub fn abort_snapshot_holding_flushed_keys(&self) -> bool {
         let holds_some = self.snapshot.is_on() && self.snapshot.holds_flushed.load(Relaxed);
         if holds_some {
-            self.snapshot.disturb();
+            self.snapshot.abort();
         }
         holds_some
     }
@@ -173,9 +175,9 @@ impl Store {
 
 impl Shard {
     /// Saves a piece of a large collection, or advances the cursor. Returns `false` if all keys are saved.
-    fn save_some(&self, unsaved: &mut UnsavedKeys, records: &mut Records) -> bool {
-        let len_max = records.bytes_len() + STEP_BYTES;
-        for _ in 0..STEP_BUCKETS {
+    fn save_next_chunk(&self, unsaved: &mut UnsavedKeys, records: &mut RecordBuffer) -> bool {
+        let len_max = records.bytes_len() + BYTES_PER_STEP;
+        for _ in 0..BUCKETS_PER_STEP {
             if records.bytes_len() >= len_max || self.save_piece(unsaved, records) {
                 break;
             }
@@ -183,16 +185,16 @@ impl Shard {
             if db >= self.db_count() {
                 return false;
             }
-            let content = unsaved.flushed(db).or(self.db(db));
-            let next = content.filter(|content| content.len_of(unsaved.slots) > 0).and_then(|content| {
+            let content = unsaved.flushed_table(db).or(self.db(db));
+            let next = content.filter(|content| content.len_in_slots(unsaved.slots) > 0).and_then(|content| {
                 content.table.scan(position, |entry| {
-                    let is_written = || unsaved.written.contains(&name_of(db, content.table.hash(entry.key())));
+                    let is_written = || unsaved.written.contains(&key_fingerprint(db, content.table.hash(entry.key())));
                     if unsaved.slots.has_key(content.database, entry.key())
                         && (unsaved.written.is_empty() || !is_written())
                     {
-                        match entry.value().as_large() {
+                        match entry.value().as_large_collection() {
                             Some(_) => large.push((db, entry.key().into())),
-                            None => put(records, db, entry, unsaved.format_and_time),
+                            None => put_entry_unless_expired(records, db, entry, unsaved.format_and_time),
                         }
                     }
                 })
@@ -203,10 +205,11 @@ impl Shard {
     }
 
     /// Saves the next piece of a queued large collection. Returns `false` if none is queued.
-    fn save_piece(&self, unsaved: &mut UnsavedKeys, records: &mut Records) -> bool {
+    fn save_piece(&self, unsaved: &mut UnsavedKeys, records: &mut RecordBuffer) -> bool {
         let Some((db, key)) = unsaved.large.last() else { return false };
-        let entry = unsaved.flushed(*db).or(self.db(*db)).and_then(|content| content.get(key));
-        let next = entry.and_then(|entry| records.piece(*db, entry, unsaved.format_and_time.0, unsaved.next_piece));
+        let entry = unsaved.flushed_table(*db).or(self.db(*db)).and_then(|content| content.get(key));
+        let next = entry
+            .and_then(|entry| records.push_collection_piece(*db, entry, unsaved.format_and_time.0, unsaved.next_piece));
         unsaved.next_piece = next.unwrap_or(0);
         unsaved.large.pop_if(|_| next.is_none());
         true
@@ -215,10 +218,10 @@ impl Shard {
     /// Call before a key is changed or removed (`None`: any key of the database). If the snapshot has queued the key as
     /// a large collection, saves all queued collections now. The snapshot fails if they are too large to copy.
     #[cold]
-    pub(crate) fn save_pieces_ahead(&mut self, db: usize, key: Option<&[u8]>) {
+    pub(crate) fn snapshot_large_values_before_write(&mut self, db: usize, key: Option<&[u8]>) {
         let is_meant = |(of, large): &(usize, Box<[u8]>)| *of == db && key.is_none_or(|key| *key == **large);
         if let Some(mut unsaved) = self.unsaved.take_if(|unsaved| unsaved.large.iter().any(is_meant)) {
-            let mut pieces = Records::default();
+            let mut pieces = RecordBuffer::default();
             while !unsaved.has_failed && self.save_piece(&mut unsaved, &mut pieces) {
                 unsaved.has_failed = pieces.bytes_len() > unsaved.copied_bytes_max;
             }
@@ -234,7 +237,7 @@ impl Shard {
     }
 
     /// Frees the capacity from [`Shard::reserve`] that was not used.
-    pub fn shrink(&mut self) {
+    pub fn shrink_tables(&mut self) {
         for db in 0..self.db_count() {
             if self.db(db).is_some() {
                 self.db_mut(db).table.shrink_if_sparse();
@@ -252,25 +255,25 @@ mod tests {
         keyspace::{CommandContext, Ttl},
         observer::NoObserver,
         rdb::{
-            Restored,
+            RestoredValue,
             file::{self, FileError, Record, Writer},
         },
         types::limits::EncodingLimits,
     };
 
-    type Content = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
+    type ValuesByDbAndKey = BTreeMap<(usize, Vec<u8>), Vec<u8>>;
 
-    fn write_at_random(ks: &mut Keyspace<'_>, rng: &mut fastrand::Rng, content: &mut Content) {
+    fn write_at_random(ks: &mut Keyspace<'_>, rng: &mut fastrand::Rng, content: &mut ValuesByDbAndKey) {
         // Database 9 has all its keys in one shard, so walking that shard takes many steps.
         let (db, name) = ([0, 1, 9][rng.usize(..3)], format!("k{}", rng.u32(..9000)).into_bytes());
-        ks.select(db);
+        ks.select_db(db);
         if rng.u16(..4000) == 0 {
             drop(ks.flush(Some(db), &mut crate::slots::SlotMask::all()));
             ks.release();
             return content.retain(|(of, _), _| *of != db);
         }
         let key = ks.key(&name);
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         if rng.u8(..4) == 0 {
             ks.remove(&key);
             content.remove(&(db, name));
@@ -284,21 +287,23 @@ mod tests {
 
     #[test]
     fn snapshot_has_each_key_once_as_it_was_at_the_beginning() {
-        let (store, mut rng, mut content) = (Store::new(1), fastrand::Rng::with_seed(7), Content::new());
-        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::at(1));
+        let (store, mut rng, mut content) = (Store::new(1), fastrand::Rng::with_seed(7), ValuesByDbAndKey::new());
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(1));
         for _ in 0..2 {
             (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
             let (wanted, mut snapshot) = (content.clone(), ks.begin_snapshot(Format::Redis, usize::MAX, |_| true));
-            let (mut writer, mut records) = (Writer::begin(Vec::new(), None).unwrap(), Records::default());
+            let (mut writer, mut records) = (Writer::begin(Vec::new(), None).unwrap(), RecordBuffer::default());
             while snapshot.step(&mut records).unwrap() {
                 (0..30).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
             }
             writer.write(&mut records).unwrap();
-            snapshot.take_ahead(&mut records);
+            snapshot.take_saved_old_values(&mut records);
             writer.write(&mut records).unwrap();
-            let mut saved = Content::new();
+            let mut saved = ValuesByDbAndKey::new();
             file::read(&mut &writer.finish().unwrap()[..], &EncodingLimits::default(), |record| {
-                let Record::Key { db, key, value: Restored::String(value), .. } = record else { panic!("{record:?}") };
+                let Record::Key { db, key, value: RestoredValue::String(value), .. } = record else {
+                    panic!("{record:?}")
+                };
                 assert_eq!(saved.insert((db, key.to_vec()), value.to_vec()), None);
                 Ok::<_, FileError>(())
             })
@@ -310,10 +315,10 @@ mod tests {
     #[test]
     fn swapped_databases_end_the_snapshot() {
         let store = Store::new(1);
-        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::at(1));
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(1));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         ks.swap_databases(0, 1);
         ks.release();
-        assert_eq!(snapshot.step(&mut Records::default()), Err(SnapshotAborted));
+        assert_eq!(snapshot.step(&mut RecordBuffer::default()), Err(SnapshotAborted));
     }
 }

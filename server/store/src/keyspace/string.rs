@@ -40,7 +40,7 @@ impl Keyspace<'_> {
 
     fn insert_string(&mut self, key: &Key<'_>, value: &[u8], ttl: Ttl) {
         let deadline_ms = if let Ttl::At(deadline_ms) = ttl { Some(deadline_ms) } else { None };
-        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, self.fresh_access());
+        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, self.initial_access_bits());
         self.insert(key, entry);
     }
 
@@ -49,7 +49,7 @@ impl Keyspace<'_> {
         let db = self.db_mut(key);
         let mut entry = db.table.entry_mut(place);
         let view = entry.as_ref();
-        let (old_deadline_ms, access) = (view.deadline_ms(), view.access());
+        let (old_deadline_ms, access) = (view.deadline_ms(), view.access_clock());
         let marks = if ttl == Ttl::Keep { view.marks() } else { Marks::empty() };
         let deadline_ms = match ttl {
             Ttl::Clear => None,
@@ -65,7 +65,7 @@ impl Keyspace<'_> {
                 bytes.copy_from_slice(value);
             }
             if old_deadline_ms != deadline_ms {
-                db.count_deadline(old_deadline_ms, deadline_ms);
+                db.track_deadline_change(old_deadline_ms, deadline_ms);
             }
             return;
         }
@@ -74,14 +74,14 @@ impl Keyspace<'_> {
             && entry.set_deadline_in_place(deadline_ms)
         {
             entry.mark_overwritten(marks);
-            db.count_deadline(old_deadline_ms, deadline_ms);
+            db.track_deadline_change(old_deadline_ms, deadline_ms);
             return;
         }
-        db.count_deadline(old_deadline_ms, deadline_ms);
-        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, access).marked(marks);
+        db.track_deadline_change(old_deadline_ms, deadline_ms);
+        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, access).with_marks(marks);
         let old = db.table.replace(place, entry);
         db.forget_field_deadlines(key.bytes);
-        self.discard(old);
+        self.free_entry(old);
     }
 }
 
@@ -94,14 +94,14 @@ mod tests {
         observer::NoObserver,
     };
 
-    const CIRCUMSTANCES: CommandContext = CommandContext { touch: true, ..CommandContext::at(1_000_000) };
+    const COMMAND_CONTEXT: CommandContext = CommandContext { touch: true, ..CommandContext::background_at(1_000_000) };
 
     /// Runs `test` with the shard of the key `k` locked.
-    fn with_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
+    fn with_locked_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
         let store = Store::new(1);
-        let mut keyspace = Keyspace::new(&store, &NoObserver, CIRCUMSTANCES);
+        let mut keyspace = Keyspace::new(&store, &NoObserver, COMMAND_CONTEXT);
         let key = store.key(0, b"k");
-        keyspace.hold_one(key.shard());
+        keyspace.hold_shard(key.shard());
         test(&mut keyspace, &key);
     }
 
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_string_of_any_length_replaces_one_of_any_other() {
-        with_key(|keyspace, key| {
+        with_locked_key(|keyspace, key| {
             for len in [0, 1, 15, 16, 17, 100, 500, 501, 5_000, 20_000, 40_000, 3] {
                 for ttl in [Ttl::Clear, Ttl::At(2_000_000), Ttl::Keep, Ttl::At(3_000_000)] {
                     let value = vec![b'v'; len];
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn overwritten_string_no_longer_counts_as_edited() {
-        with_key(|keyspace, key| {
+        with_locked_key(|keyspace, key| {
             keyspace.put_string(key, b"10", Ttl::Clear);
             keyspace.string_bytes_mut(key).unwrap().unwrap()[0] = b'2';
             assert!(keyspace.peek(key).unwrap().is_raw());
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn map_string_keeps_the_ttl() {
-        with_key(|keyspace, key| {
+        with_locked_key(|keyspace, key| {
             keyspace.put_string(key, b"9", Ttl::At(2_000_000));
             for (old, new) in [("9", "10"), ("10", "a longer string than the block has room for")] {
                 let mapped = keyspace.map_string(key, |seen| {
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_string_of_any_length_is_changed_in_place() {
-        with_key(|keyspace, key| {
+        with_locked_key(|keyspace, key| {
             for len in [1, 500, 2_500, 20_000] {
                 keyspace.put_string(key, &vec![b'v'; len], Ttl::At(2_000_000));
                 keyspace.string_bytes_mut(key).unwrap().unwrap()[len - 1] = b'w';
@@ -166,8 +166,8 @@ mod tests {
 
     #[test]
     fn map_string_treats_an_expired_key_as_missing() {
-        with_key(|keyspace, key| {
-            keyspace.put_string(key, b"9", Ttl::At(CIRCUMSTANCES.now_ms));
+        with_locked_key(|keyspace, key| {
+            keyspace.put_string(key, b"9", Ttl::At(COMMAND_CONTEXT.now_ms));
             let mapped = keyspace.map_string(key, |seen| {
                 assert_eq!(seen, None);
                 Ok::<_, WrongType>("1")
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn map_string_refuses_collections() {
-        with_key(|keyspace, key| {
+        with_locked_key(|keyspace, key| {
             keyspace.put_object(key, Object::Set(crate::types::set::Set::default()), Ttl::Clear);
             assert_eq!(keyspace.map_string(key, |_| Ok::<_, WrongType>("1")), Err(WrongType));
         });

@@ -1,8 +1,8 @@
 //! Decodes values of any type. As in Redis, duplicate members and scores that are not numbers are malformed.
 
-use super::{Format, Restored, input::Input, intset, kind, listpack, reader::Malformed, stream, ziplist, zipmap};
+use super::{Format, RestoredValue, input::Input, intset, kind, listpack, reader::Malformed, stream, ziplist, zipmap};
 use crate::{
-    object::{Object, Typed},
+    object::{CollectionType, Object},
     types::{
         hash::Hash,
         item::Item,
@@ -19,7 +19,7 @@ const NODE_PLAIN: usize = 1;
 const NODE_PACKED: usize = 2;
 
 /// A time at which no field has expired.
-const BEFORE_ALL_MS: u64 = 0;
+const BEFORE_ANY_DEADLINE_MS: u64 = 0;
 
 /// Decodes a value with this type byte. `None`: it is an empty collection, which no key may have.
 pub(super) fn value<'i>(
@@ -27,35 +27,37 @@ pub(super) fn value<'i>(
     kind: u8,
     format: Format,
     limits: &EncodingLimits,
-) -> Result<Option<Restored<'i>>, Malformed> {
+) -> Result<Option<RestoredValue<'i>>, Malformed> {
     if kind == kind::STRING {
-        return Ok(Some(Restored::String(input.string()?)));
+        return Ok(Some(RestoredValue::String(input.read_string()?)));
     }
     let mut decoder = Decoder { input, limits };
     let object = match kind {
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => {
-            unless_empty(decoder.list(kind)?)
+            into_object_unless_empty(decoder.list(kind)?)
         }
-        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => unless_empty(decoder.set(kind)?),
-        kind::ZSET | kind::ZSET_TEXT_SCORES => unless_empty(decoder.zset(kind)?),
-        kind::ZSET_ZIPLIST => unless_empty(decoder.packed_zset(ziplist::for_each)?),
-        kind::ZSET_LISTPACK => unless_empty(decoder.packed_zset(listpack::for_each)?),
-        kind::HASH | kind::EARLY_HASH_DEADLINES | kind::HASH_DEADLINES => unless_empty(decoder.hash(kind, format)?),
-        kind::HASH_ZIPMAP => unless_empty(decoder.packed_hash(zipmap::for_each)?),
-        kind::HASH_ZIPLIST => unless_empty(decoder.packed_hash(ziplist::for_each)?),
-        kind::HASH_LISTPACK => unless_empty(decoder.packed_hash(listpack::for_each)?),
-        kind::EARLY_HASH_DEADLINES_LISTPACK | kind::HASH_DEADLINES_LISTPACK => {
-            unless_empty(decoder.packed_hash_with_deadlines(kind)?)
+        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => into_object_unless_empty(decoder.set(kind)?),
+        kind::ZSET | kind::ZSET_TEXT_SCORES => into_object_unless_empty(decoder.zset(kind)?),
+        kind::ZSET_ZIPLIST => into_object_unless_empty(decoder.packed_zset(ziplist::for_each)?),
+        kind::ZSET_LISTPACK => into_object_unless_empty(decoder.packed_zset(listpack::for_each)?),
+        kind::HASH | kind::HASH_DEADLINES_PRE_GA | kind::HASH_DEADLINES => {
+            into_object_unless_empty(decoder.hash(kind, format)?)
+        }
+        kind::HASH_ZIPMAP => into_object_unless_empty(decoder.packed_hash(zipmap::for_each)?),
+        kind::HASH_ZIPLIST => into_object_unless_empty(decoder.packed_hash(ziplist::for_each)?),
+        kind::HASH_LISTPACK => into_object_unless_empty(decoder.packed_hash(listpack::for_each)?),
+        kind::HASH_DEADLINES_LISTPACK_PRE_GA | kind::HASH_DEADLINES_LISTPACK => {
+            into_object_unless_empty(decoder.packed_hash_with_deadlines(kind)?)
         }
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
-            Some(stream::decode(decoder.input, kind, limits.stream_node())?.into_object())
+            Some(stream::decode(decoder.input, kind, limits.stream_node_limit())?.into_object())
         }
         _ => return Err(Malformed),
     };
-    Ok(object.map(Restored::Object))
+    Ok(object.map(RestoredValue::Object))
 }
 
-fn unless_empty(collection: impl Typed) -> Option<Object> {
+fn into_object_unless_empty(collection: impl CollectionType) -> Option<Object> {
     (!collection.is_empty()).then(|| collection.into_object())
 }
 
@@ -65,30 +67,30 @@ struct Decoder<'d, 'a> {
 }
 
 /// Called for each element.
-type Visit<'v, 'b> = &'v mut dyn FnMut(Item<'b>) -> Result<(), Malformed>;
+type ItemVisitor<'v, 'b> = &'v mut dyn FnMut(Item<'b>) -> Result<(), Malformed>;
 /// A decoder for one of the packed formats, such as listpack or ziplist.
-type Unpack = for<'v, 'b> fn(&'b [u8], Visit<'v, 'b>) -> Result<(), Malformed>;
+type UnpackFn = for<'v, 'b> fn(&'b [u8], ItemVisitor<'v, 'b>) -> Result<(), Malformed>;
 
 /// A node that is not packed is a sequence of one element.
-fn plain<'b>(bytes: &'b [u8], visit: Visit<'_, 'b>) -> Result<(), Malformed> {
+fn unpack_plain_node<'b>(bytes: &'b [u8], visit: ItemVisitor<'_, 'b>) -> Result<(), Malformed> {
     visit(Item::Bytes(bytes))
 }
 
 impl Decoder<'_, '_> {
     fn list(&mut self, kind: u8) -> Result<List, Malformed> {
         let mut list = List::new();
-        let nodes = if kind == kind::LIST_ZIPLIST { 1 } else { self.input.len()? };
+        let nodes = if kind == kind::LIST_ZIPLIST { 1 } else { self.input.read_count()? };
         for _ in 0..nodes {
-            let unpack: Unpack = match kind {
-                kind::LIST => plain,
-                kind::LIST_OF_LISTPACKS => match self.input.len()? {
-                    NODE_PLAIN => plain,
+            let unpack: UnpackFn = match kind {
+                kind::LIST => unpack_plain_node,
+                kind::LIST_OF_LISTPACKS => match self.input.read_count()? {
+                    NODE_PLAIN => unpack_plain_node,
                     NODE_PACKED => listpack::for_each,
                     _ => return Err(Malformed),
                 },
                 _ => ziplist::for_each,
             };
-            let node = self.input.string()?;
+            let node = self.input.read_string()?;
             unpack(&node, &mut |element| {
                 list.push_back(element.as_bytes(&mut itoa::Buffer::new()), self.limits);
                 Ok(())
@@ -106,43 +108,44 @@ impl Decoder<'_, '_> {
         };
         match kind {
             kind::SET => {
-                for _ in 0..self.input.len()? {
-                    add(Item::Bytes(&self.input.string()?))?;
+                for _ in 0..self.input.read_count()? {
+                    add(Item::Bytes(&self.input.read_string()?))?;
                 }
             }
-            kind::SET_INTSET => intset::for_each(&self.input.string()?, &mut add)?,
-            _ => listpack::for_each(&self.input.string()?, &mut add)?,
+            kind::SET_INTSET => intset::for_each(&self.input.read_string()?, &mut add)?,
+            _ => listpack::for_each(&self.input.read_string()?, &mut add)?,
         }
         Ok(set)
     }
 
     fn zset(&mut self, kind: u8) -> Result<ZSet, Malformed> {
         let (mut zset, mut member) = (ZSet::new(), Vec::new());
-        for _ in 0..self.input.len()? {
-            self.input.string_into(&mut member)?;
-            let score = if kind == kind::ZSET { f64::from_le_bytes(self.input.array()?) } else { self.text_score()? };
-            add_scored(&mut zset, &member, score, self.limits)?;
+        for _ in 0..self.input.read_count()? {
+            self.input.read_string_into(&mut member)?;
+            let score =
+                if kind == kind::ZSET { f64::from_le_bytes(self.input.read_array()?) } else { self.read_text_score()? };
+            add_scored_member(&mut zset, &member, score, self.limits)?;
         }
         Ok(zset)
     }
 
     /// A score as text with its length in front. The three highest lengths mean NaN and the infinities, which have no
     /// digits.
-    fn text_score(&mut self) -> Result<f64, Malformed> {
-        match self.input.byte()? {
+    fn read_text_score(&mut self) -> Result<f64, Malformed> {
+        match self.input.read_byte()? {
             255 => Ok(f64::NEG_INFINITY),
             254 => Ok(f64::INFINITY),
             253 => Err(Malformed),
-            len => number::parse_f64(self.input.bytes(usize::from(len))?).ok_or(Malformed),
+            len => number::parse_f64(self.input.read_bytes(usize::from(len))?).ok_or(Malformed),
         }
     }
 
-    fn packed_zset(&mut self, unpack: Unpack) -> Result<ZSet, Malformed> {
-        let packed = self.input.string()?;
+    fn packed_zset(&mut self, unpack: UnpackFn) -> Result<ZSet, Malformed> {
+        let packed = self.input.read_string()?;
         let mut zset = ZSet::new();
         for_each_pair(unpack, &packed, |member, score| {
             let score = number::parse_f64(score).ok_or(Malformed)?;
-            add_scored(&mut zset, member, score, self.limits)
+            add_scored_member(&mut zset, member, score, self.limits)
         })?;
         Ok(zset)
     }
@@ -150,13 +153,14 @@ impl Decoder<'_, '_> {
     fn hash(&mut self, kind: u8, format: Format) -> Result<Hash, Malformed> {
         let (mut hash, mut field, mut value) = (Hash::default(), Vec::new(), Vec::new());
         let layout = (kind != kind::HASH).then_some(format);
-        let earliest_ms = if kind == kind::HASH_DEADLINES { self.input.time()?.ok_or(Malformed)? } else { 1 };
-        for _ in 0..self.input.len()? {
-            let relative_ms = if layout == Some(Format::Redis) { self.input.number()?.checked_sub(1) } else { None };
-            self.input.string_into(&mut field)?;
-            self.input.string_into(&mut value)?;
+        let earliest_ms = if kind == kind::HASH_DEADLINES { self.input.read_time_ms()?.ok_or(Malformed)? } else { 1 };
+        for _ in 0..self.input.read_count()? {
+            let relative_ms =
+                if layout == Some(Format::Redis) { self.input.read_number()?.checked_sub(1) } else { None };
+            self.input.read_string_into(&mut field)?;
+            self.input.read_string_into(&mut value)?;
             let deadline_ms = match layout {
-                Some(Format::Valkey) => self.input.time()?,
+                Some(Format::Valkey) => self.input.read_time_ms()?,
                 _ => relative_ms.map(|relative_ms| relative_ms.saturating_add(earliest_ms)),
             };
             add_field(&mut hash, (&field, &value), deadline_ms, self.limits)?;
@@ -164,8 +168,8 @@ impl Decoder<'_, '_> {
         Ok(hash)
     }
 
-    fn packed_hash(&mut self, unpack: Unpack) -> Result<Hash, Malformed> {
-        let packed = self.input.string()?;
+    fn packed_hash(&mut self, unpack: UnpackFn) -> Result<Hash, Malformed> {
+        let packed = self.input.read_string()?;
         let mut hash = Hash::default();
         for_each_pair(unpack, &packed, |field, value| add_field(&mut hash, (field, value), None, self.limits))?;
         Ok(hash)
@@ -174,13 +178,14 @@ impl Decoder<'_, '_> {
     /// Decodes a hash from a listpack of (field, value, deadline) triples. A deadline of 0 means none.
     fn packed_hash_with_deadlines(&mut self, kind: u8) -> Result<Hash, Malformed> {
         if kind == kind::HASH_DEADLINES_LISTPACK {
-            self.input.time()?;
+            self.input.read_time_ms()?;
         }
-        let packed = self.input.string()?;
+        let packed = self.input.read_string()?;
         let (mut hash, mut items) = (Hash::default(), listpack::Items::new(&packed)?);
         let [mut field_digits, mut value_digits] = [itoa::Buffer::new(); 2];
         while let Some(field) = items.next()? {
-            let (value, deadline_ms) = (items.expect()?, u64::try_from(items.integer()?).map_err(|_| Malformed)?);
+            let (value, deadline_ms) =
+                (items.next_required()?, u64::try_from(items.next_integer()?).map_err(|_| Malformed)?);
             let pair = (field.as_bytes(&mut field_digits), value.as_bytes(&mut value_digits));
             add_field(&mut hash, pair, Some(deadline_ms).filter(|ms| *ms > 0), self.limits)?;
         }
@@ -194,16 +199,20 @@ fn add_field(
     deadline_ms: Option<u64>,
     limits: &EncodingLimits,
 ) -> Result<(), Malformed> {
-    if !hash.insert(field, value, BEFORE_ALL_MS, limits) {
+    if !hash.insert(field, value, BEFORE_ANY_DEADLINE_MS, limits) {
         return Err(Malformed);
     }
     if let Some(deadline_ms) = deadline_ms {
-        hash.set_deadline(field, deadline_ms.clamp(BEFORE_ALL_MS + 1, i64::MAX as u64), BEFORE_ALL_MS);
+        hash.set_deadline(
+            field,
+            deadline_ms.clamp(BEFORE_ANY_DEADLINE_MS + 1, i64::MAX as u64),
+            BEFORE_ANY_DEADLINE_MS,
+        );
     }
     Ok(())
 }
 
-fn add_scored(zset: &mut ZSet, member: &[u8], score: f64, limits: &EncodingLimits) -> Result<(), Malformed> {
+fn add_scored_member(zset: &mut ZSet, member: &[u8], score: f64, limits: &EncodingLimits) -> Result<(), Malformed> {
     if score.is_nan() {
         return Err(Malformed);
     }
@@ -215,7 +224,7 @@ fn add_scored(zset: &mut ZSet, member: &[u8], score: f64, limits: &EncodingLimit
 
 /// Calls `visit` with the first and second item, the third and fourth, and so on.
 fn for_each_pair(
-    unpack: Unpack,
+    unpack: UnpackFn,
     packed: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {

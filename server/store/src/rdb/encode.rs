@@ -1,9 +1,9 @@
 //! Encodes values.
 
-use super::{Format, VERSION, VERSION_PLAIN, kind};
+use super::{Format, VERSION, VERSION_OF_PLAIN_TYPES, kind};
 use crate::{
     entry::Value,
-    object::{Object, Typed, put_piece},
+    object::{CollectionType, Object, encode_collection_piece},
     types::{hash::Hash, item::Item},
     util::number,
 };
@@ -24,9 +24,9 @@ pub(super) fn value(
 ) -> Option<u16> {
     match value {
         Value::String(bytes) => {
-            begin(out, kind::STRING, key);
+            type_and_key(out, kind::STRING, key);
             if bytes.len() <= INT_TEXT_LEN_MAX {
-                text(out, &bytes.joined());
+                byte_string(out, &bytes.joined());
             } else {
                 len(out, bytes.len());
                 bytes.append_to(out);
@@ -34,74 +34,84 @@ pub(super) fn value(
         }
         Value::Flat(flat) => return self::value(out, key, Value::Object(&flat.to_object()), format, now_ms),
         Value::Object(Object::List(list)) => {
-            begin(out, kind::LIST, key);
+            type_and_key(out, kind::LIST, key);
             len(out, list.len());
-            list.iter().for_each(|element| text(out, element));
+            list.iter().for_each(|element| byte_string(out, element));
         }
         Value::Object(Object::Set(set)) => {
-            begin(out, kind::SET, key);
+            type_and_key(out, kind::SET, key);
             len(out, set.len());
-            set.iter().for_each(|member| item(out, member));
+            set.iter().for_each(|member| item_as_string(out, member));
         }
         Value::Object(Object::ZSet(zset)) => {
-            begin(out, kind::ZSET, key);
+            type_and_key(out, kind::ZSET, key);
             len(out, zset.len());
-            zset.iter().for_each(|(member, score)| scored(out, member, score));
+            zset.iter().for_each(|(member, score)| member_and_score(out, member, score));
         }
         Value::Object(Object::Hash(hash)) => return self::hash(out, key, hash, format, now_ms),
         Value::Object(Object::Stream(stream)) => {
-            begin(out, kind::STREAM_3, key);
+            type_and_key(out, kind::STREAM_3, key);
             super::stream::encode(out, stream);
             return Some(VERSION);
         }
     }
-    Some(VERSION_PLAIN)
+    Some(VERSION_OF_PLAIN_TYPES)
 }
 
 /// As [`value`] for a replica: with expired fields, and with the members of a sorted set in their stored order.
-pub(super) fn copy(out: &mut Vec<u8>, value: Value<'_>) -> Option<u16> {
+pub(super) fn value_for_replica(out: &mut Vec<u8>, value: Value<'_>) -> Option<u16> {
     let Value::Object(Object::ZSet(zset)) = value else { return self::value(out, None, value, Format::Valkey, 0) };
-    begin(out, kind::ZSET, None);
+    type_and_key(out, kind::ZSET, None);
     len(out, zset.len());
-    zset.stored_from(0).for_each(|(member, score)| scored(out, member, score));
-    Some(VERSION_PLAIN)
+    zset.iter_stored_from(0).for_each(|(member, score)| member_and_score(out, member, score));
+    Some(VERSION_OF_PLAIN_TYPES)
 }
 
 /// As [`value`] for a large collection, in pieces. Appends the piece that begins at `from`, and returns where the next
 /// one begins. Expired fields are included, because counting the live ones would take too long.
-pub(super) fn piece(out: &mut Vec<u8>, key: &[u8], object: &Object, format: Format, from: usize) -> Option<usize> {
+pub(super) fn collection_piece(
+    out: &mut Vec<u8>,
+    key: &[u8],
+    object: &Object,
+    format: Format,
+    from: usize,
+) -> Option<usize> {
     let earliest = Hash::from_object(object).and_then(Hash::earliest_deadline).map(|earliest_ms| (format, earliest_ms));
     if from == 0 {
         match object {
-            Object::List(_) => begin(out, kind::LIST, Some(key)),
-            Object::Set(_) => begin(out, kind::SET, Some(key)),
-            Object::ZSet(_) => begin(out, kind::ZSET, Some(key)),
-            Object::Hash(_) => begin_hash(out, Some(key), earliest),
-            Object::Stream(_) => begin(out, kind::STREAM_3, Some(key)),
+            Object::List(_) => type_and_key(out, kind::LIST, Some(key)),
+            Object::Set(_) => type_and_key(out, kind::SET, Some(key)),
+            Object::ZSet(_) => type_and_key(out, kind::ZSET, Some(key)),
+            Object::Hash(_) => hash_header(out, Some(key), earliest),
+            Object::Stream(_) => type_and_key(out, kind::STREAM_3, Some(key)),
         }
         len(out, if let Object::Stream(stream) = object { stream.log.nodes().len() } else { object.len() });
     }
     let count = match object {
-        Object::List(list) => put_piece(out, list.iter_from(from), text),
-        Object::Set(set) => put_piece(out, (from..).map_while(|at| set.at(at)), item),
-        Object::ZSet(zset) => put_piece(out, zset.stored_from(from), |out, (member, score)| scored(out, member, score)),
-        Object::Hash(hash) => put_piece(out, hash.stored_from(from), |out, next| field(out, next, earliest)),
-        Object::Stream(stream) => put_piece(out, stream.log.nodes().skip(from), super::stream::put_node),
+        Object::List(list) => encode_collection_piece(out, list.iter_from(from), byte_string),
+        Object::Set(set) => encode_collection_piece(out, (from..).map_while(|at| set.at(at)), item_as_string),
+        Object::ZSet(zset) => encode_collection_piece(out, zset.iter_stored_from(from), |out, (member, score)| {
+            member_and_score(out, member, score)
+        }),
+        Object::Hash(hash) => {
+            encode_collection_piece(out, hash.iter_stored_from(from), |out, next| hash_field(out, next, earliest))
+        }
+        Object::Stream(stream) => encode_collection_piece(out, stream.log.nodes().skip(from), super::stream::put_node),
     };
     if let (0, Object::Stream(stream)) = (count, object) {
-        super::stream::put_end(out, stream);
+        super::stream::put_metadata_and_groups(out, stream);
     }
     (count > 0).then_some(from + count)
 }
 
-fn scored(out: &mut Vec<u8>, member: &[u8], score: f64) {
-    text(out, member);
+fn member_and_score(out: &mut Vec<u8>, member: &[u8], score: f64) {
+    byte_string(out, member);
     out.extend_from_slice(&score.to_le_bytes());
 }
 
-fn begin(out: &mut Vec<u8>, kind: u8, key: Option<&[u8]>) {
+fn type_and_key(out: &mut Vec<u8>, kind: u8, key: Option<&[u8]>) {
     out.push(kind);
-    key.into_iter().for_each(|key| text(out, key));
+    key.into_iter().for_each(|key| byte_string(out, key));
 }
 
 fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_ms: u64) -> Option<u16> {
@@ -109,30 +119,34 @@ fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_
     let live = || hash.iter_with_deadlines().filter(|(.., deadline_ms)| is_live(*deadline_ms));
     let count = Some(live().count()).filter(|count| *count > 0)?;
     let earliest = live().filter_map(|(.., deadline_ms)| deadline_ms).min().map(|earliest_ms| (format, earliest_ms));
-    begin_hash(out, key, earliest);
+    hash_header(out, key, earliest);
     len(out, count);
-    live().for_each(|next| field(out, next, earliest));
-    Some(earliest.map_or(VERSION_PLAIN, |_| format.version()))
+    live().for_each(|next| hash_field(out, next, earliest));
+    Some(earliest.map_or(VERSION_OF_PLAIN_TYPES, |_| format.field_deadlines_version()))
 }
 
 /// Appends a hash's header. `earliest` holds the format and the earliest field deadline, if any field has one.
-fn begin_hash(out: &mut Vec<u8>, key: Option<&[u8]>, earliest: Option<(Format, u64)>) {
+fn hash_header(out: &mut Vec<u8>, key: Option<&[u8]>, earliest: Option<(Format, u64)>) {
     match earliest {
-        None => begin(out, kind::HASH, key),
-        Some((Format::Valkey, _)) => begin(out, kind::VALKEY_HASH_DEADLINES, key),
+        None => type_and_key(out, kind::HASH, key),
+        Some((Format::Valkey, _)) => type_and_key(out, kind::VALKEY_HASH_DEADLINES, key),
         Some((Format::Redis, earliest_ms)) => {
-            begin(out, kind::HASH_DEADLINES, key);
+            type_and_key(out, kind::HASH_DEADLINES, key);
             out.extend_from_slice(&earliest_ms.to_le_bytes());
         }
     }
 }
 
-fn field(out: &mut Vec<u8>, (field, value, deadline_ms): (&[u8], &[u8], Option<u64>), earliest: Option<(Format, u64)>) {
+fn hash_field(
+    out: &mut Vec<u8>,
+    (field, value, deadline_ms): (&[u8], &[u8], Option<u64>),
+    earliest: Option<(Format, u64)>,
+) {
     if let Some((Format::Redis, earliest_ms)) = earliest {
         number(out, deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1));
     }
-    text(out, field);
-    text(out, value);
+    byte_string(out, field);
+    byte_string(out, value);
     if let Some((Format::Valkey, _)) = earliest {
         let deadline_ms = deadline_ms.map_or(NO_DEADLINE, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
         out.extend_from_slice(&deadline_ms.to_le_bytes());
@@ -162,12 +176,12 @@ pub(super) fn number(out: &mut Vec<u8>, number: u64) {
     }
 }
 
-fn item(out: &mut Vec<u8>, item: Item<'_>) {
-    text(out, item.as_bytes(&mut itoa::Buffer::new()));
+fn item_as_string(out: &mut Vec<u8>, item: Item<'_>) {
+    byte_string(out, item.as_bytes(&mut itoa::Buffer::new()));
 }
 
 /// Appends a byte string. The text of a 32-bit integer is encoded as the integer.
-pub(super) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn byte_string(out: &mut Vec<u8>, bytes: &[u8]) {
     let integer = if bytes.len() <= INT_TEXT_LEN_MAX { number::parse_i64(bytes) } else { None };
     if let Some(integer) = integer {
         if let Ok(byte) = i8::try_from(integer) {

@@ -9,7 +9,7 @@
 
 use std::io::{self, Read, Write};
 
-use super::{Format, Restored, VERSION, decode, encode, input::Input, kind, reader::Malformed};
+use super::{Format, RestoredValue, VERSION, decode, encode, input::Input, kind, reader::Malformed};
 use crate::{
     entry::{EntryRef, Value},
     types::limits::EncodingLimits,
@@ -24,19 +24,19 @@ pub(super) mod opcode {
     pub(super) const IDLE: u8 = 248;
     pub(super) const FREQUENCY: u8 = 249;
     pub(super) const AUX: u8 = 250;
-    pub(super) const SIZE: u8 = 251;
+    pub(super) const RESIZE_DB: u8 = 251;
     pub(super) const DEADLINE_MS: u8 = 252;
     pub(super) const DEADLINE_S: u8 = 253;
     pub(super) const SELECT: u8 = 254;
     pub(super) const END: u8 = 255;
     /// The lowest opcode. Lower bytes are value types.
-    pub(super) const FIRST: u8 = 240;
+    pub(super) const LOWEST_OPCODE: u8 = 240;
 }
 
 /// The first RDB version whose files end with a checksum.
 const VERSION_WITH_CHECKSUM: u16 = 5;
 
-/// A part of a file.
+/// One decoded record of an RDB file.
 #[derive(Debug)]
 pub enum Record<'a> {
     /// A field that any reader may ignore.
@@ -46,7 +46,7 @@ pub enum Record<'a> {
         /// The field's value.
         value: &'a [u8],
     },
-    /// About how many keys a database has. It may be wrong.
+    /// A hint of how many keys a database has. It may be wrong.
     Size {
         /// The database.
         db: usize,
@@ -64,7 +64,7 @@ pub enum Record<'a> {
         /// When the key expires (Unix time in ms).
         deadline_ms: Option<u64>,
         /// The key's value.
-        value: Restored<'a>,
+        value: RestoredValue<'a>,
     },
     /// Data that only a module can read.
     Module {
@@ -77,7 +77,7 @@ pub enum Record<'a> {
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum FileErrorKind {
     /// The file does not begin with an RDB header.
     #[error("it is not an RDB file")]
     Foreign,
@@ -103,20 +103,20 @@ pub enum Fault {
 #[error("{fault}{place}")]
 pub struct FileError {
     /// What is wrong with the file.
-    pub fault: Fault,
+    pub fault: FileErrorKind,
     /// The byte offset and the key, worded to complete the error message.
     place: String,
 }
 
 /// Quotes, escapes and truncates a key for an error message.
 #[must_use]
-pub fn shown(key: &[u8]) -> String {
+pub fn quote_key(key: &[u8]) -> String {
     const LEN_MAX: usize = 100;
     format!("'{}{}'", key[..key.len().min(LEN_MAX)].escape_ascii(), if key.len() > LEN_MAX { "…" } else { "" })
 }
 
-/// Reads a file to its end, and calls `visit` for each record. Leaves out empty collections, as Redis does. Returns the
-/// bytes that it has read beyond the file.
+/// Reads an RDB file to its end, and calls `visit` for each record. Skips empty collections, as Redis does. Returns any
+/// bytes that were read from `source` after the file's end.
 ///
 /// The checksum is at the end, so `visit` may get damaged records before the error.
 ///
@@ -127,130 +127,142 @@ pub fn read<E: From<FileError>>(
     limits: &EncodingLimits,
     mut visit: impl FnMut(Record<'_>) -> Result<(), E>,
 ) -> Result<Vec<u8>, E> {
-    let mut file = File { input: Input::of_stream(source), db: 0, key: Vec::new(), is_in_key: false, name: Vec::new() };
-    let (format, version) = file.header().map_err(|fault| file.error(fault))?;
+    let mut file =
+        FileReader { input: Input::of_stream(source), db: 0, key: Vec::new(), is_in_key: false, name: Vec::new() };
+    let (format, version) = file.read_header().map_err(|fault| file.error_with_location(fault))?;
     loop {
-        match file.next(format, version, limits) {
-            Ok(Next::Record(record)) => visit(record)?,
-            Ok(Next::Nothing) => {}
-            Ok(Next::End) => return Ok(file.input.rest().to_vec()),
-            Err(fault) => return Err(file.error(fault).into()),
+        match file.next_record(format, version, limits) {
+            Ok(ReadOutcome::Record(record)) => visit(record)?,
+            Ok(ReadOutcome::Nothing) => {}
+            Ok(ReadOutcome::End) => return Ok(file.input.rest().to_vec()),
+            Err(fault) => return Err(file.error_with_location(fault).into()),
         }
     }
 }
 
-impl From<Malformed> for Fault {
+impl From<Malformed> for FileErrorKind {
     fn from(_: Malformed) -> Self {
         Self::Damaged
     }
 }
 
 /// A file that is being read.
-struct File<'a> {
+struct FileReader<'a> {
     input: Input<'a>,
     db: usize,
     /// The last key, and whether its value is being read.
     key: Vec<u8>,
     is_in_key: bool,
-    /// A buffer for other strings.
+    /// A reusable buffer for an auxiliary field or a library's source code.
     name: Vec<u8>,
 }
 
-enum Next<'a> {
+enum ReadOutcome<'a> {
     Record(Record<'a>),
     Nothing,
     End,
 }
 
-impl File<'_> {
-    fn error(&mut self, fault: Fault) -> FileError {
-        let fault = match self.input.take_failure() {
-            Some(error) if error.kind() == io::ErrorKind::UnexpectedEof => Fault::Cut,
-            Some(error) => Fault::Io(error),
+impl FileReader<'_> {
+    fn error_with_location(&mut self, fault: FileErrorKind) -> FileError {
+        let fault = match self.input.take_io_error() {
+            Some(error) if error.kind() == io::ErrorKind::UnexpectedEof => FileErrorKind::Cut,
+            Some(error) => FileErrorKind::Io(error),
             None => fault,
         };
         let place = match (&fault, self.input.offset()) {
-            (Fault::Foreign | Fault::Checksum, _) => String::new(),
-            (_, offset) if self.is_in_key => format!(" at byte {offset}, in the key {}", shown(&self.key)),
-            (_, offset) if !self.key.is_empty() => format!(" at byte {offset}, after the key {}", shown(&self.key)),
+            (FileErrorKind::Foreign | FileErrorKind::Checksum, _) => String::new(),
+            (_, offset) if self.is_in_key => format!(" at byte {offset}, in the key {}", quote_key(&self.key)),
+            (_, offset) if !self.key.is_empty() => format!(" at byte {offset}, after the key {}", quote_key(&self.key)),
             (_, offset) => format!(" at byte {offset}"),
         };
         FileError { fault, place }
     }
 
-    fn header(&mut self) -> Result<(Format, u16), Fault> {
-        let header: [u8; 9] = self.input.array()?;
-        let digits = header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY")).ok_or(Fault::Foreign)?;
-        let version = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(Fault::Foreign)?;
+    fn read_header(&mut self) -> Result<(Format, u16), FileErrorKind> {
+        let header: [u8; 9] = self.input.read_array()?;
+        let digits =
+            header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY")).ok_or(FileErrorKind::Foreign)?;
+        let version =
+            str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(FileErrorKind::Foreign)?;
         Ok((if header.starts_with(b"VALKEY") { Format::Valkey } else { Format::Redis }, version))
     }
 
-    fn next(&mut self, format: Format, version: u16, limits: &EncodingLimits) -> Result<Next<'_>, Fault> {
+    fn next_record(
+        &mut self,
+        format: Format,
+        version: u16,
+        limits: &EncodingLimits,
+    ) -> Result<ReadOutcome<'_>, FileErrorKind> {
         self.is_in_key = false;
         let (input, mut deadline_ms) = (&mut self.input, None);
         let first = loop {
-            match input.byte()? {
-                opcode::DEADLINE_MS => deadline_ms = Some(input.time()?.unwrap_or(0)),
-                opcode::DEADLINE_S => deadline_ms = Some(u64::from(u32::from_le_bytes(input.array()?)) * 1000),
+            match input.read_byte()? {
+                opcode::DEADLINE_MS => deadline_ms = Some(input.read_time_ms()?.unwrap_or(0)),
+                opcode::DEADLINE_S => deadline_ms = Some(u64::from(u32::from_le_bytes(input.read_array()?)) * 1000),
                 opcode::IDLE => input.skip_numbers(1)?,
-                opcode::FREQUENCY => _ = input.byte()?,
+                opcode::FREQUENCY => _ = input.read_byte()?,
                 opcode::SLOT_INFO => input.skip_numbers(3)?,
-                opcode::SELECT => self.db = input.len()?,
+                opcode::SELECT => self.db = input.read_count()?,
                 first => break first,
             }
         };
         let record = match first {
             opcode::AUX => {
-                input.string_into(&mut self.name)?;
+                input.read_string_into(&mut self.name)?;
                 let name_len = self.name.len();
-                self.name.extend_from_slice(&input.string()?);
+                self.name.extend_from_slice(&input.read_string()?);
                 let (name, value) = self.name.split_at(name_len);
                 Record::Aux { name, value }
             }
-            opcode::SIZE => {
-                let (keys, _with_deadlines) = (input.len()?, input.number()?);
+            opcode::RESIZE_DB => {
+                let (keys, _with_deadlines) = (input.read_count()?, input.read_number()?);
                 Record::Size { db: self.db, keys }
             }
             opcode::LIBRARY => {
-                input.string_into(&mut self.name)?;
+                input.read_string_into(&mut self.name)?;
                 Record::Library(&self.name)
             }
             opcode::MODULE_AUX => Record::Module { name: skip_module(input)?, key: None },
-            opcode::END if version < VERSION_WITH_CHECKSUM => return Ok(Next::End),
+            opcode::END if version < VERSION_WITH_CHECKSUM => return Ok(ReadOutcome::End),
             opcode::END => {
-                let is_right = [input.checksum(), 0].contains(&u64::from_le_bytes(input.array()?));
-                return if is_right { Ok(Next::End) } else { Err(Fault::Checksum) };
+                let is_right = [input.checksum(), 0].contains(&u64::from_le_bytes(input.read_array()?));
+                return if is_right { Ok(ReadOutcome::End) } else { Err(FileErrorKind::Checksum) };
             }
-            opcode::FIRST.. => return Err(Fault::Type(first)),
+            opcode::LOWEST_OPCODE.. => return Err(FileErrorKind::Type(first)),
             kind => {
-                input.string_into(&mut self.key)?;
+                input.read_string_into(&mut self.key)?;
                 self.is_in_key = true;
                 match kind {
                     kind::MODULE => Record::Module { name: skip_module(input)?, key: Some(&self.key) },
-                    _ if !format.has(kind) => return Err(Fault::Type(kind)),
+                    _ if !format.supports_type(kind) => return Err(FileErrorKind::Type(kind)),
                     _ => match decode::value(input, kind, format, limits)? {
                         Some(value) => Record::Key { db: self.db, key: &self.key, deadline_ms, value },
-                        None => return Ok(Next::Nothing),
+                        None => return Ok(ReadOutcome::Nothing),
                     },
                 }
             }
         };
-        Ok(Next::Record(record))
+        Ok(ReadOutcome::Record(record))
     }
 }
 
 /// Skips a module's data: the id of its type, and values with a tag each. Returns the name of the type.
 fn skip_module(input: &mut Input<'_>) -> Result<String, Malformed> {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    // Nine letters of six bits, and ten bits for a version.
-    let id = input.number()?;
+    const MODULE_NAME_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    // The id packs the type's name (nine characters of six bits each) and a ten-bit version.
+    let id = input.read_number()?;
     loop {
-        match input.number()? {
-            0 => return Ok((0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % 64])).collect()),
+        match input.read_number()? {
+            0 => {
+                return Ok((0..9)
+                    .map(|at| char::from(MODULE_NAME_ALPHABET[(id >> (58 - 6 * at)) as usize % 64]))
+                    .collect());
+            }
             1 | 2 => input.skip_numbers(1)?,
-            3 => _ = input.bytes(size_of::<f32>())?,
-            4 => _ = input.bytes(size_of::<f64>())?,
-            5 => _ = input.string()?,
+            3 => _ = input.read_bytes(size_of::<f32>())?,
+            4 => _ = input.read_bytes(size_of::<f64>())?,
+            5 => _ = input.read_string()?,
             _ => return Err(Malformed),
         }
     }
@@ -258,13 +270,13 @@ fn skip_module(input: &mut Input<'_>) -> Result<String, Malformed> {
 
 /// A buffer of encoded records. It selects its own database, so it can be written after any other buffer.
 #[derive(Debug, Default)]
-pub struct Records {
+pub struct RecordBuffer {
     bytes: Vec<u8>,
     db: Option<usize>,
     keys: u64,
 }
 
-impl Records {
+impl RecordBuffer {
     /// The length of the encoded records in bytes.
     #[must_use]
     pub fn bytes_len(&self) -> usize {
@@ -272,31 +284,31 @@ impl Records {
     }
 
     /// Appends [`Record::Aux`].
-    pub fn aux(&mut self, name: &str, value: &[u8]) {
+    pub fn push_aux(&mut self, name: &str, value: &[u8]) {
         self.bytes.push(opcode::AUX);
-        encode::text(&mut self.bytes, name.as_bytes());
-        encode::text(&mut self.bytes, value);
+        encode::byte_string(&mut self.bytes, name.as_bytes());
+        encode::byte_string(&mut self.bytes, value);
     }
 
     /// Appends [`Record::Size`].
-    pub fn size(&mut self, db: usize, keys: usize) {
-        self.select(db);
-        self.bytes.push(opcode::SIZE);
+    pub fn push_db_size(&mut self, db: usize, keys: usize) {
+        self.select_db(db);
+        self.bytes.push(opcode::RESIZE_DB);
         encode::len(&mut self.bytes, keys);
         encode::len(&mut self.bytes, 0);
     }
 
     /// Appends [`Record::Library`].
-    pub fn library(&mut self, text: &[u8]) {
+    pub fn push_library(&mut self, text: &[u8]) {
         self.bytes.push(opcode::LIBRARY);
-        encode::text(&mut self.bytes, text);
+        encode::byte_string(&mut self.bytes, text);
     }
 
     /// Appends a key, without the fields that have expired by `now_ms`. Appends nothing if none remains.
-    pub fn key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
-        self.select(db);
+    pub fn push_key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
+        self.select_db(db);
         let (len, (format, now_ms)) = (self.bytes.len(), how);
-        self.deadline(deadline_ms);
+        self.push_deadline(deadline_ms);
         match encode::value(&mut self.bytes, Some(key), value, format, now_ms) {
             Some(_) => self.keys += 1,
             None => self.bytes.truncate(len),
@@ -305,14 +317,20 @@ impl Records {
 
     /// Appends the piece of a large collection that begins at `from`, and returns where the next one begins. No other
     /// record may come between the pieces.
-    pub(crate) fn piece(&mut self, db: usize, entry: EntryRef<'_>, format: Format, from: usize) -> Option<usize> {
+    pub(crate) fn push_collection_piece(
+        &mut self,
+        db: usize,
+        entry: EntryRef<'_>,
+        format: Format,
+        from: usize,
+    ) -> Option<usize> {
         let Value::Object(object) = entry.value() else { return None };
         if from == 0 {
-            self.select(db);
-            self.deadline(entry.deadline_ms());
+            self.select_db(db);
+            self.push_deadline(entry.deadline_ms());
             self.keys += 1;
         }
-        encode::piece(&mut self.bytes, entry.key(), object, format, from)
+        encode::collection_piece(&mut self.bytes, entry.key(), object, format, from)
     }
 
     pub(crate) fn append(&mut self, other: &Self) {
@@ -320,14 +338,14 @@ impl Records {
         (self.db, self.keys) = (other.db.or(self.db), self.keys + other.keys);
     }
 
-    fn deadline(&mut self, deadline_ms: Option<u64>) {
+    fn push_deadline(&mut self, deadline_ms: Option<u64>) {
         if let Some(deadline_ms) = deadline_ms {
             self.bytes.push(opcode::DEADLINE_MS);
             self.bytes.extend_from_slice(&deadline_ms.min(i64::MAX as u64).to_le_bytes());
         }
     }
 
-    fn select(&mut self, db: usize) {
+    fn select_db(&mut self, db: usize) {
         if self.db.replace(db) != Some(db) {
             self.bytes.push(opcode::SELECT);
             encode::len(&mut self.bytes, db);
@@ -343,17 +361,18 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the header. Without a format both Redis 7.2 and Valkey read the file, and no hash may have field deadlines.
+    /// Writes the header. With `format` `None`, both Redis 7.2 and Valkey can read the file, but it must not contain
+    /// hashes with field deadlines.
     ///
     /// # Errors
     /// Writing to the sink has failed.
     pub fn begin(sink: W, format: Option<Format>) -> io::Result<Self> {
-        let header = match format.map_or(VERSION, Format::version) {
+        let header = match format.map_or(VERSION, Format::field_deadlines_version) {
             version if format == Some(Format::Valkey) => format!("VALKEY{version:03}"),
             version => format!("REDIS{version:04}"),
         };
-        let mut writer = Self { sink, checksum: crc64::digest(), keys: 0 };
-        writer.put(header.as_bytes())?;
+        let mut writer = Self { sink, checksum: crc64::new_digest(), keys: 0 };
+        writer.write_checksummed(header.as_bytes())?;
         Ok(writer)
     }
 
@@ -361,8 +380,8 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// Writing to the sink has failed.
-    pub fn write(&mut self, records: &mut Records) -> io::Result<()> {
-        self.put(&records.bytes)?;
+    pub fn write(&mut self, records: &mut RecordBuffer) -> io::Result<()> {
+        self.write_checksummed(&records.bytes)?;
         self.keys += std::mem::take(&mut records.keys);
         records.bytes.clear();
         // One large value must not keep its memory until the file ends.
@@ -373,7 +392,7 @@ impl<W: Write> Writer<W> {
 
     /// The number of keys written so far.
     #[must_use]
-    pub fn keys(&self) -> u64 {
+    pub fn key_count(&self) -> u64 {
         self.keys
     }
 
@@ -382,12 +401,12 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Writing to the sink has failed.
     pub fn finish(mut self) -> io::Result<W> {
-        self.put(&[opcode::END])?;
+        self.write_checksummed(&[opcode::END])?;
         self.sink.write_all(&self.checksum.finalize().to_le_bytes())?;
         Ok(self.sink)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn write_checksummed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.checksum.update(bytes);
         self.sink.write_all(bytes)
     }
@@ -398,28 +417,28 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{object::Typed, string::StringRef, types::hash::Hash};
+    use crate::{object::CollectionType, string::StringRef, types::hash::Hash};
 
-    fn file(format: Format) -> Vec<u8> {
-        let (mut records, mut hash) = (Records::default(), Hash::default());
+    fn example_rdb_file(format: Format) -> Vec<u8> {
+        let (mut records, mut hash) = (RecordBuffer::default(), Hash::default());
         hash.insert(b"f", b"v", 0, &EncodingLimits::default());
         hash.insert(b"g", b"w", 0, &EncodingLimits::default());
         hash.set_deadline(b"f", 7000, 0);
-        records.aux("a", b"b");
-        records.library(b"#!lua");
-        records.key(0, b"text", Some(5000), Value::String(StringRef::Whole(&[b'x'; 70])), (format, 1));
-        records.key(9, b"hash", None, Value::Object(&hash.into_object()), (format, 1));
+        records.push_aux("a", b"b");
+        records.push_library(b"#!lua");
+        records.push_key(0, b"text", Some(5000), Value::String(StringRef::Whole(&[b'x'; 70])), (format, 1));
+        records.push_key(9, b"hash", None, Value::Object(&hash.into_object()), (format, 1));
         let mut writer = Writer::begin(Vec::new(), Some(format)).unwrap();
         writer.write(&mut records).unwrap();
         writer.finish().unwrap()
     }
 
-    fn records(mut source: impl Read) -> Result<Vec<String>, FileError> {
+    fn describe_records(mut source: impl Read) -> Result<Vec<String>, FileError> {
         let mut seen = Vec::new();
         read(&mut source, &EncodingLimits::default(), |record| {
             seen.push(match record {
                 Record::Key { db, key, deadline_ms, value } => {
-                    format!("{db} {} {deadline_ms:?} {}", shown(key), value.digest(0))
+                    format!("{db} {} {deadline_ms:?} {}", quote_key(key), value.digest(0))
                 }
                 other => format!("{other:?}"),
             });
@@ -430,36 +449,36 @@ mod tests {
 
     #[test]
     fn both_formats_are_read_alike_however_the_bytes_arrive() {
-        let (redis, valkey) = (file(Format::Redis), file(Format::Valkey));
+        let (redis, valkey) = (example_rdb_file(Format::Redis), example_rdb_file(Format::Valkey));
         assert!(redis.starts_with(b"REDIS0012") && valkey.starts_with(b"VALKEY080"));
-        let wanted = records(&redis[..]).unwrap();
+        let wanted = describe_records(&redis[..]).unwrap();
         assert!(wanted.len() == 4 && wanted[2].starts_with("0 'text' Some(5000)") && wanted[3].starts_with("9 'hash'"));
         for at in 0..valkey.len() {
-            assert_eq!(records(valkey[..at].chain(&valkey[at..])).unwrap(), wanted);
+            assert_eq!(describe_records(valkey[..at].chain(&valkey[at..])).unwrap(), wanted);
         }
     }
 
     #[test]
     fn every_cut_and_every_changed_bit_is_an_error() {
-        let whole = file(Format::Redis);
+        let whole = example_rdb_file(Format::Redis);
         for at in 0..whole.len() {
-            assert!(matches!(records(&whole[..at]).unwrap_err().fault, Fault::Cut), "{at}");
+            assert!(matches!(describe_records(&whole[..at]).unwrap_err().fault, FileErrorKind::Cut), "{at}");
         }
         // Skip the header: a flipped bit there could select an old version that has no checksum.
         for bit in 9 * 8..whole.len() * 8 {
             let mut changed = whole.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(records(&changed[..]).is_err(), "{bit}");
+            assert!(describe_records(&changed[..]).is_err(), "{bit}");
         }
-        assert!(records(&whole[..60]).unwrap_err().to_string().ends_with("in the key 'text'"));
+        assert!(describe_records(&whole[..60]).unwrap_err().to_string().ends_with("in the key 'text'"));
     }
 
     proptest! {
         #[test]
         fn no_damage_causes_a_panic(changes in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..6)) {
-            let mut bytes = file(Format::Redis);
+            let mut bytes = example_rdb_file(Format::Redis);
             changes.iter().for_each(|(at, byte)| *at.get_mut(&mut bytes) = *byte);
-            let _ = records(&bytes[..]);
+            let _ = describe_records(&bytes[..]);
         }
     }
 }

@@ -19,12 +19,12 @@ pub(super) struct Input<'a> {
     /// The bytes of the buffer from `at` to `end` have not been decoded.
     at: usize,
     end: usize,
-    stream: Option<Stream<'a>>,
+    stream: Option<StreamSource<'a>>,
     /// How many more bytes may be decompressed. `None`: a string was refused for this limit.
     pub(super) expansion_left: Option<usize>,
 }
 
-struct Stream<'a> {
+struct StreamSource<'a> {
     source: &'a mut dyn Read,
     /// The checksum and the number of the bytes that have left the buffer.
     checksum: crc64::Digest,
@@ -32,7 +32,7 @@ struct Stream<'a> {
     failure: Option<io::Error>,
 }
 
-enum Length {
+enum LengthOrEncoding {
     Plain(u64),
     /// A string with this encoding follows.
     Encoded(u8),
@@ -51,7 +51,7 @@ impl<'a> Input<'a> {
 
     /// Decodes from `source`. Never blocks for more bytes than it needs, so the source may be a socket.
     pub(super) fn of_stream(source: &'a mut dyn Read) -> Self {
-        let stream = Some(Stream { source, checksum: crc64::digest(), passed: 0, failure: None });
+        let stream = Some(StreamSource { source, checksum: crc64::new_digest(), passed: 0, failure: None });
         Self { buffer: Cow::Owned(Vec::new()), at: 0, end: 0, stream, expansion_left: Some(usize::MAX) }
     }
 
@@ -67,20 +67,20 @@ impl<'a> Input<'a> {
 
     /// The checksum of the decoded bytes.
     pub(super) fn checksum(&self) -> u64 {
-        let mut checksum = self.stream.as_ref().map_or_else(crc64::digest, |stream| stream.checksum.clone());
+        let mut checksum = self.stream.as_ref().map_or_else(crc64::new_digest, |stream| stream.checksum.clone());
         checksum.update(&self.buffer[..self.at]);
         checksum.finalize()
     }
 
     /// The stream's error, if that was the cause of [`Malformed`].
-    pub(super) fn take_failure(&mut self) -> Option<io::Error> {
+    pub(super) fn take_io_error(&mut self) -> Option<io::Error> {
         self.stream.as_mut()?.failure.take()
     }
 
     #[inline]
-    pub(super) fn bytes(&mut self, len: usize) -> Result<&[u8], Malformed> {
+    pub(super) fn read_bytes(&mut self, len: usize) -> Result<&[u8], Malformed> {
         if self.end - self.at < len {
-            self.fill(len)?;
+            self.fill_buffer(len)?;
         }
         self.at += len;
         Ok(&self.buffer[self.at - len..self.at])
@@ -88,7 +88,7 @@ impl<'a> Input<'a> {
 
     /// Reads until `len` bytes are buffered. The buffer grows only with bytes that have arrived.
     #[cold]
-    fn fill(&mut self, len: usize) -> Result<(), Malformed> {
+    fn fill_buffer(&mut self, len: usize) -> Result<(), Malformed> {
         let stream = self.stream.as_mut().filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
         let buffer = self.buffer.to_mut();
         stream.checksum.update(&buffer[..self.at]);
@@ -114,79 +114,79 @@ impl<'a> Input<'a> {
     }
 
     #[inline]
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        self.bytes(N)?.try_into().map_err(|_| Malformed)
+    pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        self.read_bytes(N)?.try_into().map_err(|_| Malformed)
     }
 
     #[inline]
-    pub(super) fn byte(&mut self) -> Result<u8, Malformed> {
-        let [byte] = self.array()?;
+    pub(super) fn read_byte(&mut self) -> Result<u8, Malformed> {
+        let [byte] = self.read_array()?;
         Ok(byte)
     }
 
     /// Reads a Unix time in ms. Returns `None` if it is negative.
-    pub(super) fn time(&mut self) -> Result<Option<u64>, Malformed> {
-        Ok(u64::try_from(i64::from_le_bytes(self.array()?)).ok())
+    pub(super) fn read_time_ms(&mut self) -> Result<Option<u64>, Malformed> {
+        Ok(u64::try_from(i64::from_le_bytes(self.read_array()?)).ok())
     }
 
     /// Reads an element count. The count is untrusted, so do not preallocate memory for it.
-    pub(super) fn len(&mut self) -> Result<usize, Malformed> {
-        usize::try_from(self.number()?).map_err(|_| Malformed)
+    pub(super) fn read_count(&mut self) -> Result<usize, Malformed> {
+        usize::try_from(self.read_number()?).map_err(|_| Malformed)
     }
 
     /// Reads a number in RDB's length encoding.
-    pub(super) fn number(&mut self) -> Result<u64, Malformed> {
-        match self.length()? {
-            Length::Plain(number) => Ok(number),
-            Length::Encoded(_) => Err(Malformed),
+    pub(super) fn read_number(&mut self) -> Result<u64, Malformed> {
+        match self.read_length_or_encoding()? {
+            LengthOrEncoding::Plain(number) => Ok(number),
+            LengthOrEncoding::Encoded(_) => Err(Malformed),
         }
     }
 
     /// Skips `count` numbers.
     pub(super) fn skip_numbers(&mut self, count: usize) -> Result<(), Malformed> {
-        (0..count).try_for_each(|_| self.number().map(drop))
+        (0..count).try_for_each(|_| self.read_number().map(drop))
     }
 
-    fn length(&mut self) -> Result<Length, Malformed> {
-        let first = self.byte()?;
+    fn read_length_or_encoding(&mut self) -> Result<LengthOrEncoding, Malformed> {
+        let first = self.read_byte()?;
         let low = u64::from(first & 0x3f);
         Ok(match first >> 6 {
-            0 => Length::Plain(low),
-            1 => Length::Plain(low << 8 | u64::from(self.byte()?)),
-            2 if first == 0x80 => Length::Plain(u64::from(u32::from_be_bytes(self.array()?))),
-            2 if first == 0x81 => Length::Plain(u64::from_be_bytes(self.array()?)),
-            3 => Length::Encoded(first & 0x3f),
+            0 => LengthOrEncoding::Plain(low),
+            1 => LengthOrEncoding::Plain(low << 8 | u64::from(self.read_byte()?)),
+            2 if first == 0x80 => LengthOrEncoding::Plain(u64::from(u32::from_be_bytes(self.read_array()?))),
+            2 if first == 0x81 => LengthOrEncoding::Plain(u64::from_be_bytes(self.read_array()?)),
+            3 => LengthOrEncoding::Encoded(first & 0x3f),
             _ => return Err(Malformed),
         })
     }
 
     /// Reads a byte string, which may be encoded as an integer or compressed.
-    pub(super) fn string(&mut self) -> Result<Cow<'_, [u8]>, Malformed> {
-        let integer = match self.length()? {
-            Length::Plain(len) => {
-                return self.bytes(usize::try_from(len).map_err(|_| Malformed)?).map(Cow::Borrowed);
+    pub(super) fn read_string(&mut self) -> Result<Cow<'_, [u8]>, Malformed> {
+        let integer = match self.read_length_or_encoding()? {
+            LengthOrEncoding::Plain(len) => {
+                return self.read_bytes(usize::try_from(len).map_err(|_| Malformed)?).map(Cow::Borrowed);
             }
-            Length::Encoded(0) => i32::from(self.byte()? as i8),
-            Length::Encoded(1) => i32::from(i16::from_le_bytes(self.array()?)),
-            Length::Encoded(2) => i32::from_le_bytes(self.array()?),
-            Length::Encoded(3) => return self.compressed().map(Cow::Owned),
-            Length::Encoded(_) => return Err(Malformed),
+            LengthOrEncoding::Encoded(0) => i32::from(self.read_byte()? as i8),
+            LengthOrEncoding::Encoded(1) => i32::from(i16::from_le_bytes(self.read_array()?)),
+            LengthOrEncoding::Encoded(2) => i32::from_le_bytes(self.read_array()?),
+            LengthOrEncoding::Encoded(3) => return self.read_lzf_string().map(Cow::Owned),
+            LengthOrEncoding::Encoded(_) => return Err(Malformed),
         };
         Ok(Cow::Owned(itoa::Buffer::new().format(integer).as_bytes().to_vec()))
     }
 
     /// Replaces the content of `buffer` with the next string.
-    pub(super) fn string_into(&mut self, buffer: &mut Vec<u8>) -> Result<(), Malformed> {
-        let string = self.string()?;
+    pub(super) fn read_string_into(&mut self, buffer: &mut Vec<u8>) -> Result<(), Malformed> {
+        let string = self.read_string()?;
         buffer.clear();
         buffer.extend_from_slice(&string);
         Ok(())
     }
 
-    fn compressed(&mut self) -> Result<Vec<u8>, Malformed> {
-        let (compressed_len, len) = (self.len()?, self.len()?);
+    fn read_lzf_string(&mut self) -> Result<Vec<u8>, Malformed> {
+        let (compressed_len, len) = (self.read_count()?, self.read_count()?);
         self.expansion_left = self.expansion_left.and_then(|left| left.checked_sub(len));
         self.expansion_left.filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
-        lzf::decompress(self.bytes(compressed_len)?, len).ok_or(Malformed)
+        lzf::decompress(self.read_bytes(compressed_len)?, len).ok_or(Malformed)
     }
 }

@@ -9,14 +9,14 @@ pub(super) fn for_each<'a>(
     visit: &mut dyn FnMut(Item<'a>) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
-    let width = u32::from_le_bytes(reader.array()?);
-    let count = u32::from_le_bytes(reader.array()?);
+    let width = u32::from_le_bytes(reader.read_array()?);
+    let count = u32::from_le_bytes(reader.read_array()?);
     let mut last = None;
     for _ in 0..count {
         let member = match width {
-            2 => i64::from(i16::from_le_bytes(reader.array()?)),
-            4 => i64::from(i32::from_le_bytes(reader.array()?)),
-            8 => i64::from_le_bytes(reader.array()?),
+            2 => i64::from(i16::from_le_bytes(reader.read_array()?)),
+            4 => i64::from(i32::from_le_bytes(reader.read_array()?)),
+            8 => i64::from_le_bytes(reader.read_array()?),
             _ => return Err(Malformed),
         };
         if last.is_some_and(|last| last >= member) {

@@ -1,6 +1,8 @@
 //! Libraries of functions, as FUNCTION DUMP and FUNCTION RESTORE exchange them: for each an opcode and its text.
 
-use super::{Checks, RestoreError, VERSION, append_footer, checked_body, encode, file::opcode::LIBRARY, input::Input};
+use super::{
+    RestoreChecks, RestoreError, VERSION, append_footer, checked_body, encode, file::opcode::LIBRARY, input::Input,
+};
 
 /// The limit for all decompressed texts together.
 const EXPANDED_LEN_MAX: usize = 16 * 1024 * 1024;
@@ -10,7 +12,7 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for text in texts {
         payload.push(LIBRARY);
-        encode::text(&mut payload, text);
+        encode::byte_string(&mut payload, text);
     }
     append_footer(&mut payload, VERSION);
     payload
@@ -21,13 +23,13 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    let mut input = Input::of_payload(checked_body(payload, Checks::ALL)?.0, EXPANDED_LEN_MAX);
+    let mut input = Input::of_payload(checked_body(payload, RestoreChecks::ALL)?.0, EXPANDED_LEN_MAX);
     let mut texts = Vec::new();
     while !input.rest().is_empty() {
-        if input.byte() != Ok(LIBRARY) {
+        if input.read_byte() != Ok(LIBRARY) {
             return Err(RestoreError::Format);
         }
-        texts.push(input.string().map_err(|_| RestoreError::Format)?.into_owned());
+        texts.push(input.read_string().map_err(|_| RestoreError::Format)?.into_owned());
     }
     Ok(texts)
 }

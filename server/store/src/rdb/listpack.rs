@@ -7,7 +7,7 @@
 use super::reader::{Malformed, Reader};
 use crate::types::item::Item;
 
-/// The header's entry count if the real count does not fit below this value.
+/// The header stores this count if the listpack has 65,535 entries or more.
 const COUNT_UNKNOWN: u16 = u16::MAX;
 const END: u8 = 0xff;
 const HEADER_LEN: usize = 6;
@@ -35,8 +35,8 @@ pub(super) struct Items<'a> {
 impl<'a> Items<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
-        let total = u32::from_le_bytes(reader.array()?);
-        let count = u16::from_le_bytes(reader.array()?);
+        let total = u32::from_le_bytes(reader.read_array()?);
+        let count = u16::from_le_bytes(reader.read_array()?);
         if total as usize != bytes.len() {
             return Err(Malformed);
         }
@@ -45,64 +45,64 @@ impl<'a> Items<'a> {
 
     /// Returns the next entry, or `None` at the listpack's valid end. Do not call it again after `None`.
     pub(super) fn next(&mut self) -> Result<Option<Item<'a>>, Malformed> {
-        let first = self.reader.byte()?;
+        let first = self.reader.read_byte()?;
         if first == END {
             let is_counted_right = self.count.is_none_or(|count| usize::from(count) == self.read);
             return if self.reader.is_at_end() && is_counted_right { Ok(None) } else { Err(Malformed) };
         }
-        let (item, len) = entry(&mut self.reader, first)?;
+        let (item, len) = decode_entry(&mut self.reader, first)?;
         skip_back_length(&mut self.reader, len)?;
         self.read += 1;
         Ok(Some(item))
     }
 
     /// The next entry, which must exist.
-    pub(super) fn expect(&mut self) -> Result<Item<'a>, Malformed> {
+    pub(super) fn next_required(&mut self) -> Result<Item<'a>, Malformed> {
         self.next()?.ok_or(Malformed)
     }
 
     /// The next entry, which must be an integer.
-    pub(super) fn integer(&mut self) -> Result<i64, Malformed> {
-        match self.expect()? {
+    pub(super) fn next_integer(&mut self) -> Result<i64, Malformed> {
+        match self.next_required()? {
             Item::Int(integer) => Ok(integer),
             Item::Bytes(_) => Err(Malformed),
         }
     }
 
     /// Reads the next entry as a count. The count is untrusted, so do not preallocate memory for it.
-    pub(super) fn count(&mut self) -> Result<usize, Malformed> {
-        usize::try_from(self.integer()?).map_err(|_| Malformed)
+    pub(super) fn next_count(&mut self) -> Result<usize, Malformed> {
+        usize::try_from(self.next_integer()?).map_err(|_| Malformed)
     }
 }
 
 /// Decodes an entry whose first byte was already read. Returns it with its length.
-fn entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usize), Malformed> {
+fn decode_entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usize), Malformed> {
     let string = |reader: &mut Reader<'a>, header_len: usize, len: usize| {
-        Ok((Item::Bytes(reader.bytes(len)?), header_len.checked_add(len).ok_or(Malformed)?))
+        Ok((Item::Bytes(reader.read_bytes(len)?), header_len.checked_add(len).ok_or(Malformed)?))
     };
     Ok(match first {
         0x00..=0x7f => (Item::Int(i64::from(first)), 1),
         0x80..=0xbf => string(reader, 1, usize::from(first & 0x3f))?,
         0xc0..=0xdf => {
-            let bits = u16::from(first & 0x1f) << 8 | u16::from(reader.byte()?);
+            let bits = u16::from(first & 0x1f) << 8 | u16::from(reader.read_byte()?);
             // Sign extension of 13 bits: shift to the top and back.
             (Item::Int(i64::from((bits << 3) as i16 >> 3)), 2)
         }
         0xe0..=0xef => {
-            let len = usize::from(first & 0x0f) << 8 | usize::from(reader.byte()?);
+            let len = usize::from(first & 0x0f) << 8 | usize::from(reader.read_byte()?);
             string(reader, 2, len)?
         }
         0xf0 => {
-            let len = u32::from_le_bytes(reader.array()?) as usize;
+            let len = u32::from_le_bytes(reader.read_array()?) as usize;
             string(reader, 5, len)?
         }
-        0xf1 => (Item::Int(i64::from(i16::from_le_bytes(reader.array()?))), 3),
+        0xf1 => (Item::Int(i64::from(i16::from_le_bytes(reader.read_array()?))), 3),
         0xf2 => {
-            let [low, middle, high] = reader.array()?;
+            let [low, middle, high] = reader.read_array()?;
             (Item::Int(i64::from(i32::from_le_bytes([0, low, middle, high]) >> 8)), 4)
         }
-        0xf3 => (Item::Int(i64::from(i32::from_le_bytes(reader.array()?))), 5),
-        0xf4 => (Item::Int(i64::from_le_bytes(reader.array()?)), 9),
+        0xf3 => (Item::Int(i64::from(i32::from_le_bytes(reader.read_array()?))), 5),
+        0xf4 => (Item::Int(i64::from_le_bytes(reader.read_array()?)), 9),
         0xf5..=0xff => return Err(Malformed),
     })
 }
@@ -110,7 +110,7 @@ fn entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usize), Ma
 /// Skips the entry's length, which follows it in groups of seven bits. Read from the end, the last group has a clear
 /// top bit.
 fn skip_back_length(reader: &mut Reader<'_>, len: usize) -> Result<(), Malformed> {
-    let stored = reader.bytes(back_length_width(len))?;
+    let stored = reader.read_bytes(back_length_width(len))?;
     let value = stored.iter().fold(0_usize, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
     if value == len { Ok(()) } else { Err(Malformed) }
 }
@@ -127,12 +127,12 @@ const fn back_length_width(len: usize) -> usize {
 
 /// A listpack that is being written.
 #[derive(Default)]
-pub(super) struct Listpack {
+pub(super) struct ListpackBuilder {
     entries: Vec<u8>,
     count: usize,
 }
 
-impl Listpack {
+impl ListpackBuilder {
     /// The number of entries so far.
     pub(super) fn len(&self) -> usize {
         self.count

@@ -30,7 +30,7 @@ use crate::{entry::Value, object::Object, string::StringRef, types::limits::Enco
 /// The version in the footer: that of Redis 7.2 and Valkey 8.
 const VERSION: u16 = 11;
 /// The version of Redis 5, which has all plain types.
-const VERSION_PLAIN: u16 = 9;
+const VERSION_OF_PLAIN_TYPES: u16 = 9;
 /// The latest version of Redis whose types are known: that of 8.8.
 const VERSION_REDIS_MAX: u16 = 14;
 
@@ -45,7 +45,7 @@ pub enum Format {
 
 impl Format {
     /// The first version with field deadlines.
-    const fn version(self) -> u16 {
+    const fn field_deadlines_version(self) -> u16 {
         match self {
             Self::Redis => 12,
             Self::Valkey => 80,
@@ -56,12 +56,12 @@ impl Format {
     fn of_version(version: u16) -> Option<Self> {
         match version {
             ..=VERSION_REDIS_MAX => Some(Self::Redis),
-            _ => (version == Self::Valkey.version()).then_some(Self::Valkey),
+            _ => (version == Self::Valkey.field_deadlines_version()).then_some(Self::Valkey),
         }
     }
 
     /// Whether values with this type byte can be read.
-    fn has(self, kind: u8) -> bool {
+    fn supports_type(self, kind: u8) -> bool {
         let last = if self == Self::Redis { kind::STREAM_5 } else { kind::VALKEY_HASH_DEADLINES };
         kind <= kind::ZSET || (kind::HASH_ZIPMAP..=last).contains(&kind)
     }
@@ -86,7 +86,7 @@ mod kind {
     pub(super) const HASH_LISTPACK: u8 = 16;
     pub(super) const ZSET_LISTPACK: u8 = 17;
     pub(super) const LIST_OF_LISTPACKS: u8 = 18;
-    /// Redis 7.0: with the counters from which the lag of groups follows.
+    /// Redis 7.0: adds the counters from which a consumer group's lag is computed.
     pub(super) const STREAM_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
     /// Redis 7.2: with the active time of consumers.
@@ -94,8 +94,8 @@ mod kind {
     /// Valkey 9: fields with values and deadlines.
     pub(super) const VALKEY_HASH_DEADLINES: u8 = 22;
     /// The release candidates of Redis 7.4: deadlines, fields and values.
-    pub(super) const EARLY_HASH_DEADLINES: u8 = 22;
-    pub(super) const EARLY_HASH_DEADLINES_LISTPACK: u8 = 23;
+    pub(super) const HASH_DEADLINES_PRE_GA: u8 = 22;
+    pub(super) const HASH_DEADLINES_LISTPACK_PRE_GA: u8 = 23;
     /// Redis 7.4: as in its release candidates, but preceded by the earliest deadline. In `HASH_DEADLINES` the fields'
     /// deadlines are relative to that one.
     pub(super) const HASH_DEADLINES: u8 = 24;
@@ -108,14 +108,14 @@ mod kind {
 
 /// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Restored<'a> {
+pub enum RestoredValue<'a> {
     /// A string.
     String(Cow<'a, [u8]>),
     /// A collection. A hash includes its expired fields, so that the result does not depend on a clock.
     Object(Object),
 }
 
-impl Restored<'_> {
+impl RestoredValue<'_> {
     /// Borrows the decoded value as a `Value`.
     #[must_use]
     pub fn as_value(&self) -> Value<'_> {
@@ -135,7 +135,7 @@ pub enum RestoreError {
     /// The checksum is right, but the value is malformed or has an unknown type.
     #[error("ERR Bad data format")]
     Format,
-    /// The decompressed value exceeds a lowered [`Checks::expanded_len_max`]. The field is that limit.
+    /// The decompressed value exceeds a lowered [`RestoreChecks::expanded_len_max`]. The field is that limit.
     #[error("the payload has more than {0} bytes when it is decompressed")]
     TooLarge(usize),
 }
@@ -148,14 +148,15 @@ pub fn dump(value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
 
 /// As [`dump`], for the RESTORE of another server: in its format, and with the earliest version that has the type.
 #[must_use]
-pub fn dump_for(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
-    encode_payload(value, format, VERSION_PLAIN, now_ms)
+pub fn dump_in_format(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
+    encode_payload(value, format, VERSION_OF_PLAIN_TYPES, now_ms)
 }
 
-/// As [`dump`], for a replica. A cursor of SSCAN, HSCAN or ZSCAN means the same in a copy of the same encoding.
-pub(crate) fn dump_copy(value: Value<'_>) -> Option<Vec<u8>> {
+/// As [`dump`], but keeps expired fields and the stored order, so that a cursor of SSCAN, HSCAN or ZSCAN stays valid on
+/// the replica.
+pub(crate) fn dump_for_replica(value: Value<'_>) -> Option<Vec<u8>> {
     let mut payload = Vec::with_capacity(256);
-    let version = encode::copy(&mut payload, value)?;
+    let version = encode::value_for_replica(&mut payload, value)?;
     append_footer(&mut payload, version.max(VERSION));
     Some(payload)
 }
@@ -179,7 +180,7 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
 pub fn with_known_version(payload: &[u8]) -> Option<Vec<u8>> {
     let (checked, checksum) = payload.split_last_chunk::<8>()?;
     let (body, version) = checked.split_last_chunk::<2>()?;
-    let (version, valkey) = (u16::from_le_bytes(*version), Format::Valkey.version());
+    let (version, valkey) = (u16::from_le_bytes(*version), Format::Valkey.field_deadlines_version());
     if Format::of_version(version).is_some() || crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
         return None;
     }
@@ -197,13 +198,13 @@ pub fn is_stream(payload: &[u8]) -> bool {
 /// Whether a payload has a hash whose fields have deadlines.
 #[must_use]
 pub fn has_field_deadlines(payload: &[u8]) -> bool {
-    matches!(payload, [kind::EARLY_HASH_DEADLINES..=kind::HASH_DEADLINES_LISTPACK, ..])
+    matches!(payload, [kind::HASH_DEADLINES_PRE_GA..=kind::HASH_DEADLINES_LISTPACK, ..])
 }
 
 /// The checks of a payload. The value's format is always checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Checks {
-    /// Whether a payload of an unknown version is refused. Otherwise it may have the types of Redis 7.2.
+pub struct RestoreChecks {
+    /// Whether a payload of an unknown version is refused. If not, it is accepted only with a type that Redis 7.2 has.
     pub version: bool,
     /// Whether the checksum must be right.
     pub checksum: bool,
@@ -211,7 +212,7 @@ pub struct Checks {
     pub expanded_len_max: usize,
 }
 
-impl Checks {
+impl RestoreChecks {
     /// All checks. The limit is what a client may send at once, and a payload beyond it counts as malformed.
     pub const ALL: Self = Self { version: true, checksum: true, expanded_len_max: 512 * 1024 * 1024 };
 }
@@ -220,22 +221,27 @@ impl Checks {
 ///
 /// # Errors
 /// See [`RestoreError`].
-pub fn restore(payload: &[u8], limits: &EncodingLimits, checks: Checks) -> Result<Restored<'static>, RestoreError> {
+pub fn restore(
+    payload: &[u8],
+    limits: &EncodingLimits,
+    checks: RestoreChecks,
+) -> Result<RestoredValue<'static>, RestoreError> {
     let (body, format) = checked_body(payload, checks)?;
-    let (kind, body) = body.split_first().filter(|(kind, _)| format.has(**kind)).ok_or(RestoreError::Format)?;
+    let (kind, body) =
+        body.split_first().filter(|(kind, _)| format.supports_type(**kind)).ok_or(RestoreError::Format)?;
     let mut input = Input::of_payload(body, checks.expanded_len_max);
     let value = decode::value(&mut input, *kind, format, limits).ok().flatten().map(|value| match value {
-        Restored::String(bytes) => Restored::String(bytes.into_owned().into()),
-        Restored::Object(object) => Restored::Object(object),
+        RestoredValue::String(bytes) => RestoredValue::String(bytes.into_owned().into()),
+        RestoredValue::Object(object) => RestoredValue::Object(object),
     });
-    if input.expansion_left.is_none() && checks.expanded_len_max < Checks::ALL.expanded_len_max {
+    if input.expansion_left.is_none() && checks.expanded_len_max < RestoreChecks::ALL.expanded_len_max {
         return Err(RestoreError::TooLarge(checks.expanded_len_max));
     }
     value.filter(|_| input.rest().is_empty()).ok_or(RestoreError::Format)
 }
 
 /// Validates the footer. Returns the bytes before it, and their format.
-fn checked_body(payload: &[u8], checks: Checks) -> Result<(&[u8], Format), RestoreError> {
+fn checked_body(payload: &[u8], checks: RestoreChecks) -> Result<(&[u8], Format), RestoreError> {
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
     let format = Format::of_version(u16::from_le_bytes(*version));

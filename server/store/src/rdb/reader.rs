@@ -18,20 +18,20 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    pub(super) fn bytes(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
+    pub(super) fn read_bytes(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or(Malformed)?;
         self.rest = rest;
         Ok(bytes)
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+    pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (bytes, rest) = self.rest.split_first_chunk().ok_or(Malformed)?;
         self.rest = rest;
         Ok(*bytes)
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8, Malformed> {
-        let [byte] = self.array()?;
+    pub(super) fn read_byte(&mut self) -> Result<u8, Malformed> {
+        let [byte] = self.read_array()?;
         Ok(byte)
     }
 }

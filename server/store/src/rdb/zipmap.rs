@@ -8,7 +8,7 @@ use crate::types::item::Item;
 
 const END: u8 = 0xff;
 /// The length does not fit into a byte. Four bytes with it follow.
-const LONG: u8 = 0xfe;
+const LONG_LEN_MARKER: u8 = 0xfe;
 
 /// Calls `visit` for fields and values in turn. Stops at the first malformed one, or when `visit` returns an error.
 pub(super) fn for_each<'a>(
@@ -16,21 +16,21 @@ pub(super) fn for_each<'a>(
     visit: &mut dyn FnMut(Item<'a>) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
-    reader.byte()?;
-    while let Some(field_len) = length(&mut reader)? {
-        visit(Item::Bytes(reader.bytes(field_len)?))?;
-        let (value_len, unused) = (length(&mut reader)?.ok_or(Malformed)?, reader.byte()?);
-        visit(Item::Bytes(reader.bytes(value_len)?))?;
-        reader.bytes(unused.into())?;
+    reader.read_byte()?;
+    while let Some(field_len) = read_length(&mut reader)? {
+        visit(Item::Bytes(reader.read_bytes(field_len)?))?;
+        let (value_len, unused) = (read_length(&mut reader)?.ok_or(Malformed)?, reader.read_byte()?);
+        visit(Item::Bytes(reader.read_bytes(value_len)?))?;
+        reader.read_bytes(unused.into())?;
     }
     if reader.is_at_end() { Ok(()) } else { Err(Malformed) }
 }
 
 /// Reads a length. Returns `None` at the end of the zipmap.
-fn length(reader: &mut Reader<'_>) -> Result<Option<usize>, Malformed> {
-    Ok(match reader.byte()? {
+fn read_length(reader: &mut Reader<'_>) -> Result<Option<usize>, Malformed> {
+    Ok(match reader.read_byte()? {
         END => None,
-        LONG => Some(u32::from_le_bytes(reader.array()?) as usize),
+        LONG_LEN_MARKER => Some(u32::from_le_bytes(reader.read_array()?) as usize),
         len => Some(len.into()),
     })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondache_protocol::bus::{
     identity::WriteId,
-    replicate::{EffectHead, EffectWords, SlotPosition, Write, put_effect, put_effect_words, put_wrote},
+    replicate::{EffectHead, EffectWords, SlotPosition, WriteWithReply, put_effect, put_effect_words, put_write_reply},
 };
 
 use super::{
@@ -31,7 +31,7 @@ impl SendersToWake {
     #[inline]
     pub(crate) fn wake(&mut self) {
         if !self.0.is_empty() {
-            self.0.drain(..).for_each(|outgoing| outgoing.wake());
+            self.0.drain(..).for_each(|outgoing| outgoing.wake_sender());
         }
     }
 }
@@ -57,7 +57,7 @@ struct EffectSpan<'a> {
     before: u64,
     at: SlotPosition,
     /// The remote write that caused these effects. It is sent with the last effect.
-    write: Option<Write<'a>>,
+    write: Option<WriteWithReply<'a>>,
 }
 
 impl EffectSpan<'_> {
@@ -66,7 +66,7 @@ impl EffectSpan<'_> {
         pending.of_slot(self.slot).iter().zip(self.before + 1..).map(|(item, seq)| {
             let write = if seq == self.at.seq { self.write } else { None };
             let at = SlotPosition { epoch: self.at.epoch, seq };
-            (EffectHead { slot: self.slot, at, db: item.db, now_ms: item.now_ms, write }, pending.words(item))
+            (EffectHead { slot: self.slot, at, db: item.db, now_ms: item.now_ms, write }, pending.encoded_command(item))
         })
     }
 }
@@ -83,7 +83,7 @@ impl Shard {
         wakes: &mut SendersToWake,
     ) -> Option<SlotPosition> {
         let slots = self.slots.as_deref_mut()?;
-        let write = forwarded.map(|RemoteWrite { id, reply, .. }| Write {
+        let write = forwarded.map(|RemoteWrite { id, reply, .. }| WriteWithReply {
             id,
             reply: Some(reply).filter(|reply| reply.len() <= REPLY_LEN_MAX),
         });
@@ -113,7 +113,7 @@ impl Shard {
     }
 
     /// Remembers a remote write that has no effect, here and at the slot's replicas.
-    pub(crate) fn append_unchanged(
+    pub(crate) fn append_noop_write(
         &mut self,
         slot: u16,
         forwarded: RemoteWrite<'_>,
@@ -123,12 +123,12 @@ impl Shard {
         // Do not remember a write whose reply is too long to store: its retry would get an error, and running it again
         // is better.
         let Some(slots) = self.slots.as_deref_mut().filter(|_| forwarded.reply.len() <= REPLY_LEN_MAX) else { return };
-        let write = Write { id: forwarded.id, reply: Some(forwarded.reply) };
+        let write = WriteWithReply { id: forwarded.id, reply: Some(forwarded.reply) };
         slots.recent.put(slot, forwarded.retention, &write);
         let state = slots.state_mut(slot);
         let span = EffectSpan { slot, before: state.at.seq, at: state.at, write: None };
         state.replicas.retain_mut(|link| {
-            link.append_or_report_lost(&span, now_ms, wakes, |buf| put_wrote(buf, slot, span.at.epoch, &write))
+            link.append_or_report_lost(&span, now_ms, wakes, |buf| put_write_reply(buf, slot, span.at.epoch, &write))
         });
     }
 
@@ -152,13 +152,13 @@ impl Shard {
                     let of = |(head, words): (EffectHead<'_>, _)| {
                         Some((usize::from(head.db), EffectWords::new(words).ok()?))
                     };
-                    self.needs(link, effects.filter_map(of))
+                    self.plan_fill_actions(link, effects.filter_map(of))
                 }
             };
             let is_sent = link.append(now_ms, wakes, |buf| {
                 let mut needs = needs.iter();
                 for (head, words) in span.effects(pending) {
-                    self.put(buf, needs.next().unwrap_or(&FillAction::Effect), &head, words);
+                    self.put_fill_action(buf, needs.next().unwrap_or(&FillAction::Effect), &head, words);
                 }
             }) && urgent.into_iter().all(|key| self.send_all_pieces(span.slot, link, key, now_ms, wakes));
             if !is_sent {
@@ -172,21 +172,25 @@ impl Shard {
     }
 
     /// Writes the records that a replica needs for an effect.
-    fn put(&self, buf: &mut Vec<u8>, needs: &FillAction, head: &EffectHead<'_>, words: &[u8]) {
+    fn put_fill_action(&self, buf: &mut Vec<u8>, needs: &FillAction, head: &EffectHead<'_>, words: &[u8]) {
         match needs {
             FillAction::Effect => return put_effect(buf, head, words),
             FillAction::Nothing => {}
-            FillAction::Keys(keys) => keys.iter().for_each(|(db, key)| self.put_state(buf, head, *db, key)),
+            FillAction::Keys(keys) => keys.iter().for_each(|(db, key)| self.put_value_or_del(buf, head, *db, key)),
         }
         if let Some(write) = &head.write {
-            put_wrote(buf, head.slot, head.at.epoch, write);
+            put_write_reply(buf, head.slot, head.at.epoch, write);
         }
     }
 
     /// Writes a record with the key's present value, or a DEL if the key is missing. A large collection also gets a
     /// DEL, and is sent later in pieces.
-    fn put_state(&self, buf: &mut Vec<u8>, head: &EffectHead<'_>, db: usize, key: &[u8]) {
-        match self.db(db).and_then(|content| content.get(key)).filter(|entry| entry.value().as_large().is_none()) {
+    fn put_value_or_del(&self, buf: &mut Vec<u8>, head: &EffectHead<'_>, db: usize, key: &[u8]) {
+        match self
+            .db(db)
+            .and_then(|content| content.get(key))
+            .filter(|entry| entry.value().as_large_collection().is_none())
+        {
             Some(entry) => filling::put_table_entry(buf, (head.slot, head.at.epoch, db), entry),
             None => {
                 let head = EffectHead { db: db as u8, write: None, ..*head };
@@ -254,19 +258,19 @@ impl ReplicaLink {
 
     /// Whether the stream has overflowed since the replica was started.
     pub(crate) fn is_lost(&self) -> bool {
-        self.outgoing.generation() != self.generation
+        self.outgoing.overflow_count() != self.generation
     }
 }
 
 impl SlotState {
     /// The replicas that have been filled completely.
-    pub(crate) fn complete(&self) -> impl Iterator<Item = &ReplicaLink> {
+    pub(crate) fn complete_replicas(&self) -> impl Iterator<Item = &ReplicaLink> {
         self.replicas.iter().filter(|link| link.stage == FillStage::Complete)
     }
 
     /// The complete replicas that the slot table lists, and that could therefore take the slot over. The result is
     /// empty while the ownership is provisional.
-    pub(crate) fn listed(&self) -> impl Iterator<Item = &ReplicaLink> {
-        self.complete().filter(|link| link.is_listed && !self.is_provisional)
+    pub(crate) fn listed_replicas(&self) -> impl Iterator<Item = &ReplicaLink> {
+        self.complete_replicas().filter(|link| link.is_listed && !self.is_provisional)
     }
 }

@@ -1,8 +1,8 @@
 //! The change lists of a shard's slots: see [`rondache_protocol::bus::changes`].
 //!
-//! A node learns only seconds later that it was cut off, so owners and replicas list every change. While the cluster is
-//! calm, they keep only the last moments. A list that does not fit its limit loses its older half, and an entry
-//! [`Kind::Flush`] stands for what was lost.
+//! A node learns only seconds later that it was cut off, so owners and replicas record every change. While the cluster
+//! is stable, they keep only recent changes. A list that exceeds its limit drops its older half, and a [`Kind::Flush`]
+//! entry replaces the dropped changes.
 //!
 //! Expiry and eviction are listed, too, although they make no value wrong. Otherwise the loser of a partition would
 //! keep keys that the winner no longer has.
@@ -18,23 +18,23 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 
-use super::{Role, ShardSlots, Slots, control::SlotControl, index_of, pending::PendingEffects};
+use super::{Role, ShardSlotStates, ShardSlots, control::SlotControl, pending::PendingEffects, slot_index_in_shard};
 use crate::{
-    DATABASES, SHARDS, Store, entry::EntryRef, keyspace::Written, shard::Shard, shield::load::WrappingTime,
+    DATABASES, SHARDS, Store, entry::EntryRef, keyspace::WrittenSlot, shard::Shard, shield::load::WrappingTime,
     table::hash_key,
 };
 
 /// A shard's change list may always hold this many changes, whatever the memory limit.
-const LEN_MIN: usize = 16;
+const CHANGE_LIST_CAPACITY_MIN: usize = 16;
 /// The maximum length of a shard's change list. One command may have to scan the whole list.
-const LEN_MAX: usize = 256 * 1024;
+const CHANGE_LIST_CAPACITY_MAX: usize = 256 * 1024;
 
 /// The safety margin when two nodes have changed the same key during a partition. This node keeps its value only if it
 /// replaced the key more than this long after the other node's change. Otherwise it deletes the key. The margin is
 /// needed because the changes' ages are inexact: the clock is coarse, and time on the network is not counted.
 const OVERWRITE_MARGIN_MS: u64 = 1000;
 
-/// The bit in `ChangeLimits::confirmed` that marks a slot as sealed: no further write of it can be confirmed.
+/// The bit in `SharedChangeListState::confirmed` that marks a slot as sealed: no further write of it can be confirmed.
 const SEALED_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct ChangeEntry {
 
 /// The state that all shards' change lists share: their clock, their limits, and each slot's last confirmed write.
 #[derive(Debug)]
-pub struct ChangeLimits {
+pub struct SharedChangeListState {
     now_ms: AtomicU32,
     /// Changes that are older than this may be dropped.
     kept_ms: AtomicU32,
@@ -66,13 +66,13 @@ pub struct ChangeLimits {
     has_dropped_remotely: AtomicBool,
 }
 
-impl Default for ChangeLimits {
+impl Default for SharedChangeListState {
     fn default() -> Self {
         Self {
             now_ms: AtomicU32::new(0),
             kept_ms: AtomicU32::new(u32::MAX),
             capacity: AtomicUsize::new(0),
-            capacity_max: AtomicUsize::new(SHARDS * LEN_MIN),
+            capacity_max: AtomicUsize::new(SHARDS * CHANGE_LIST_CAPACITY_MIN),
             confirmed: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
             waits_for_replicas: false.into(),
             has_dropped_here: false.into(),
@@ -81,7 +81,7 @@ impl Default for ChangeLimits {
     }
 }
 
-impl ChangeLimits {
+impl SharedChangeListState {
     /// Sets the time. Changes from before `kept_from_ms` may be dropped. Call it many times a second.
     pub fn tick(&self, now_ms: u64, kept_from_ms: u64) {
         self.kept_ms.store(u32::MAX, Relaxed);
@@ -96,20 +96,20 @@ impl ChangeLimits {
     }
 
     /// The memory of all lists in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.capacity.load(Relaxed) * size_of::<ChangeEntry>()
     }
 
     /// Records that replicas have confirmed a write. Returns `false` if its client must not get the reply, because this
     /// node has reported the write to a competing owner as unconfirmed.
-    pub fn confirm(&self, written: Written) -> bool {
+    pub fn try_confirm_write(&self, written: WrittenSlot) -> bool {
         let raise = |known: u64| (known < written.at.seq).then_some(written.at.seq);
         let known = self.confirmed[usize::from(written.slot)].fetch_update(Relaxed, Relaxed, raise);
         known.err().is_none_or(|known| written.at.seq <= known & !SEALED_BIT)
     }
 
     /// Whether changes that outdate keys were dropped from a change list, on this node or on a member that is gone.
-    pub fn has_dropped(&self) -> bool {
+    pub fn has_dropped_changes(&self) -> bool {
         self.has_dropped_here.load(Relaxed) || self.has_dropped_remotely.load(Relaxed)
     }
 
@@ -131,13 +131,13 @@ fn age_ms(now_ms: u32, at_ms: u32) -> u32 {
 impl Shard {
     /// The address at which the next change will be listed, for a prefetch.
     #[inline]
-    pub(crate) fn changes_end(&self) -> usize {
+    pub(crate) fn change_list_end_address(&self) -> usize {
         self.slots.as_deref().map_or(0, |slots| slots.changes.as_ptr_range().end.addr())
     }
 
     /// Appends a change to the change list. Several reports of one change become one entry.
     #[inline]
-    pub(crate) fn list_change(&mut self, change: ChangeEntry, limits: &ChangeLimits) {
+    pub(crate) fn add_to_change_list(&mut self, change: ChangeEntry, limits: &SharedChangeListState) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let is_same = |last: &&mut ChangeEntry| {
             (last.hash, last.seq, last.slot, last.db) == (change.hash, change.seq, change.slot, change.db)
@@ -145,7 +145,7 @@ impl Shard {
         };
         if let Some(last) = slots.changes.last_mut().filter(is_same) {
             last.kind = last.kind.max(change.kind);
-            last.cover(&change);
+            last.merge_latest(&change);
             return;
         }
         if slots.changes.len() == slots.changes.capacity() {
@@ -158,8 +158,8 @@ impl Shard {
 
     /// Drops changes or grows the list until at least a third of it is free, so that this slow path runs rarely.
     #[cold]
-    fn make_room_for_changes(&mut self, limits: &ChangeLimits) {
-        let whole = self.whole_databases();
+    fn make_room_for_changes(&mut self, limits: &SharedChangeListState) {
+        let whole = self.whole_database_mask();
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let capacity = slots.changes.capacity();
         let has_room = |changes: &Vec<ChangeEntry>| changes.len() * 3 < capacity * 2;
@@ -167,14 +167,14 @@ impl Shard {
         if has_room(&slots.changes) {
             return;
         }
-        let more = (capacity / 2).max(LEN_MIN);
-        let may_grow =
-            capacity + more <= LEN_MAX && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
+        let more = (capacity / 2).max(CHANGE_LIST_CAPACITY_MIN);
+        let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
+            && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
         if capacity > 0 && !may_grow {
-            drop_repeated(&mut slots.changes);
+            dedup_changes(&mut slots.changes);
             if !has_room(&slots.changes) {
-                let lost = cut(&mut slots.changes, capacity / 2, whole);
-                lost.into_iter().for_each(|(slot, seq)| slots.note_unlisted(slot, seq));
+                let lost = truncate_to_latest(&mut slots.changes, capacity / 2, whole);
+                lost.into_iter().for_each(|(slot, seq)| slots.note_change_dropped(slot, seq));
             }
         }
         if may_grow || slots.changes.len() >= capacity {
@@ -186,21 +186,27 @@ impl Shard {
     /// The slot's latest changes, at most about `len_max`. Changes of single keys are weakened, so that they delete no
     /// key on another node, in two cases: the database is whole, or the slot was sealed while the write was still
     /// waiting for replicas. The client of such a write never gets a reply.
-    pub(super) fn changes_of(&mut self, slot: u16, limits: &ChangeLimits, len_max: usize, now_ms: u32) -> ChangeList {
-        let (whole, slots) = (self.whole_databases(), self.slots.get_or_insert_default());
+    pub(super) fn changes_of(
+        &mut self,
+        slot: u16,
+        limits: &SharedChangeListState,
+        len_max: usize,
+        now_ms: u32,
+    ) -> ChangeList {
+        let (whole, slots) = (self.whole_database_mask(), self.slots.get_or_insert_default());
         let confirmed = limits.confirmed[usize::from(slot)].load(Relaxed);
         let is_final = confirmed & SEALED_BIT != 0 && limits.waits_for_replicas.load(Relaxed);
         let confirmed = if is_final { confirmed & !SEALED_BIT } else { u64::MAX };
         let weigh = |&change: &ChangeEntry| match change.kind {
-            _ if change.seq <= confirmed && !is_whole(whole, change.db) => Some(change),
+            _ if change.seq <= confirmed && !is_whole_database(whole, change.db) => Some(change),
             Kind::Absent => None,
             Kind::Edit | Kind::Replace => Some(ChangeEntry { kind: Kind::Touch, ..change }),
             Kind::Lapse | Kind::Touch | Kind::Flush => Some(change),
         };
         let of_slot = slots.changes.iter().filter(|change| change.slot == slot);
         let mut listed: Vec<ChangeEntry> = of_slot.filter_map(weigh).collect();
-        drop_repeated(&mut listed);
-        let lost = cut(&mut listed, len_max, whole).remove(&slot).unwrap_or(0);
+        dedup_changes(&mut listed);
+        let lost = truncate_to_latest(&mut listed, len_max, whole).remove(&slot).unwrap_or(0);
         let change = |&ChangeEntry { hash, seq, at_ms, db, kind, .. }: &ChangeEntry| Change {
             hash,
             seq,
@@ -214,12 +220,17 @@ impl Shard {
     }
 
     /// One bit for each database that is whole.
-    fn whole_databases(&self) -> u16 {
+    fn whole_database_mask(&self) -> u16 {
         (0..DATABASES).filter(|db| self.database(*db).whole_slot().is_some()).fold(0, |bits, db| bits | 1 << db)
     }
 
     /// Visits the slot's keys whose hash has `position` as its upper 32 bits.
-    pub(super) fn visit_at(&self, slot: u16, (db, position): (u8, u32), mut visit: impl FnMut(EntryRef<'_>)) {
+    pub(super) fn visit_keys_at_position(
+        &self,
+        slot: u16,
+        (db, position): (u8, u32),
+        mut visit: impl FnMut(EntryRef<'_>),
+    ) {
         let Some(content) = self.db(db.into()) else { return };
         content.table.scan(position, |entry| {
             let key = entry.key();
@@ -230,9 +241,9 @@ impl Shard {
     }
 }
 
-impl Slots {
+impl ShardSlotStates {
     /// Drops old changes, and frees the room that a burst of them has needed.
-    pub(crate) fn trim_changes(&mut self, limits: &ChangeLimits) {
+    pub(crate) fn trim_changes(&mut self, limits: &SharedChangeListState) {
         // Dropping moves all younger entries, so it waits until half of the list is old.
         let is_old = |change: &ChangeEntry| age_ms(limits.now_ms(), change.at_ms) > limits.kept_ms.load(Relaxed);
         if self.changes.get(self.changes.len() / 2).is_some_and(is_old) {
@@ -245,30 +256,31 @@ impl Slots {
         }
     }
 
-    fn drop_old_changes(&mut self, limits: &ChangeLimits) {
+    fn drop_old_changes(&mut self, limits: &SharedChangeListState) {
         let (now_ms, kept_ms) = (limits.now_ms(), limits.kept_ms.load(Relaxed));
         if self.changes.first().is_none_or(|oldest| age_ms(now_ms, oldest.at_ms) <= kept_ms) {
             return;
         }
         let mut changes = std::mem::take(&mut self.changes);
         changes.retain(|change| {
-            let is_apart = || matches!(self.states[index_of(change.slot)].role, Role::Parked | Role::Behind);
+            let is_apart = || matches!(self.states[slot_index_in_shard(change.slot)].role, Role::Parked | Role::Behind);
             let is_kept = age_ms(now_ms, change.at_ms) <= kept_ms || is_apart();
-            if !is_kept && change.kind.outdates() {
-                let was_known = std::mem::replace(&mut self.states[index_of(change.slot)].has_dropped_changes, true);
+            if !is_kept && change.kind.outdates_earlier_value() {
+                let was_known =
+                    std::mem::replace(&mut self.states[slot_index_in_shard(change.slot)].has_dropped_changes, true);
                 if !was_known {
                     limits.has_dropped_here.store(true, Relaxed);
                 }
             }
             if !is_kept && change.kind != Kind::Absent {
-                self.note_unlisted(change.slot, change.seq);
+                self.note_change_dropped(change.slot, change.seq);
             }
             is_kept
         });
         self.changes = changes;
     }
 
-    fn note_unlisted(&mut self, slot: u16, seq: u64) {
+    fn note_change_dropped(&mut self, slot: u16, seq: u64) {
         let state = self.state_mut(slot);
         state.listed_from = state.listed_from.max(seq);
     }
@@ -277,46 +289,46 @@ impl Slots {
 impl ChangeEntry {
     /// Merges `other` into this entry, keeping the later sequence number and time. `other` may be older if it came from
     /// another node.
-    fn cover(&mut self, other: &Self) {
+    fn merge_latest(&mut self, other: &Self) {
         self.seq = self.seq.max(other.seq);
         self.at_ms = self.at_ms.wrapping_add(age_ms(other.at_ms, self.at_ms));
     }
 }
 
 /// Keeps one change of each kind for each key, with the latest time.
-fn drop_repeated(changes: &mut Vec<ChangeEntry>) {
+fn dedup_changes(changes: &mut Vec<ChangeEntry>) {
     let (mut places, mut kept) = (HashMap::with_capacity(changes.len()), Vec::<ChangeEntry>::new());
     for change in changes.drain(..).rev() {
         let place = *places.entry((change.hash, change.slot, change.db, change.kind)).or_insert(kept.len());
         match kept.get_mut(place) {
-            Some(known) => known.cover(&change),
+            Some(known) => known.merge_latest(&change),
             None => kept.push(change),
         }
     }
     changes.extend(kept.into_iter().rev());
 }
 
-fn is_whole(whole: u16, db: u8) -> bool {
+fn is_whole_database(whole: u16, db: u8) -> bool {
     whole.checked_shr(db.into()).is_some_and(|bits| bits & 1 == 1)
 }
 
 /// Truncates the list to its latest `len` changes. Dropped changes that outdate keys are replaced by one flush entry
 /// per slot. Returns each slot's highest dropped sequence number.
-fn cut(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> HashMap<u16, u64> {
+fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> HashMap<u16, u64> {
     let (mut lost, mut flushes) = (HashMap::new(), BTreeMap::new());
     for change in changes.drain(..changes.len().saturating_sub(len)) {
         if change.kind != Kind::Absent {
             let seq: &mut u64 = lost.entry(change.slot).or_default();
             *seq = change.seq.max(*seq);
         }
-        if change.kind.outdates() && !is_whole(whole, change.db) {
+        if change.kind.outdates_earlier_value() && !is_whole_database(whole, change.db) {
             let flush = flushes.entry(change.slot).or_insert(ChangeEntry {
                 hash: 0,
                 db: ALL_DATABASES,
                 kind: Kind::Flush,
                 ..change
             });
-            flush.cover(&change);
+            flush.merge_latest(&change);
         }
     }
     changes.splice(..0, flushes.into_values());
@@ -324,16 +336,16 @@ fn cut(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> HashMap<u16, u
 }
 
 impl SlotControl<'_> {
-    fn limits(&self) -> &ChangeLimits {
+    fn change_list_state(&self) -> &SharedChangeListState {
         &self.store.changes
     }
 
     fn confirmed_seq(&self) -> &AtomicU64 {
-        &self.limits().confirmed[usize::from(self.slot)]
+        &self.change_list_state().confirmed[usize::from(self.slot)]
     }
 
     /// Seals or unseals the slot. While it is sealed, no further write counts as confirmed.
-    pub(super) fn seal(&mut self, is_sealed: bool) {
+    pub(super) fn set_sealed(&mut self, is_sealed: bool) {
         let confirmed = self.confirmed_seq();
         _ = if is_sealed { confirmed.fetch_or(SEALED_BIT, Relaxed) } else { confirmed.fetch_and(!SEALED_BIT, Relaxed) };
     }
@@ -345,7 +357,7 @@ impl SlotControl<'_> {
     }
 
     /// Marks all effects so far as confirmed, because their former owner may have replied to clients. Unseals the slot.
-    pub(super) fn confirm_all(&mut self) {
+    pub(super) fn confirm_all_effects(&mut self) {
         let seq = self.position().seq;
         self.confirmed_seq().store(seq, Relaxed);
     }
@@ -365,9 +377,11 @@ impl SlotControl<'_> {
     /// from the list, a flush entry replaces them.
     pub fn changes_for_other_cluster(&mut self, now_boot_ms: u64) -> Vec<Change> {
         let mut changes = self.changes(SENT_CHANGES_MAX, now_boot_ms).changes;
-        changes.retain(|change| change.kind.outdates());
+        changes.retain(|change| change.kind.outdates_earlier_value());
         let slot = self.slot;
-        if self.limits().has_dropped_remotely.load(Relaxed) || self.slots().state_mut(slot).has_dropped_changes {
+        if self.change_list_state().has_dropped_remotely.load(Relaxed)
+            || self.slots().state_mut(slot).has_dropped_changes
+        {
             changes.push(Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush });
         }
         changes
@@ -375,52 +389,60 @@ impl SlotControl<'_> {
 
     /// Deletes the keys that another cluster's changes have outdated, and returns their number. That cluster hashes its
     /// keys with `their_seed`.
-    pub fn merge_other_cluster(&mut self, their_seed: u64, theirs: &[Change], now_ms: u64, now_boot_ms: u64) -> usize {
+    pub fn merge_other_cluster_changes(
+        &mut self,
+        their_seed: u64,
+        theirs: &[Change],
+        now_ms: u64,
+        now_boot_ms: u64,
+    ) -> usize {
         let (mut changes, of_keys): (Vec<Change>, Vec<Change>) =
             theirs.iter().partition(|change| change.kind == Kind::Flush);
         let of_keys: HashMap<_, _> = of_keys.into_iter().map(|change| ((change.db, change.hash), change)).collect();
-        let whole = self.shard.whole_databases();
-        for db in (0..DATABASES as u8).filter(|db| !is_whole(whole, *db)) {
+        let whole = self.shard.whole_database_mask();
+        for db in (0..DATABASES as u8).filter(|db| !is_whole_database(whole, *db)) {
             let Some(content) = self.shard.db(db.into()) else { continue };
             changes.extend(content.entries().filter_map(|entry| {
                 let change = of_keys.get(&(db, hash_key(entry.key(), their_seed)))?;
                 Some(Change { hash: content.table.hash(entry.key()), ..*change })
             }));
         }
-        self.merge(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
+        self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
     }
 
     /// Adds the owner's changes to this replica's list. Does nothing unless this node replicates the slot in `epoch`.
-    pub fn inherit(&mut self, epoch: u64, changes: &[Change]) {
-        if matches!(self.role(), Role::Replica | Role::Filling) && self.follows(epoch) {
+    pub fn inherit_changes(&mut self, epoch: u64, changes: &[Change]) {
+        if matches!(self.role(), Role::Replica | Role::Filling) && self.follows_epoch(epoch) {
             let (slot, limits) = (self.slot, &self.store.changes);
             for &Change { hash, seq, age_ms, db, kind } in changes {
                 let at_ms = limits.now_ms().wrapping_sub(age_ms);
-                self.shard.list_change(ChangeEntry { hash, seq, at_ms, slot, db, kind }, limits);
+                self.shard.add_to_change_list(ChangeEntry { hash, seq, at_ms, slot, db, kind }, limits);
             }
         }
     }
 
     /// Deletes the keys that the changes of another node have outdated, here and at the replicas. Adds those changes to
     /// this node's list, because it may later lose the slot to a third node. Returns the number of deleted keys.
-    pub fn merge(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
+    pub fn merge_peer_changes(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
         if self.role() != Role::Owner {
             return 0;
         }
         let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS));
-        let (outdated, whole) = (mine.outdated_by(theirs), self.shard.whole_databases());
+        let (outdated, whole) = (mine.outdated_by(theirs), self.shard.whole_database_mask());
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<ChangeEntry> = Vec::new();
         // Skip keys that this node overwrote later. Otherwise a replica would report them as deleted after that
         // overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
-        for change in theirs.beyond(&mine).filter(|change| change.kind.outdates()).filter(counts) {
+        for change in
+            theirs.changes_missing_from(&mine).filter(|change| change.kind.outdates_earlier_value()).filter(counts)
+        {
             let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };
             let at_ms = (now_boot_ms as u32).wrapping_sub(change.age_ms);
             listed.push(ChangeEntry { hash: change.hash, seq, at_ms, slot, db: change.db, kind });
         }
-        for db in (0..DATABASES as u8).filter(|db| !is_whole(whole, *db) && outdated.touches(*db)) {
+        for db in (0..DATABASES as u8).filter(|db| !is_whole_database(whole, *db) && outdated.affects_database(*db)) {
             let Some(content) = self.shard.db(db.into()) else { continue };
             let is_wrong = |entry: &EntryRef<'_>| {
                 use crate::object::Kind::{Hash, String};
@@ -438,11 +460,11 @@ impl SlotControl<'_> {
             }
             self.drop_keys(db.into(), &keys);
         }
-        listed.into_iter().for_each(|change| self.shard.list_change(change, &self.store.changes));
+        listed.into_iter().for_each(|change| self.shard.add_to_change_list(change, &self.store.changes));
         self.confirmed_seq().fetch_max(seq, Relaxed);
         self.shard.append_effects(slot, &effects, None, self.wakes);
         // A client may be loading a value that the other node's clients have invalidated.
-        self.shard.loads.get_or_insert_default().note_gap(WrappingTime::at(now_ms));
+        self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         effects.items().len()
     }
 
@@ -451,17 +473,17 @@ impl SlotControl<'_> {
         if keys.is_empty() {
             return;
         }
-        self.shard.raise_watchers_of(ShardSlots::of(self.slot));
-        self.shard.save_pieces_ahead(db, None);
+        self.shard.invalidate_watches_in_slots(ShardSlots::single(self.slot));
+        self.shard.snapshot_large_values_before_write(db, None);
         let before = self.dropped.entries.len();
         self.shard.db_mut(db).drop_keys(keys, &mut self.dropped.entries);
-        self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.entries.len() - before);
+        self.store.evictor.note_keys_removed(usize::from(self.slot) % SHARDS, self.dropped.entries.len() - before);
     }
 }
 
 impl Store {
     /// The clock and the limits of the change lists.
-    pub fn changes(&self) -> &ChangeLimits {
+    pub fn changes(&self) -> &SharedChangeListState {
         &self.changes
     }
 }
@@ -474,7 +496,7 @@ mod tests {
     fn older_change_from_another_node_does_not_hide_a_later_one() {
         let at = |seq, at_ms| ChangeEntry { hash: 1, seq, at_ms, slot: 0, db: 0, kind: Kind::Absent };
         let mut changes = vec![at(3, 900), at(4, 100)];
-        drop_repeated(&mut changes);
+        dedup_changes(&mut changes);
         assert!(matches!(changes[..], [ChangeEntry { seq: 4, at_ms: 900, .. }]), "{changes:?}");
     }
 }

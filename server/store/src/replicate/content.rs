@@ -2,19 +2,19 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{ShardSlots, index_of};
+use super::{ShardSlots, slot_index_in_shard};
 use crate::{
     entry::{EntryBox, EntryRef, Value},
     key::Key,
     object::Object,
     prefetch::prefetch_read,
-    rdb::Restored,
+    rdb::RestoredValue,
     shard::{Db, Shard},
     types::stream::{Id, Stream},
 };
 
 /// About this many keys of a whole database are part of one digest.
-const DIGEST_KEYS: usize = 512;
+const KEYS_PER_DIGEST: usize = 512;
 const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Keys that were removed from a shard. They are freed after the lock is released.
@@ -38,20 +38,20 @@ impl Shard {
             }
             dropped.len += count;
             if count == content.table.len() {
-                let taken = self.take(index);
-                match self.unsaved.as_mut().filter(|unsaved| unsaved.flushed(index).is_none()) {
+                let taken = self.take_db(index);
+                match self.unsaved.as_mut().filter(|unsaved| unsaved.flushed_table(index).is_none()) {
                     Some(unsaved) => unsaved.flushed.extend(taken.map(|content| (index, content))),
                     None => dropped.databases.extend(taken),
                 }
                 continue;
             }
-            self.save_pieces_ahead(index, None);
+            self.snapshot_large_values_before_write(index, None);
             let (from, database, seed) = (dropped.entries.len(), self.database(index), self.seed());
             self.db_mut(index).drop_slots(slots, &mut dropped.entries);
             let Some(unsaved) = &mut self.unsaved else { continue };
             for entry in dropped.entries.split_off(from) {
                 let key = Key::new(database, entry.as_ref().key(), seed);
-                match unsaved.claim(index, key.slot, key.hash) {
+                match unsaved.claim_for_saving(index, key.slot, key.hash) {
                     true => unsaved.removed.push((index, entry)),
                     false => dropped.entries.push(entry),
                 }
@@ -67,12 +67,13 @@ impl Shard {
     pub(crate) fn digest_slot(&self, slot: u16) -> Option<u128> {
         let (mut digest, mut has_large) = (0, false);
         for index in 0..self.db_count() {
-            let Some(content) = self.db(index).filter(|content| content.slot_keys[index_of(slot)] > 0) else {
+            let Some(content) = self.db(index).filter(|content| content.slot_keys[slot_index_in_shard(slot)] > 0)
+            else {
                 continue;
             };
-            digest ^= digest_parts(&[&index.to_le_bytes(), &content.slot_count(slot).to_le_bytes()]);
+            digest ^= digest_parts(&[&index.to_le_bytes(), &content.slot_key_count(slot).to_le_bytes()]);
             let add = |entry: EntryRef<'_>| {
-                has_large |= entry.value().as_large().is_some()
+                has_large |= entry.value().as_large_collection().is_some()
                     || entry.value().as_string().is_some_and(|string| string.len() > DIGEST_STRING_LEN_MAX);
                 if has_large {
                     return;
@@ -82,7 +83,7 @@ impl Shard {
                 digest ^= digest_parts(&[&index.to_le_bytes(), entry.key(), &value, &deadline_ms]);
             };
             match content.database.whole_slot() {
-                Some(_) => content.visit_range(self.position(slot).seq, add),
+                Some(_) => content.visit_hash_range(self.position(slot).seq, add),
                 None => content.entries().filter(|entry| content.database.slot_of(entry.key()) == slot).for_each(add),
             }
         }
@@ -91,10 +92,10 @@ impl Shard {
 }
 
 impl Db {
-    /// Divides the hashes into ranges with about [`DIGEST_KEYS`] keys, and visits the keys of the range `number`,
+    /// Divides the hashes into ranges with about [`KEYS_PER_DIGEST`] keys, and visits the keys of the range `number`,
     /// modulo the number of ranges. The table must not be empty.
-    fn visit_range(&self, number: u64, mut visit: impl FnMut(EntryRef<'_>)) {
-        let ranges = self.table.len().div_ceil(DIGEST_KEYS) as u64;
+    fn visit_hash_range(&self, number: u64, mut visit: impl FnMut(EntryRef<'_>)) {
+        let ranges = self.table.len().div_ceil(KEYS_PER_DIGEST) as u64;
         let [from, to] = [0, 1].map(|edge| ((number % ranges + edge) << 32) / ranges);
         let mut next = Some(from as u32);
         while let Some(position) = next.filter(|position| u64::from(*position) < to) {
@@ -108,9 +109,9 @@ impl Db {
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         /// Entries are prefetched this many buckets ahead.
-        const AHEAD: usize = 3;
+        const PREFETCH_AHEAD_BUCKETS: usize = 3;
         (0..self.table.bucket_count()).flat_map(move |bucket| {
-            let ahead = self.table.bucket((bucket + AHEAD).min(self.table.bucket_count() - 1));
+            let ahead = self.table.bucket((bucket + PREFETCH_AHEAD_BUCKETS).min(self.table.bucket_count() - 1));
             ahead.occupied().for_each(|lane| prefetch_read(ahead.address(lane)));
             let occupied = self.table.bucket(bucket).occupied();
             occupied.map(move |lane| self.table.entry(crate::table::Location { bucket, lane }))
@@ -128,9 +129,9 @@ impl Db {
             let hash = self.table.hash(key);
             let Some(place) = self.table.find(hash, key) else { continue };
             let entry = self.table.remove(hash, place);
-            self.count_deadline(entry.as_ref().deadline_ms(), None);
+            self.track_deadline_change(entry.as_ref().deadline_ms(), None);
             self.forget_field_deadlines(key);
-            *self.slot_count_mut(self.database.slot_of(key)) -= 1;
+            *self.slot_key_count_mut(self.database.slot_of(key)) -= 1;
             dropped.push(entry);
         }
         self.table.shrink_if_sparse();
@@ -160,9 +161,9 @@ pub fn digest_value(entry: EntryRef<'_>, now_ms: u64) -> u128 {
     digest_parts(&[&digest.to_le_bytes(), &[u8::from(entry.deadline_ms().is_some())]])
 }
 
-impl Restored<'_> {
-    /// A digest that is the same for equal values of any server. It has the deadlines of fields, and leaves out those that
-    /// have expired by `now_ms`.
+impl RestoredValue<'_> {
+    /// A digest that is the same for equal values from any server. It covers the deadlines of hash fields, and ignores
+    /// fields that have expired by `now_ms`.
     #[must_use]
     pub fn digest(&self, now_ms: u64) -> u128 {
         let content = digest_content(self.as_value(), now_ms);

@@ -6,12 +6,13 @@ use rondache_protocol::bus::{
     changes::{ChangeList, SENT_CHANGES_MAX},
     identity::Identity,
     replicate::{
-        Fill, Rejoin, SlotPosition, put_caught_up, put_changes, put_digest, put_drop, put_fill_begin, put_lead,
+        PartialCopy, SlotCopyStart, SlotPosition, put_caught_up, put_changes, put_digest, put_drop_replica,
+        put_epoch_start, put_fill_begin,
     },
 };
 
 use super::{
-    FillStage, LinkExtras, ReplicaLink, ReplicaLinks, Role, ShardSlots, SlotState, Slots,
+    FillStage, LinkExtras, ReplicaLink, ReplicaLinks, Role, ShardSlotStates, ShardSlots, SlotState,
     append::SendersToWake,
     content::DroppedKeys,
     filling::{FillCursor, FillStep},
@@ -37,22 +38,22 @@ pub(crate) type LostReplica = (u64, Identity);
 
 impl Store {
     /// Locks a slot's shard and calls `change`. After unlocking, frees the removed keys and wakes the streams' senders.
-    pub fn control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
-        self.control_locked(slot, self.lock(usize::from(slot) % SHARDS), change)
+    pub fn with_slot_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> R {
+        self.with_locked_slot_control(slot, self.lock(usize::from(slot) % SHARDS), change)
     }
 
-    /// Like `control`. Returns `None` if another thread still holds the shard's lock at `until`.
-    pub fn try_control<R>(
+    /// Locks a slot's shard and calls `change`. Returns `None` if another thread still holds the lock at `until`.
+    pub fn try_with_slot_control<R>(
         &self,
         slot: u16,
         until: Instant,
         change: impl FnOnce(&mut SlotControl<'_>) -> R,
     ) -> Option<R> {
         let guard = self.lock_until(usize::from(slot) % SHARDS, until)?;
-        Some(self.control_locked(slot, guard, change))
+        Some(self.with_locked_slot_control(slot, guard, change))
     }
 
-    fn control_locked<R>(
+    fn with_locked_slot_control<R>(
         &self,
         slot: u16,
         mut guard: ShardGuard<'_>,
@@ -70,7 +71,7 @@ impl Store {
 }
 
 impl SlotControl<'_> {
-    pub(super) fn slots(&mut self) -> &mut Slots {
+    pub(super) fn slots(&mut self) -> &mut ShardSlotStates {
         self.shard.slots.get_or_insert_default()
     }
 
@@ -82,7 +83,7 @@ impl SlotControl<'_> {
     pub(super) fn set_role(&mut self, role: Role) {
         let slot = self.slot;
         if role != Role::Nothing && ShardSlots(self.slots().discarded).has(slot) {
-            self.sweep();
+            self.sweep_discarded_slots();
         }
         self.slots().set_role(slot, role);
     }
@@ -106,11 +107,11 @@ impl SlotControl<'_> {
 
     /// Deletes the slot's keys in one database, or in all.
     pub(super) fn drop_databases(&mut self, db: Option<usize>) {
-        self.drop_slots(ShardSlots::of(self.slot), db);
+        self.drop_slots(ShardSlots::single(self.slot), db);
     }
 
     /// Deletes the leftover keys of all slots of this shard that were discarded earlier.
-    pub fn sweep(&mut self) {
+    pub fn sweep_discarded_slots(&mut self) {
         if let Some(slots) = self.shard.slots.as_mut().filter(|slots| slots.discarded != 0) {
             let discarded = ShardSlots(std::mem::take(&mut slots.discarded));
             self.drop_slots(discarded, None);
@@ -119,13 +120,13 @@ impl SlotControl<'_> {
 
     fn drop_slots(&mut self, set: ShardSlots, db: Option<usize>) {
         let before = self.dropped.len;
-        self.shard.raise_watchers_of(set);
+        self.shard.invalidate_watches_in_slots(set);
         self.shard.drop_slots(set, db, self.dropped);
-        self.store.evictor.forget(usize::from(self.slot) % SHARDS, self.dropped.len - before);
+        self.store.evictor.note_keys_removed(usize::from(self.slot) % SHARDS, self.dropped.len - before);
     }
 
     /// Deletes the slot's keys outside of its whole database. The slot must have no replicas.
-    pub fn drop_spread_databases(&mut self) {
+    pub fn drop_keys_outside_whole_database(&mut self) {
         for db in 0..DATABASES {
             if self.shard.database(db).whole_slot().is_none() {
                 self.drop_databases(Some(db));
@@ -150,7 +151,7 @@ impl SlotControl<'_> {
 
     /// Makes this node the slot's owner in a new epoch. `is_warm`: keep the data, else start empty. `replicas` are the
     /// streams to the replicas with the same position as this node.
-    pub fn own(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now_ms: u64) {
+    pub fn become_owner(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now_ms: u64) {
         let (slot, role, before) = (self.slot, self.role(), self.position());
         let was_owner = matches!(role, Role::Owner | Role::Parked);
         if !is_warm {
@@ -158,9 +159,9 @@ impl SlotControl<'_> {
             self.drop_content();
         }
         if was_owner {
-            self.seal(false)
+            self.set_sealed(false)
         } else {
-            self.confirm_all()
+            self.confirm_all_effects()
         }
         let state = self.state();
         state.begin_epoch(epoch);
@@ -169,17 +170,17 @@ impl SlotControl<'_> {
             self.note_keys_lost();
         }
         let mut unwanted = std::mem::take(&mut self.state().replicas);
-        unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.to()));
+        unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.replica_identity()));
         self.notify_removed_replicas(unwanted, before.epoch, now_ms);
         self.set_role(Role::Owner);
         self.shard.forget_deadline_bounds();
         if !was_owner {
             // The former owner's clients may be loading keys.
-            self.shard.loads.get_or_insert_default().note_gap(WrappingTime::at(now_ms));
+            self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         }
         for outgoing in replicas {
             let mut link = new_link(outgoing, FillStage::Complete);
-            if link.append(now_ms, self.wakes, |buf| put_lead(buf, slot, epoch, before)) {
+            if link.append(now_ms, self.wakes, |buf| put_epoch_start(buf, slot, epoch, before)) {
                 (link.start_position, link.is_listed) = (link.last, true);
                 self.state().replicas.push(link);
             } else {
@@ -190,8 +191,8 @@ impl SlotControl<'_> {
 
     /// Starts to follow another owner. `is_replica` says whether the new slot table row lists this node as a replica.
     /// If this node owned the slot, this is a handoff. Returns whether this node is now an in-sync replica.
-    pub fn follow(&mut self, epoch: u64, is_replica: bool, now_ms: u64) -> bool {
-        self.shard.raise_watchers_of(ShardSlots::of(self.slot));
+    pub fn follow_new_owner(&mut self, epoch: u64, is_replica: bool, now_ms: u64) -> bool {
+        self.shard.invalidate_watches_in_slots(ShardSlots::single(self.slot));
         let state = self.state();
         let own_epoch = state.at.epoch;
         let mut unlisted = std::mem::take(&mut state.replicas);
@@ -208,77 +209,85 @@ impl SlotControl<'_> {
                 self.set_role(Role::Replica);
             }
             Role::Owner | Role::Parked => self.set_role(Role::Behind),
-            Role::Replica | Role::Filling if !is_replica && !is_coming => _ = self.abandon(false),
+            Role::Replica | Role::Filling if !is_replica && !is_coming => _ = self.stop_replicating(false),
             _ => {}
         }
         if self.role() != Role::Behind {
-            self.seal(false);
+            self.set_sealed(false);
         }
         is_replica && self.role() == Role::Replica
     }
 
     /// Drops the data of a slot that another node owns. Finding its keys means reading all keys of the shard. So in a
-    /// large shard they stay, unused, for a later [`SlotControl::sweep`], which takes several slots at once.
-    pub fn discard(&mut self) {
-        const SWEPT_AT_ONCE_MAX: usize = 1024;
+    /// large shard they stay, unused, for a later [`SlotControl::sweep_discarded_slots`], which takes several slots at
+    /// once.
+    pub fn discard_data(&mut self) {
+        const IMMEDIATE_SWEEP_KEYS_MAX: usize = 1024;
         if !matches!(self.role(), Role::Owner | Role::Parked | Role::Nothing) {
             let (slot, slots) = (self.slot, self.slots());
             slots.recent.forget_slot(slot);
-            slots.discarded |= ShardSlots::of(slot).0;
-            if self.shard.len() <= SWEPT_AT_ONCE_MAX {
-                self.sweep();
+            slots.discarded |= ShardSlots::single(slot).0;
+            if self.shard.len() <= IMMEDIATE_SWEEP_KEYS_MAX {
+                self.sweep_discarded_slots();
             }
             self.forget_changes();
-            self.seal(false);
+            self.set_sealed(false);
             self.set_role(Role::Nothing);
         }
     }
 
     /// Drops the keys that were loaded from a snapshot, unless this node has got a role in the slot since.
-    pub fn unload(&mut self) {
+    pub fn drop_unused_snapshot_keys(&mut self) {
         if self.role() == Role::Nothing {
             self.drop_content();
         }
     }
 
-    /// Starts to fill a new replica. `fill` sends the slot's content. Returns whether the replica is new (`false`: it
-    /// is already being filled), or `None` if it cannot be made.
+    /// Registers a new replica, whose keys are then sent in chunks. Returns `Some(false)` if it is already being
+    /// filled, and `None` if this node is not the owner or the stream is full.
     pub fn begin_fill(&mut self, outgoing: &Arc<Outgoing>, now_ms: u64) -> Option<bool> {
-        let is_under_way =
-            |link: &ReplicaLink| link.to() == outgoing.to && link.stage != FillStage::Complete && !link.is_lost();
+        let is_under_way = |link: &ReplicaLink| {
+            link.replica_identity() == outgoing.to && link.stage != FillStage::Complete && !link.is_lost()
+        };
         if self.state().replicas.iter().any(is_under_way) {
             return Some(false);
         }
         self.add_link(outgoing, None, now_ms).then_some(true)
     }
 
-    /// Starts a partial resync: the rejoining node gets only the keys in which it differs, which `fill` sends. `row` is
-    /// passed on to that node. Returns `false` if the change lists do not cover the difference, or the stream is full.
-    pub fn admit(&mut self, outgoing: &Arc<Outgoing>, theirs: &ChangeList, row: &[u8], now_ms: u64) -> bool {
+    /// Starts a partial resync: the rejoining node will be sent only the keys in which it differs. `row` is passed on
+    /// to that node. Returns `false` if the change lists do not cover the difference, or the stream is full.
+    pub fn begin_partial_resync(
+        &mut self,
+        outgoing: &Arc<Outgoing>,
+        theirs: &ChangeList,
+        row: &[u8],
+        now_ms: u64,
+    ) -> bool {
         // Any time will do, because the comparison ignores the changes' ages.
         let mine = self.changes(usize::MAX, 0);
-        let Some(differences) = mine.differences(theirs) else { return false };
+        let Some(differences) = mine.differing_keys(theirs) else { return false };
         let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
         keys.sort_unstable();
         keys.dedup();
         // Start a new frame. The rejoining node may refuse earlier records of the slot, and a refusal identifies only
         // the frame.
         outgoing.close_frame();
-        self.add_link(outgoing, Some(Rejoin { from: theirs.at, keys, row }), now_ms)
+        self.add_link(outgoing, Some(PartialCopy { from: theirs.at, keys, row }), now_ms)
     }
 
-    fn add_link(&mut self, outgoing: &Arc<Outgoing>, rejoin: Option<Rejoin<'_>>, now_ms: u64) -> bool {
+    fn add_link(&mut self, outgoing: &Arc<Outgoing>, rejoin: Option<PartialCopy<'_>>, now_ms: u64) -> bool {
         let (slot, state) = (self.slot, self.state());
         if !matches!(state.role, Role::Owner | Role::Parked) {
             return false;
         }
-        state.replicas.retain(|link| link.to() != outgoing.to);
+        state.replicas.retain(|link| link.replica_identity() != outgoing.to);
         let mut link = new_link(outgoing, FillStage::Filling(FillCursor::default()));
         link.extras = rejoin.as_ref().map(|rejoin| {
             let lacking = rejoin.keys.iter().map(|&(db, position)| FillCursor { db: db.into(), position }).collect();
             Box::new(LinkExtras { lacking: Some(lacking), ..LinkExtras::default() })
         });
-        let fill = Fill { slot, at: state.at, history: state.history(), rejoin };
+        let fill = SlotCopyStart { slot, at: state.at, history: state.history(), rejoin };
         let is_sent = link.append(now_ms, self.wakes, |buf| put_fill_begin(buf, &fill));
         if is_sent {
             link.start_position = link.last;
@@ -288,7 +297,7 @@ impl SlotControl<'_> {
     }
 
     /// Sends the next part of the slot to a replica that is being filled.
-    pub fn fill(&mut self, to: Identity, now_ms: u64) -> FillStep {
+    pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64) -> FillStep {
         let (slot, limits) = (self.slot, &self.store.changes);
         let changes = |shard: &mut Shard| shard.changes_of(slot, limits, SENT_CHANGES_MAX, limits.now_ms());
         self.shard.fill_chunk(slot, to, changes, now_ms, self.wakes)
@@ -298,7 +307,8 @@ impl SlotControl<'_> {
     pub fn stop_replica(&mut self, to: Identity, now_ms: u64) {
         let state = self.state();
         let epoch = state.at.epoch;
-        let (stopped, kept) = std::mem::take(&mut state.replicas).into_iter().partition(|link| link.to() == to);
+        let (stopped, kept) =
+            std::mem::take(&mut state.replicas).into_iter().partition(|link| link.replica_identity() == to);
         state.replicas = kept;
         self.notify_removed_replicas(stopped, epoch, now_ms);
     }
@@ -308,36 +318,42 @@ impl SlotControl<'_> {
     fn notify_removed_replicas(&mut self, links: ReplicaLinks, epoch: u64, now_ms: u64) {
         let slot = self.slot;
         for link in links {
-            link.outgoing.unmark(slot);
-            new_link(&link.outgoing, FillStage::Complete).append(now_ms, self.wakes, |buf| put_drop(buf, slot, epoch));
+            link.outgoing.cancel_slot_events(slot);
+            new_link(&link.outgoing, FillStage::Complete)
+                .append(now_ms, self.wakes, |buf| put_drop_replica(buf, slot, epoch));
         }
     }
 
     /// Records that the slot table lists a replica.
-    pub fn list_replica(&mut self, to: Identity) {
-        self.state().replicas.iter_mut().filter(|link| link.to() == to).for_each(|link| link.is_listed = true);
+    pub fn mark_replica_listed(&mut self, to: Identity) {
+        self.state()
+            .replicas
+            .iter_mut()
+            .filter(|link| link.replica_identity() == to)
+            .for_each(|link| link.is_listed = true);
     }
 
     /// Removes and notifies a replica that has refused a record in the frame at `position`, and returns it. `None`: no
     /// replica on that node had been started by then. The notification is needed because the refused record may belong
     /// to an earlier replica in the same frame, so that the present one is still running.
-    pub fn refused(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
+    pub fn remove_refusing_replica(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
         let state = self.state();
-        let at = state.replicas.iter().position(|link| link.to() == to && link.start_position <= position)?;
+        let at =
+            state.replicas.iter().position(|link| link.replica_identity() == to && link.start_position <= position)?;
         let (epoch, lost) = (state.at.epoch, state.replicas.swap_remove(at));
         self.notify_removed_replicas(ReplicaLinks::from_iter([lost]), epoch, now_ms);
         Some((epoch, to))
     }
 
     /// Removes the replicas whose streams have overflowed or are closed, and appends them to `lost`.
-    pub fn forget_lost(&mut self, lost: &mut Vec<LostReplica>) {
+    pub fn remove_lost_replicas(&mut self, lost: &mut Vec<LostReplica>) {
         let Some(slots) = self.shard.slots.as_deref_mut() else { return };
         let state = slots.state_mut(self.slot);
         let epoch = state.at.epoch;
         state.replicas.retain(|link| {
             let is_lost = link.is_lost() || link.outgoing.is_closed();
             if is_lost {
-                lost.push((epoch, link.to()));
+                lost.push((epoch, link.replica_identity()));
             }
             !is_lost
         });
@@ -359,7 +375,7 @@ impl SlotControl<'_> {
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
             if link.append(now_ms, self.wakes, put) {
-                link.outgoing.mark(link.last, StreamEvent::CaughtUp { slot, epoch });
+                link.outgoing.queue_event_on_ack(link.last, StreamEvent::CaughtUp { slot, epoch });
             }
         }
         self.state().replicas = replicas;
@@ -370,7 +386,7 @@ impl SlotControl<'_> {
     pub fn yield_to_rival(&mut self) {
         if matches!(self.role(), Role::Owner | Role::Parked) {
             self.set_role(Role::Parked);
-            self.seal(true);
+            self.set_sealed(true);
         }
     }
 
@@ -380,7 +396,7 @@ impl SlotControl<'_> {
         if state.role != Role::Parked {
             return false;
         }
-        state.replicas.iter().for_each(|link| link.outgoing.unmark_caught_up(slot));
+        state.replicas.iter().for_each(|link| link.outgoing.cancel_caught_up_event(slot));
         self.set_role(Role::Owner);
         true
     }
@@ -388,15 +404,15 @@ impl SlotControl<'_> {
     /// Whether this node made the write at `written` as the slot's owner, and then handed the slot over. The new owner
     /// had the write by then.
     pub fn has_handed_off(&mut self, written: SlotPosition) -> bool {
-        let handed_off = self.state().handed_off();
+        let handed_off = self.state().last_handoff_position();
         handed_off.epoch == written.epoch && handed_off.seq >= written.seq
     }
 
     /// Sends the slot's digest to its complete replicas, which compare it with their own. Does nothing if this node is
     /// not serving the slot, or a value is too large to digest.
-    pub fn compare(&mut self, now_ms: u64) {
+    pub fn send_digest_to_replicas(&mut self, now_ms: u64) {
         let (slot, state) = (self.slot, self.state());
-        if state.role != Role::Owner || state.complete().next().is_none() {
+        if state.role != Role::Owner || state.complete_replicas().next().is_none() {
             return;
         }
         let at = state.at;
@@ -410,15 +426,15 @@ impl SlotControl<'_> {
     }
 
     /// Whether this node owns the slot, and the write at a position is part of the slot's present content.
-    pub fn holds(&mut self, written: SlotPosition) -> bool {
+    pub fn owns_and_contains_write(&mut self, written: SlotPosition) -> bool {
         let state = self.state();
-        matches!(state.role, Role::Owner | Role::Parked) && state.holds(written)
+        matches!(state.role, Role::Owner | Role::Parked) && state.contains_write(written)
     }
 
     /// The number of replicas that could take the slot over and have the write at a position. With `None`, counts the
     /// replicas that have all writes.
-    pub fn confirmed(&mut self, written: Option<SlotPosition>) -> usize {
-        if written.is_some_and(|at| !self.holds(at)) {
+    pub fn confirming_replica_count(&mut self, written: Option<SlotPosition>) -> usize {
+        if written.is_some_and(|at| !self.owns_and_contains_write(at)) {
             return 0;
         }
         let state = self.state();
@@ -431,21 +447,21 @@ impl SlotControl<'_> {
     }
 
     /// The streams of the slot's complete replicas, whether or not the slot table lists them.
-    pub fn streams(&mut self) -> Vec<Arc<Outgoing>> {
-        self.state().complete().map(|link| link.outgoing.clone()).collect()
+    pub fn replica_streams(&mut self) -> Vec<Arc<Outgoing>> {
+        self.state().complete_replicas().map(|link| link.outgoing.clone()).collect()
     }
 
     /// The streams of the replicas that could take the slot over, each with the position up to which it must be
     /// acknowledged to include everything written so far.
-    pub fn acks(&mut self) -> Vec<(Arc<Outgoing>, u64)> {
-        self.state().listed().map(|link| (link.outgoing.clone(), link.last)).collect()
+    pub fn required_ack_positions(&mut self) -> Vec<(Arc<Outgoing>, u64)> {
+        self.state().listed_replicas().map(|link| (link.outgoing.clone(), link.last)).collect()
     }
 }
 
 fn new_link(outgoing: &Arc<Outgoing>, stage: FillStage) -> ReplicaLink {
     ReplicaLink {
         outgoing: outgoing.clone(),
-        generation: outgoing.generation(),
+        generation: outgoing.overflow_count(),
         stage,
         start_position: 0,
         last: 0,

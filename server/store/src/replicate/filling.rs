@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rondache_protocol::{
     bus::{
         changes::ChangeList,
-        replicate::{EffectWords, KeyRecord, put_changes, put_entry, put_fill_end, put_wrote},
+        replicate::{EffectWords, KeyRecord, put_changes, put_entry, put_fill_end, put_write_reply},
     },
     command::{self, keys_of},
 };
@@ -22,7 +22,7 @@ use super::{
     FillStage, ReplicaLink, ShardSlots,
     append::SendersToWake,
     outgoing::StreamEvent,
-    pieces::{DeferredKeys, KeyName},
+    pieces::{DbAndKey, DeferredKeys},
 };
 use crate::{
     DATABASES, SHARDS,
@@ -35,9 +35,9 @@ use crate::{
 };
 
 /// The largest number of buckets that one chunk reads under the shard's lock.
-const CHUNK_BUCKETS: usize = 64;
+const BUCKETS_PER_CHUNK: usize = 64;
 /// The largest number of bytes that one chunk serialises under the shard's lock. The last entry may exceed it.
-const CHUNK_BYTES: usize = 16 * 1024;
+const BYTES_PER_CHUNK: usize = 16 * 1024;
 
 /// The position of the fill. The replica has everything before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,10 +48,10 @@ pub(crate) struct FillCursor {
 }
 
 /// The cursor after the last key.
-const END: FillCursor = FillCursor { db: DATABASES as u32, position: 0 };
+const END_CURSOR: FillCursor = FillCursor { db: DATABASES as u32, position: 0 };
 
 impl ReplicaLink {
-    fn lacking(&self) -> Option<&[FillCursor]> {
+    fn missing_key_positions(&self) -> Option<&[FillCursor]> {
         self.extras.as_ref()?.lacking.as_deref()
     }
 
@@ -64,10 +64,10 @@ impl ReplicaLink {
     }
 
     /// Whether the replica has the key's present state, and so can apply effects on it. `hash` is the key's hash.
-    fn has_key(&self, key: &KeyName, hash: u64) -> bool {
+    fn has_key(&self, key: &DbAndKey, hash: u64) -> bool {
         let FillStage::Filling(cursor) = self.stage else { return true };
         let at = FillCursor { db: key.0 as u32, position: (hash >> 32) as u32 };
-        (at < cursor || self.lacking().is_some_and(|lacking| lacking.binary_search(&at).is_err()))
+        (at < cursor || self.missing_key_positions().is_some_and(|lacking| lacking.binary_search(&at).is_err()))
             && self.deferred().is_none_or(|deferred| !deferred.contains(key))
     }
 }
@@ -81,7 +81,7 @@ pub(crate) enum FillAction {
     Nothing,
     /// The present values of these keys. The effect also uses keys that were not sent yet, so the replica cannot
     /// execute it.
-    Keys(Vec<KeyName>),
+    Keys(Vec<DbAndKey>),
 }
 
 /// The result of one chunk.
@@ -103,31 +103,34 @@ impl Shard {
     ///
     /// Large collections among these keys are queued again to be sent in pieces. Also returns the keys whose pieces
     /// must follow at once.
-    pub(super) fn needs<'w>(
+    pub(super) fn plan_fill_actions<'w>(
         &self,
         link: &mut ReplicaLink,
         effects: impl Iterator<Item = (usize, EffectWords<'w>)> + Clone,
-    ) -> (Vec<FillAction>, Vec<KeyName>) {
+    ) -> (Vec<FillAction>, Vec<DbAndKey>) {
         let touched = |(db, words): (usize, EffectWords<'_>)| {
             let mut ranges = Vec::new();
-            match words.ranges(&mut ranges) {
-                Ok(()) => touched_keys(db, &ranges.iter().map(|range| range.of(words.bytes())).collect::<Vec<_>>()),
+            match words.append_word_ranges(&mut ranges) {
+                Ok(()) => {
+                    touched_keys(db, &ranges.iter().map(|range| range.bytes_in(words.bytes())).collect::<Vec<_>>())
+                }
                 Err(_) => Vec::new(),
             }
         };
-        let has_passed = |key: &KeyName| link.has_key(key, hash_key(&key.1, self.seed()));
-        let each: Vec<Vec<KeyName>> = effects.map(touched).collect();
+        let has_passed = |key: &DbAndKey| link.has_key(key, hash_key(&key.1, self.seed()));
+        let each: Vec<Vec<DbAndKey>> = effects.map(touched).collect();
         if each.iter().all(|keys| keys.len() <= 1 || keys.iter().all(has_passed)) {
-            let passes = |keys: &Vec<KeyName>| keys.first().is_none_or(has_passed);
+            let passes = |keys: &Vec<DbAndKey>| keys.first().is_none_or(has_passed);
             let needs =
                 each.iter().map(|keys| if passes(keys) { FillAction::Effect } else { FillAction::Nothing }).collect();
-            let is_on_its_way = |key: &KeyName| link.deferred().is_some_and(|deferred| deferred.has_begun(key));
+            let is_on_its_way = |key: &DbAndKey| link.deferred().is_some_and(|deferred| deferred.has_begun(key));
             return (needs, each.into_iter().flatten().filter(is_on_its_way).collect());
         }
-        let mut keys: Vec<KeyName> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
+        let mut keys: Vec<DbAndKey> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
         keys.sort_unstable();
         keys.dedup();
-        let is_large = |(db, key): &&KeyName| self.db(*db).and_then(|it| it.get(key)?.value().as_large()).is_some();
+        let is_large =
+            |(db, key): &&DbAndKey| self.db(*db).and_then(|it| it.get(key)?.value().as_large_collection()).is_some();
         keys.iter().filter(is_large).for_each(|key| link.deferred_mut().add(key.clone()));
         // An effect without keys empties a database. The replica needs that in any case.
         let mut needs: Vec<FillAction> =
@@ -137,7 +140,7 @@ impl Shard {
         }
         // At the end of the fill, send the pieces at once. Otherwise two large lists between which elements move would
         // restart each other's transfer for ever.
-        let is_ending = link.stage == FillStage::Filling(END);
+        let is_ending = link.stage == FillStage::Filling(END_CURSOR);
         (needs, each.into_iter().flatten().filter(|_| is_ending).collect())
     }
 
@@ -153,7 +156,9 @@ impl Shard {
     ) -> FillStep {
         let Some(state) = self.slots.as_deref_mut().map(|slots| slots.state_mut(slot)) else { return FillStep::Gone };
         let at = state.at;
-        let Some(index) = state.replicas.iter().position(|link| link.to() == to) else { return FillStep::Gone };
+        let Some(index) = state.replicas.iter().position(|link| link.replica_identity() == to) else {
+            return FillStep::Gone;
+        };
         let FillStage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
         let mut link = state.replicas.swap_remove(index);
         let lacking = link.extras.as_mut().and_then(|extras| extras.lacking.take());
@@ -161,38 +166,39 @@ impl Shard {
         let is_abreast = |other: &ReplicaLink| {
             Arc::ptr_eq(&other.outgoing, &stream)
                 && other.stage == start
-                && other.lacking().is_none()
+                && other.missing_key_positions().is_none()
                 && !other.is_lost()
         };
-        let links_of = |other| self.slots.iter().flat_map(move |slots| &slots.states[super::index_of(other)].replicas);
+        let links_of =
+            |other| self.slots.iter().flat_map(move |slots| &slots.states[super::slot_index_in_shard(other)].replicas);
         let sharing =
             ShardSlots::filtered(shard, |other| other == slot || lacking.is_none() && links_of(other).any(is_abreast));
         let mut bytes = 0;
         let mut is_kept = true;
         let (mut buckets, mut large) = (0, Vec::new());
-        while is_kept && cursor < END && bytes < CHUNK_BYTES && buckets < CHUNK_BUCKETS {
+        while is_kept && cursor < END_CURSOR && bytes < BYTES_PER_CHUNK && buckets < BUCKETS_PER_CHUNK {
             buckets += 1;
             is_kept = link.append(now_ms, wakes, |buf| {
                 let from = buf.len();
-                let put = |slot, db, entry: EntryRef<'_>| match entry.value().as_large() {
+                let put = |slot, db, entry: EntryRef<'_>| match entry.value().as_large_collection() {
                     Some(_) => large.push((slot, (db, entry.key().to_vec()))),
                     None => put_table_entry(buf, (slot, self.position(slot).epoch, db), entry),
                 };
                 cursor = match &lacking {
                     None => self.fill_bucket(sharing, cursor, put),
                     Some(lacking) => {
-                        self.fill_lacking(slot, &lacking[lacking.partition_point(|key| *key < cursor)..], put)
+                        self.fill_next_missing_key(slot, &lacking[lacking.partition_point(|key| *key < cursor)..], put)
                     }
                 };
                 bytes += buf.len() - from;
             });
         }
         large.extract_if(.., |(of, _)| *of == slot).for_each(|(_, key)| link.deferred_mut().add(key));
-        if cursor == END && link.deferred().is_some() {
+        if cursor == END_CURSOR && link.deferred().is_some() {
             let sent = self.send_piece(slot, &mut link, now_ms, wakes);
             (is_kept, bytes) = (sent.is_some(), bytes + sent.unwrap_or(0));
         }
-        let is_done = cursor == END && link.deferred().is_none();
+        let is_done = cursor == END_CURSOR && link.deferred().is_none();
         if let Some(extras) = link.extras.as_mut().filter(|_| !is_done) {
             extras.lacking = lacking;
         }
@@ -201,11 +207,11 @@ impl Shard {
         let Some(slots) = self.slots.as_deref_mut() else { return FillStep::Gone };
         if let Some(listed) = listed.filter(|_| is_kept) {
             is_kept = link.append(now_ms, wakes, |buf| {
-                slots.recent.for_each_of(slot, |write| put_wrote(buf, slot, at.epoch, write));
+                slots.recent.for_each_in_slot(slot, |write| put_write_reply(buf, slot, at.epoch, write));
                 put_changes(buf, slot, at.epoch, &listed.changes);
                 put_fill_end(buf, slot, at);
             });
-            link.outgoing.mark(link.last, StreamEvent::Synced { slot, epoch: at.epoch });
+            link.outgoing.queue_event_on_ack(link.last, StreamEvent::Synced { slot, epoch: at.epoch });
         }
         if !is_kept {
             link.outgoing.push_event(StreamEvent::Lost { slot, epoch: at.epoch });
@@ -214,7 +220,7 @@ impl Shard {
         for index in sharing.indexes() {
             for other in slots.states[index].replicas.iter_mut().filter(|other| is_abreast(other)) {
                 (other.stage, other.last) = (FillStage::Filling(cursor), link.last);
-                let own = large.extract_if(.., |(of, _)| super::index_of(*of) == index);
+                let own = large.extract_if(.., |(of, _)| super::slot_index_in_shard(*of) == index);
                 own.for_each(|(_, key)| other.deferred_mut().add(key));
             }
         }
@@ -223,16 +229,16 @@ impl Shard {
     }
 
     /// Passes the entries at the first position in `lacking` to `put`. Returns the second position, or `END`.
-    fn fill_lacking(
+    fn fill_next_missing_key(
         &self,
         slot: u16,
         lacking: &[FillCursor],
         mut put: impl FnMut(u16, usize, EntryRef<'_>),
     ) -> FillCursor {
         if let Some(&FillCursor { db, position }) = lacking.first() {
-            self.visit_at(slot, (db as u8, position), |entry| put(slot, db as usize, entry));
+            self.visit_keys_at_position(slot, (db as u8, position), |entry| put(slot, db as usize, entry));
         }
-        lacking.get(1).copied().unwrap_or(END)
+        lacking.get(1).copied().unwrap_or(END_CURSOR)
     }
 
     /// Passes the entries of `slots` in the bucket at `cursor` to `put`. Returns the next cursor.
@@ -248,7 +254,7 @@ impl Shard {
             // Databases beyond the last one that exists are empty. What is written there later is sent as an effect.
             return next_db;
         };
-        if content.len_of(slots) == 0 {
+        if content.len_in_slots(slots) == 0 {
             return next_db;
         }
         let next = content.table.scan(cursor.position, |entry| {
@@ -274,14 +280,14 @@ pub(super) fn put_value(
     value: Value<'_>,
     deadline_ms: Option<u64>,
 ) {
-    let Some(payload) = rdb::dump_copy(value) else { return };
-    let (key, access) = (entry.key(), entry.history() | encoding_bits(entry));
+    let Some(payload) = rdb::dump_for_replica(value) else { return };
+    let (key, access) = (entry.key(), entry.packed_access_and_marks() | encoding_bits(entry));
     put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 
 /// Bits of [`KeyRecord::access`]: the collection is a table, or is packed.
-const IS_TABLE: u32 = 1 << 31;
-const IS_PACKED: u32 = 1 << 30;
+const TABLE_ENCODING_BIT: u32 = 1 << 31;
+const PACKED_ENCODING_BIT: u32 = 1 << 30;
 
 fn encoding_bits(entry: EntryRef<'_>) -> u32 {
     let encoding = match entry.value() {
@@ -290,8 +296,8 @@ fn encoding_bits(entry: EntryRef<'_>) -> u32 {
         Value::Flat(flat) => flat.encoding(),
     };
     match encoding {
-        "hashtable" | "skiplist" => IS_TABLE,
-        "listpack" => IS_PACKED,
+        "hashtable" | "skiplist" => TABLE_ENCODING_BIT,
+        "listpack" => PACKED_ENCODING_BIT,
         _ => 0,
     }
 }
@@ -299,12 +305,12 @@ fn encoding_bits(entry: EntryRef<'_>) -> u32 {
 /// Returns encoding limits that give the record's collection the same encoding as on its owner, from the first member
 /// on. A conversion while decoding would reorder the members, and a scan cursor from the owner would then skip some.
 #[must_use]
-pub fn limits_for(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimits {
+pub fn limits_preserving_encoding(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimits {
     let mut limits = *own;
-    if record.access & (IS_TABLE | IS_PACKED) != 0 {
+    if record.access & (TABLE_ENCODING_BIT | PACKED_ENCODING_BIT) != 0 {
         limits.set_max_intset_entries = 0;
     }
-    if record.access & IS_TABLE != 0 {
+    if record.access & TABLE_ENCODING_BIT != 0 {
         (limits.set_max_listpack_entries, limits.hash_max_listpack_entries, limits.zset_max_listpack_entries) =
             (0, 0, 0);
     }
@@ -312,13 +318,13 @@ pub fn limits_for(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimit
 }
 
 /// The keys that an effect uses, with their databases. The result is empty if the effect concerns the whole slot.
-fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<KeyName> {
+fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<DbAndKey> {
     let arg = |index: usize| words.get(index).copied().unwrap_or_default();
     let Some(spec) = command::lookup(arg(0)).map(command::spec) else { return Vec::new() };
     let found = keys_of(spec, words.len(), arg).unwrap_or_default();
-    let mut touched: Vec<KeyName> = found.iter().map(|key| (db, arg(key.index).to_vec())).collect();
+    let mut touched: Vec<DbAndKey> = found.iter().map(|key| (db, arg(key.index).to_vec())).collect();
     // MOVE and COPY write their last key to another database.
-    spec.databases.for_each(words.len(), arg, |index| {
+    spec.databases.for_each_index(words.len(), arg, |index| {
         if let (Some(other), Some(key)) = (number::parse_u64(arg(index)), found.last()) {
             touched.push((other as usize, arg(key.index).to_vec()));
         }

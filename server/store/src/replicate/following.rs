@@ -1,8 +1,8 @@
 //! The replica's side: how the records of the owner's stream change a slot's state.
 
 use rondache_protocol::bus::{
-    changes::{ALL_DATABASES, EVERY_KEY, Kind},
-    replicate::{Fill, Refusal, SlotPosition, Write},
+    changes::{ALL_DATABASES, FULL_FLUSH_HASH, Kind},
+    replicate::{Refusal, SlotCopyStart, SlotPosition, WriteWithReply},
 };
 
 use super::{Role, changes::ChangeEntry, control::SlotControl, recent::Retention};
@@ -17,7 +17,7 @@ impl Shard {
         slot: u16,
         at: SlotPosition,
         retention: Retention,
-        write: Option<&Write<'_>>,
+        write: Option<&WriteWithReply<'_>>,
     ) -> Result<(), Refusal> {
         let slots = self.slots.as_deref_mut().ok_or(Refusal::NoReplica)?;
         let state = slots.state_mut(slot);
@@ -56,7 +56,7 @@ impl SlotControl<'_> {
     /// Starts to receive a slot, and deletes the local keys: all of them, or for a rejoin those that differ.
     /// `is_owners` means that the sender is the known owner. Only that sender may replace a replica's data with a full
     /// copy. Data in the role `Behind` accepts only a rejoin, so that the owner gets its change list first.
-    pub fn on_fill_begin(&mut self, fill: &Fill<'_>, is_owners: bool) -> Result<(), Refusal> {
+    pub fn on_fill_begin(&mut self, fill: &SlotCopyStart<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {
             (Some(rejoin), Role::Parked | Role::Replica | Role::Behind) => rejoin.from == state.at,
@@ -79,7 +79,9 @@ impl SlotControl<'_> {
         self.slots().recent.forget_slot(slot);
         for of_db in rejoin.keys.chunk_by(|one, other| one.0 == other.0) {
             let mut keys = Vec::new();
-            of_db.iter().for_each(|at| self.shard.visit_at(slot, *at, |entry| keys.push(entry.key().into())));
+            of_db
+                .iter()
+                .for_each(|at| self.shard.visit_keys_at_position(slot, *at, |entry| keys.push(entry.key().into())));
             self.drop_keys(of_db[0].0.into(), &keys);
         }
         Ok(())
@@ -100,7 +102,7 @@ impl SlotControl<'_> {
     }
 
     /// Handles a new owner that starts its epoch at the position `before`. The replica must have the same position.
-    pub fn lead(&mut self, epoch: u64, before: SlotPosition) -> Result<(), Refusal> {
+    pub fn on_new_owner_epoch(&mut self, epoch: u64, before: SlotPosition) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Replica {
             let is_owner = matches!(state.role, Role::Owner | Role::Parked);
@@ -117,33 +119,33 @@ impl SlotControl<'_> {
     }
 
     /// Empties one database of the slot, or all, as the owner has done.
-    pub fn flushed(&mut self, at: SlotPosition, db: Option<usize>) -> Result<(), Refusal> {
+    pub fn on_flush(&mut self, at: SlotPosition, db: Option<usize>) -> Result<(), Refusal> {
         self.shard.accept_effect(self.slot, at, Retention::default(), None)?;
         self.drop_databases(db);
         if db.is_none() {
             self.store.compaction.note_flush();
         }
         let (slot, at_ms, db) = (self.slot, self.store.changes.now_ms(), db.map_or(ALL_DATABASES, |db| db as u8));
-        self.shard.list_change(
-            ChangeEntry { hash: EVERY_KEY, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
+        self.shard.add_to_change_list(
+            ChangeEntry { hash: FULL_FLUSH_HASH, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
             &self.store.changes,
         );
         Ok(())
     }
 
     /// Whether this node accepts replication records of `epoch` for the slot.
-    pub fn follows(&mut self, epoch: u64) -> bool {
+    pub fn follows_epoch(&mut self, epoch: u64) -> bool {
         let state = self.state();
         epoch == state.at.epoch && epoch >= state.epoch_min
     }
 
     /// Stops replicating the slot. Discards the data if it is incomplete or `is_wrong`. Returns the slot's position,
     /// and whether this node was a replica, complete or not. If it was not, nothing changes.
-    pub fn abandon(&mut self, is_wrong: bool) -> (SlotPosition, bool) {
+    pub fn stop_replicating(&mut self, is_wrong: bool) -> (SlotPosition, bool) {
         let (role, at) = (self.role(), self.position());
         match role {
             Role::Replica if !is_wrong => self.set_role(Role::Behind),
-            Role::Replica | Role::Filling => self.discard(),
+            Role::Replica | Role::Filling => self.discard_data(),
             _ => return (at, false),
         }
         (at, true)
@@ -151,14 +153,14 @@ impl SlotControl<'_> {
 
     /// Stops replicating the slot if the replica belongs to `epoch`. A replica that is in the slot table stops only if
     /// `listed` is set. Returns whether it stopped.
-    pub fn abandon_replica(&mut self, epoch: u64, listed: bool) -> bool {
+    pub fn stop_replicating_epoch(&mut self, epoch: u64, listed: bool) -> bool {
         let state = self.state();
-        state.at.epoch == epoch && (listed || !state.is_listed) && self.abandon(false).1
+        state.at.epoch == epoch && (listed || !state.is_listed) && self.stop_replicating(false).1
     }
 
     /// Compares the replica's content with its owner's digest at the same position. A slot with a value that is too
     /// large to digest counts as equal.
-    pub fn matches(&mut self, at: SlotPosition, digest: u128) -> Result<(), Refusal> {
+    pub fn verify_digest(&mut self, at: SlotPosition, digest: u128) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Replica || state.at.epoch != at.epoch {
             return Err(Refusal::NoReplica);
@@ -170,7 +172,7 @@ impl SlotControl<'_> {
     }
 
     /// Remembers a remote write's id and reply for retries, when the replica gets no effect for that write.
-    pub fn note_write(&mut self, epoch: u64, retention: Retention, write: &Write<'_>) {
+    pub fn remember_write(&mut self, epoch: u64, retention: Retention, write: &WriteWithReply<'_>) {
         let slot = self.slot;
         if self.state().at.epoch == epoch {
             self.slots().recent.put(slot, retention, write);

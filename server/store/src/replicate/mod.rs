@@ -37,7 +37,7 @@ use std::{
 };
 
 use rondache_protocol::{
-    bus::{changes::History, identity::Identity, replicate::SlotPosition},
+    bus::{changes::EpochHistory, identity::Identity, replicate::SlotPosition},
     slot::Database,
 };
 use smallvec::SmallVec;
@@ -117,11 +117,11 @@ impl ReplicaLink {
     /// Whether the replica has acknowledged the slot's effects up to `seq` (`None`: all). `slot_seq` is the slot's
     /// latest sequence number. Also hurries the stream's sender if any record of the slot is unacknowledged.
     fn has_confirmed(&mut self, seq: Option<u64>, slot_seq: u64) -> bool {
-        let acked = self.outgoing.acked();
+        let acked = self.outgoing.acked_position();
         if acked >= self.last {
             return true;
         }
-        self.outgoing.hurry();
+        self.outgoing.request_immediate_send();
         let Some(seq) = seq else { return false };
         let waited = &mut self.extras.get_or_insert_default().waited;
         if let Some((next_seq, position)) = waited.next
@@ -136,7 +136,7 @@ impl ReplicaLink {
         false
     }
 
-    pub(crate) fn to(&self) -> Identity {
+    pub(crate) fn replica_identity(&self) -> Identity {
         self.outgoing.to
     }
 }
@@ -147,7 +147,7 @@ pub(crate) type ReplicaLinks = SmallVec<[ReplicaLink; 1]>;
 /// The replication state of a slot on this node.
 ///
 /// Every write reads and changes it, and consecutive writes use different slots. The fields that a write needs are in
-/// the first [`HOT_LINES`] cache lines, which a batch prefetches.
+/// the first [`HOT_CACHE_LINES`] cache lines, which a batch prefetches.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub(crate) struct SlotState {
@@ -177,41 +177,41 @@ pub(crate) struct SlotState {
 #[derive(Clone, Debug, Default)]
 struct SlotHistory {
     /// The epochs before the present one.
-    history: History,
+    history: EpochHistory,
     /// The slot's position when this node last handed it over.
     handed_off: SlotPosition,
 }
 
-/// Bytes of a cache line.
-const LINE_LEN: usize = 64;
+const CACHE_LINE_LEN: usize = 64;
 /// The number of cache lines of a slot's state that a write uses.
-const HOT_LINES: usize = 2;
+const HOT_CACHE_LINES: usize = 2;
 
-const _: () = assert!(size_of::<SlotState>() <= HOT_LINES * LINE_LEN, "an empty node has one for each slot");
+const _: () =
+    assert!(size_of::<SlotState>() <= HOT_CACHE_LINES * CACHE_LINE_LEN, "an empty node has one for each slot");
 
 impl SlotState {
     /// The epochs of the slot's data.
-    pub(crate) fn history(&self) -> History {
+    pub(crate) fn history(&self) -> EpochHistory {
         let mut history = self.earlier.as_ref().map(|earlier| earlier.history.clone()).unwrap_or_default();
         if self.at.epoch > 0 {
-            history.begin(SlotPosition { epoch: self.at.epoch, seq: self.start_seq });
+            history.begin_epoch(SlotPosition { epoch: self.at.epoch, seq: self.start_seq });
         }
         history
     }
 
     /// Sets the slot's position, and the epochs that have led to it.
-    pub(crate) fn set_history(&mut self, at: SlotPosition, History(starts): &History) {
+    pub(crate) fn set_history(&mut self, at: SlotPosition, EpochHistory(starts): &EpochHistory) {
         (self.at, self.start_seq) = (at, starts.first().map_or(at.seq, |start| start.seq));
         let earlier = starts.get(1..).unwrap_or_default();
         if !earlier.is_empty() || self.earlier.is_some() {
-            self.earlier.get_or_insert_default().history = History(earlier.to_vec());
+            self.earlier.get_or_insert_default().history = EpochHistory(earlier.to_vec());
         }
     }
 
     /// Records that an epoch begins with the present data.
     pub(crate) fn begin_epoch(&mut self, epoch: u64) {
         let (at, mut history) = (SlotPosition { epoch, ..self.at }, self.history());
-        history.begin(at);
+        history.begin_epoch(at);
         self.set_history(at, &history);
     }
 
@@ -221,31 +221,32 @@ impl SlotState {
     }
 
     /// The slot's position when this node last handed it over.
-    pub(crate) fn handed_off(&self) -> SlotPosition {
+    pub(crate) fn last_handoff_position(&self) -> SlotPosition {
         self.earlier.as_ref().map(|earlier| earlier.handed_off).unwrap_or_default()
     }
 
     /// Whether the write at a position is part of the slot's present content.
-    pub(crate) fn holds(&self, written: SlotPosition) -> bool {
+    pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
         // An effect that is not in the change list may stand for lost keys, so an older epoch's write counts only after
         // `listed_from`.
-        written.epoch == self.at.epoch || written.seq > self.listed_from && self.history().ends(self.at.seq).any(is_in)
+        written.epoch == self.at.epoch
+            || written.seq > self.listed_from && self.history().epoch_ends(self.at.seq).any(is_in)
     }
 }
 
 /// The addresses of a shard's slot states and of the end of its change list. The prefetch pass reads them without the
 /// shard's lock.
 #[derive(Debug, Default)]
-pub(crate) struct SlotsHint {
+pub(crate) struct SlotsPrefetchHint {
     slots: AtomicUsize,
     changes_end: AtomicUsize,
 }
 
-impl SlotsHint {
+impl SlotsPrefetchHint {
     /// Publishes the address of the shard's slot states, or 0 if it has none.
     #[inline]
-    pub(crate) fn publish(&self, slots: Option<&Slots>) {
+    pub(crate) fn publish(&self, slots: Option<&ShardSlotStates>) {
         let address = slots.map_or(0, |slots| std::ptr::from_ref(slots).addr());
         if self.slots.load(Ordering::Relaxed) != address {
             self.slots.store(address, Ordering::Relaxed);
@@ -264,9 +265,10 @@ impl SlotsHint {
     pub(crate) fn prefetch(&self, slot: u16) {
         let slots = self.slots.load(Ordering::Relaxed);
         if slots != 0 {
-            let state = slots + offset_of!(Slots, states) + index_of(slot) * size_of::<SlotState>();
-            (0..HOT_LINES).for_each(|line| prefetch_read(state + line * LINE_LEN));
-            prefetch_read(slots + offset_of!(Slots, changes));
+            let state =
+                slots + offset_of!(ShardSlotStates, states) + slot_index_in_shard(slot) * size_of::<SlotState>();
+            (0..HOT_CACHE_LINES).for_each(|line| prefetch_read(state + line * CACHE_LINE_LEN));
+            prefetch_read(slots + offset_of!(ShardSlotStates, changes));
             let end = self.changes_end.load(Ordering::Relaxed);
             prefetch_read(end.wrapping_sub(size_of::<changes::ChangeEntry>()));
             prefetch_read(end + size_of::<changes::ChangeEntry>() - 1);
@@ -276,7 +278,7 @@ impl SlotsHint {
 
 /// The state of a shard's slots, guarded by the shard's lock.
 #[derive(Debug)]
-pub(crate) struct Slots {
+pub(crate) struct ShardSlotStates {
     states: [SlotState; SLOTS_PER_SHARD],
     pub(crate) recent: RecentWrites,
     /// The changes of all slots of the shard, oldest first. Bound: see [`changes`].
@@ -286,11 +288,11 @@ pub(crate) struct Slots {
     /// One bit per slot: whether commands such as SCAN and DBSIZE include its keys on this node.
     served: u16,
     /// One bit per slot: whether it was discarded, and its keys only wait for
-    /// [`SlotControl::sweep`](control::SlotControl::sweep).
+    /// [`SlotControl::sweep_discarded_slots`](control::SlotControl::sweep_discarded_slots).
     discarded: u16,
 }
 
-impl Default for Slots {
+impl Default for ShardSlotStates {
     fn default() -> Self {
         Self {
             states: std::array::from_fn(|_| SlotState::default()),
@@ -306,18 +308,18 @@ impl Default for Slots {
 const _: () = assert!(SLOTS_PER_SHARD == u16::BITS as usize, "a shard's slots fit a word");
 
 /// The slot's index among those of its shard.
-const fn index_of(slot: u16) -> usize {
+const fn slot_index_in_shard(slot: u16) -> usize {
     slot as usize / SHARDS
 }
 
-impl Slots {
+impl ShardSlotStates {
     pub(crate) fn state_mut(&mut self, slot: u16) -> &mut SlotState {
-        &mut self.states[index_of(slot)]
+        &mut self.states[slot_index_in_shard(slot)]
     }
 
     fn set_role(&mut self, slot: u16, role: Role) {
-        self.states[index_of(slot)].role = role;
-        let bit = 1 << index_of(slot);
+        self.states[slot_index_in_shard(slot)].role = role;
+        let bit = 1 << slot_index_in_shard(slot);
         let set = |mask: &mut u16, on: bool| *mask = if on { *mask | bit } else { *mask & !bit };
         set(&mut self.owned, role == Role::Owner);
         set(&mut self.served, matches!(role, Role::Owner | Role::Parked));
@@ -332,8 +334,8 @@ impl ShardSlots {
     pub(crate) const ALL: Self = Self(u16::MAX);
 
     /// A set of one slot.
-    pub(crate) const fn of(slot: u16) -> Self {
-        Self(1 << index_of(slot))
+    pub(crate) const fn single(slot: u16) -> Self {
+        Self(1 << slot_index_in_shard(slot))
     }
 
     /// The slots of a shard that are `wanted`.
@@ -343,7 +345,7 @@ impl ShardSlots {
     }
 
     /// The slots that are in both sets.
-    pub(crate) const fn and(self, other: Self) -> Self {
+    pub(crate) const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
@@ -360,7 +362,7 @@ impl ShardSlots {
     /// Whether the set contains the slot.
     #[inline]
     pub(crate) const fn has(self, slot: u16) -> bool {
-        self.0 & 1 << index_of(slot) != 0
+        self.0 & 1 << slot_index_in_shard(slot) != 0
     }
 
     /// Whether the set contains the key's slot.
@@ -377,7 +379,7 @@ impl ShardSlots {
 
 impl Store {
     /// Creates the state of all slots. A node needs it as soon as it is in a cluster.
-    pub fn prepare_slots(&self) {
+    pub fn init_slot_states(&self) {
         for shard in 0..SHARDS {
             self.lock(shard).slots.get_or_insert_default();
         }
@@ -394,36 +396,37 @@ impl Shard {
     /// The owned slots that are replicated to `replica`.
     pub(crate) fn slots_replicated_by(&self, replica: Identity) -> ShardSlots {
         let Some(slots) = &self.slots else { return ShardSlots(0) };
-        let is_replicated = |&index: &usize| slots.states[index].replicas.iter().any(|link| link.to() == replica);
+        let is_replicated =
+            |&index: &usize| slots.states[index].replicas.iter().any(|link| link.replica_identity() == replica);
         ShardSlots(self.owned_slots().indexes().filter(is_replicated).fold(0, |bits, index| bits | 1 << index))
     }
 
     /// Whether a replica of the slot has no memory for further writes.
     pub(crate) fn has_full_replica(&self, slot: u16) -> bool {
-        let mut links = self.slots.iter().flat_map(|slots| &slots.states[index_of(slot)].replicas);
+        let mut links = self.slots.iter().flat_map(|slots| &slots.states[slot_index_in_shard(slot)].replicas);
         links.any(|link| link.outgoing.is_replica_full())
     }
 
     /// The number of replicas that could take the slot over.
-    pub fn listed_replicas(&self, slot: u16) -> usize {
-        self.slots.as_ref().map_or(0, |slots| slots.states[index_of(slot)].listed().count())
+    pub fn listed_replica_count(&self, slot: u16) -> usize {
+        self.slots.as_ref().map_or(0, |slots| slots.states[slot_index_in_shard(slot)].listed_replicas().count())
     }
 
     /// The streams of the replicas that could take the slot over, and the position of the slot's last record in each.
     pub fn replica_positions(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
-        let states = self.slots.as_ref().map(|slots| &slots.states[index_of(slot)]);
-        let links = states.into_iter().flat_map(SlotState::listed);
+        let states = self.slots.as_ref().map(|slots| &slots.states[slot_index_in_shard(slot)]);
+        let links = states.into_iter().flat_map(SlotState::listed_replicas);
         links.map(|link| (link.outgoing.clone(), link.last)).collect()
     }
 
     /// This node's role in the slot.
     pub fn role(&self, slot: u16) -> Role {
-        self.slots.as_ref().map(|slots| slots.states[index_of(slot)].role).unwrap_or_default()
+        self.slots.as_ref().map(|slots| slots.states[slot_index_in_shard(slot)].role).unwrap_or_default()
     }
 
     /// The slot's replication position on this node.
     pub fn position(&self, slot: u16) -> SlotPosition {
-        self.slots.as_ref().map(|slots| slots.states[index_of(slot)].at).unwrap_or_default()
+        self.slots.as_ref().map(|slots| slots.states[slot_index_in_shard(slot)].at).unwrap_or_default()
     }
 
     /// The slots whose keys this node includes in commands such as SCAN and DBSIZE.

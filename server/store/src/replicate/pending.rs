@@ -4,12 +4,12 @@ use rondache_protocol::bus::replicate::{put_word, put_words_count};
 use smallvec::SmallVec;
 
 /// The capacity of the argument buffer that is kept between commands.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+const RETAINED_CAPACITY_MAX: usize = 64 * 1024;
 
 /// The free space that each effect reserves in the buffer, so that the buffer does not grow once per argument.
-const RESERVED_BYTES: usize = 512;
+const RESERVED_BYTES_PER_EFFECT: usize = 512;
 
-/// One effect.
+/// One buffered effect. `from..to` is the range of its encoded command in the shared buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingEffect {
     pub(crate) slot: u16,
@@ -42,18 +42,19 @@ impl PendingEffects {
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
         let from = self.words.len();
-        self.words.reserve(RESERVED_BYTES);
+        self.words.reserve(RESERVED_BYTES_PER_EFFECT);
         put_words_count(&mut self.words, words.len());
         words.for_each(|word| put_word(&mut self.words, word));
         self.items.push(PendingEffect { slot, db: db as u8, now_ms, from, to: self.words.len() });
     }
 
     /// The memory of the pending effects in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         self.words.len() + size_of_val(self.items.as_slice())
     }
 
-    /// Keeps the order within each slot. Returns each slot after the offset of its first effect, in the order of those.
+    /// Sorts the effects by slot, keeping their order within each slot. Returns one `(offset of the first effect,
+    /// slot)` pair per slot, in the order in which the slots were first written.
     #[inline]
     pub(crate) fn sort_by_slot(&mut self) -> SmallVec<[(usize, u16); 1]> {
         if let [only] = self.items[..] {
@@ -78,14 +79,14 @@ impl PendingEffects {
     }
 
     /// The encoded command and arguments of an effect.
-    pub(crate) fn words(&self, item: &PendingEffect) -> &[u8] {
+    pub(crate) fn encoded_command(&self, item: &PendingEffect) -> &[u8] {
         &self.words[item.from..item.to]
     }
 
     pub(crate) fn clear(&mut self) {
         self.items.clear();
         self.words.clear();
-        if self.words.capacity() > KEPT_BYTES_MAX {
+        if self.words.capacity() > RETAINED_CAPACITY_MAX {
             self.words = Vec::new();
         }
     }

@@ -7,8 +7,8 @@
 //! the owner, and must not serve half a collection. So the key has a deadline in the past until its last piece, and the
 //! effects have a time before that deadline.
 //!
-//! A write can move the elements of a collection. After a write to the one that is on its way, all of its pieces are
-//! sent anew and at once. A key that is written all the time would otherwise never arrive.
+//! A write can move the elements of a collection. So after a write to the collection in transfer, all of its pieces are
+//! sent again at once. A key that is written all the time would otherwise never arrive.
 //!
 //! Writes do not wait for the last piece instead, because a busy node copies slowly and they would miss their
 //! deadlines.
@@ -27,43 +27,43 @@ use super::{
 };
 use crate::{
     entry::{ACCESS_MAX, EntryRef, Value},
-    object::{Object, Typed, put_piece},
+    object::{CollectionType, Object, encode_collection_piece},
     shard::Shard,
     types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, stream::Node, zset::ZSet},
 };
 
 /// The effects are backdated by exactly one wrap-around of the access clock, so that the key still counts as recently
 /// used.
-const BACKDATED_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
+const EFFECT_BACKDATING_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
 
 /// A database, and a key in it.
-pub(super) type KeyName = (usize, Vec<u8>);
+pub(super) type DbAndKey = (usize, Vec<u8>);
 
 /// The large collections that a replica lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeferredKeys {
     /// The collections whose transfer has not begun. Bound: the slot's large collections.
-    waiting: BTreeSet<KeyName>,
-    begun: Option<Transfer>,
+    waiting: BTreeSet<DbAndKey>,
+    begun: Option<CollectionTransfer>,
 }
 
 #[derive(Clone, Debug)]
-struct Transfer {
-    key: KeyName,
+struct CollectionTransfer {
+    key: DbAndKey,
     /// The index of the next element, or of a stream's next node. `None` before the entry was sent.
     next: Option<usize>,
     /// The backdated time that the transfer's effects carry (Unix time in ms).
     dated_ms: u64,
 }
 
-impl Transfer {
-    fn new(key: KeyName, now_ms: u64) -> Self {
-        Self { key, next: None, dated_ms: now_ms.saturating_sub(BACKDATED_MS) }
+impl CollectionTransfer {
+    fn new(key: DbAndKey, now_ms: u64) -> Self {
+        Self { key, next: None, dated_ms: now_ms.saturating_sub(EFFECT_BACKDATING_MS) }
     }
 }
 
 impl DeferredKeys {
-    pub(super) fn add(&mut self, key: KeyName) {
+    pub(super) fn add(&mut self, key: DbAndKey) {
         self.waiting.insert(key);
     }
 
@@ -71,11 +71,11 @@ impl DeferredKeys {
         self.waiting.is_empty() && self.begun.is_none()
     }
 
-    pub(super) fn contains(&self, key: &KeyName) -> bool {
+    pub(super) fn contains(&self, key: &DbAndKey) -> bool {
         self.waiting.contains(key) || self.has_begun(key)
     }
 
-    pub(super) fn has_begun(&self, key: &KeyName) -> bool {
+    pub(super) fn has_begun(&self, key: &DbAndKey) -> bool {
         self.begun.as_ref().is_some_and(|begun| begun.key == *key)
     }
 }
@@ -90,8 +90,8 @@ impl Shard {
         wakes: &mut SendersToWake,
     ) -> Option<usize> {
         let DeferredKeys { waiting, begun } = link.deferred_mut();
-        let mut transfer = begun.take().or_else(|| Some(Transfer::new(waiting.pop_first()?, now_ms)));
-        let bytes = self.advance(slot, link, &mut transfer, now_ms, wakes);
+        let mut transfer = begun.take().or_else(|| Some(CollectionTransfer::new(waiting.pop_first()?, now_ms)));
+        let bytes = self.advance_transfer(slot, link, &mut transfer, now_ms, wakes);
         link.deferred_mut().begun = transfer;
         bytes
     }
@@ -102,15 +102,15 @@ impl Shard {
         &self,
         slot: u16,
         link: &mut ReplicaLink,
-        key: KeyName,
+        key: DbAndKey,
         now_ms: u64,
         wakes: &mut SendersToWake,
     ) -> bool {
         let DeferredKeys { waiting, begun } = link.deferred_mut();
         let is_deferred = waiting.remove(&key) || begun.take_if(|begun| begun.key == key).is_some();
-        let (mut transfer, mut sent) = (is_deferred.then(|| Transfer::new(key, now_ms)), 0);
+        let (mut transfer, mut sent) = (is_deferred.then(|| CollectionTransfer::new(key, now_ms)), 0);
         while transfer.is_some() {
-            let Some(bytes) = self.advance(slot, link, &mut transfer, now_ms, wakes) else { return false };
+            let Some(bytes) = self.advance_transfer(slot, link, &mut transfer, now_ms, wakes) else { return false };
             sent += bytes;
             link.outgoing.allow_excess(sent);
         }
@@ -118,19 +118,20 @@ impl Shard {
     }
 
     /// Sends one piece, and clears `transfer` after the last. Returns the bytes sent, or `None` if the replica is lost.
-    fn advance(
+    fn advance_transfer(
         &self,
         slot: u16,
         link: &mut ReplicaLink,
-        transfer: &mut Option<Transfer>,
+        transfer: &mut Option<CollectionTransfer>,
         now_ms: u64,
         wakes: &mut SendersToWake,
     ) -> Option<usize> {
         let mut bytes = 0;
         let is_sent = link.append(now_ms, wakes, |buf| {
             let from = buf.len();
-            *transfer =
-                transfer.take().and_then(|it| Some(Transfer { next: Some(self.put_next(buf, slot, &it)?), ..it }));
+            *transfer = transfer
+                .take()
+                .and_then(|it| Some(CollectionTransfer { next: Some(self.put_next_piece(buf, slot, &it)?), ..it }));
             bytes = buf.len() - from;
         });
         is_sent.then_some(bytes)
@@ -138,7 +139,7 @@ impl Shard {
 
     /// Writes the transfer's next piece. Returns the index at which the following piece begins, or `None` after the
     /// last.
-    fn put_next(&self, buf: &mut Vec<u8>, slot: u16, transfer: &Transfer) -> Option<usize> {
+    fn put_next_piece(&self, buf: &mut Vec<u8>, slot: u16, transfer: &CollectionTransfer) -> Option<usize> {
         let ((db, key), at) = (&transfer.key, self.position(slot));
         let head = EffectHead { slot, at, db: *db as u8, now_ms: transfer.dated_ms, write: None };
         let Some(entry) = self.db(*db).and_then(|content| content.get(key)) else {
@@ -148,11 +149,11 @@ impl Shard {
         if let (Some(from), Value::Object(object)) = (transfer.next, entry.value()) {
             let count = put_elements(buf, &head, key, object, from);
             if count == 0 {
-                put_end(buf, &head, entry);
+                put_final_effects(buf, &head, entry);
             }
             return (count > 0).then_some(from + count);
         }
-        let Some(first) = entry.value().as_large().and_then(first_of) else {
+        let Some(first) = entry.value().as_large_collection().and_then(minimal_initial_value) else {
             put_table_entry(buf, (slot, at.epoch, *db), entry);
             return None;
         };
@@ -163,25 +164,27 @@ impl Shard {
 }
 
 /// The smallest value that creates the key: the first element, or a stream's consumer groups.
-fn first_of(object: &Object) -> Option<Object> {
-    fn with<T: Typed, R>(add: impl FnOnce(&mut T, &EncodingLimits) -> R) -> Object {
+fn minimal_initial_value(object: &Object) -> Option<Object> {
+    fn build_collection<T: CollectionType, R>(add: impl FnOnce(&mut T, &EncodingLimits) -> R) -> Object {
         let mut collection = T::default();
         add(&mut collection, &EncodingLimits::default());
         collection.into_object()
     }
     let digits = &mut itoa::Buffer::new();
     match object {
-        Object::List(list) => list.front().map(|first| with(|new: &mut List, limits| new.push_back(first, limits))),
+        Object::List(list) => {
+            list.front().map(|first| build_collection(|new: &mut List, limits| new.push_back(first, limits)))
+        }
         Object::Set(set) => {
-            set.at(0).map(|first| with(|new: &mut Set, limits| new.add(first.as_bytes(digits), limits)))
+            set.at(0).map(|first| build_collection(|new: &mut Set, limits| new.add(first.as_bytes(digits), limits)))
         }
         Object::ZSet(zset) => {
-            let (member, score) = zset.stored_from(0).next()?;
-            Some(with(|new: &mut ZSet, limits| new.insert(member, score, limits)))
+            let (member, score) = zset.iter_stored_from(0).next()?;
+            Some(build_collection(|new: &mut ZSet, limits| new.insert(member, score, limits)))
         }
         Object::Hash(hash) => {
-            let (field, ..) = hash.stored_from(0).next()?;
-            Some(with(|new: &mut Hash, limits| new.insert(field, b"", 0, limits)))
+            let (field, ..) = hash.iter_stored_from(0).next()?;
+            Some(build_collection(|new: &mut Hash, limits| new.insert(field, b"", 0, limits)))
         }
         Object::Stream(stream) => Some(stream.without_entries().into_object()),
     }
@@ -191,30 +194,37 @@ fn first_of(object: &Object) -> Option<Object> {
 fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &Object, from: usize) -> usize {
     let (words, digits, mut deadlines) = (&mut Vec::new(), &mut itoa::Buffer::new(), Vec::new());
     let (name, words_each, count) = match object {
-        Object::List(list) => ("RPUSH", 1, put_piece(words, list.iter_from(from), put_word)),
+        Object::List(list) => ("RPUSH", 1, encode_collection_piece(words, list.iter_from(from), put_word)),
         Object::Set(set) => {
             let members = (from..).map_while(|at| set.at(at));
-            ("SADD", 1, put_piece(words, members, |words, member| put_word(words, member.as_bytes(digits))))
+            (
+                "SADD",
+                1,
+                encode_collection_piece(words, members, |words, member| put_word(words, member.as_bytes(digits))),
+            )
         }
         Object::ZSet(zset) => {
-            let count = put_piece(words, zset.stored_from(from), |words, (member, score)| {
+            let count = encode_collection_piece(words, zset.iter_stored_from(from), |words, (member, score)| {
                 put_word(words, double_text(score).as_bytes());
                 put_word(words, member);
             });
             ("ZADD", 2, count)
         }
         Object::Hash(hash) => {
-            let count = put_piece(words, hash.stored_from(from), |words, (field, value, deadline_ms)| {
-                put_word(words, field);
-                put_word(words, value);
-                if let Some(at) = deadline_ms.map(|ms| digits.format(ms).as_bytes()) {
-                    put_effect_words(&mut deadlines, head, &[b"HPEXPIREAT", key, at, b"FIELDS", b"1", field]);
-                }
-            });
+            let count =
+                encode_collection_piece(words, hash.iter_stored_from(from), |words, (field, value, deadline_ms)| {
+                    put_word(words, field);
+                    put_word(words, value);
+                    if let Some(at) = deadline_ms.map(|ms| digits.format(ms).as_bytes()) {
+                        put_effect_words(&mut deadlines, head, &[b"HPEXPIREAT", key, at, b"FIELDS", b"1", field]);
+                    }
+                });
             ("HSET", 2, count)
         }
         Object::Stream(stream) => {
-            return put_piece(buf, stream.log.nodes().skip(from), |buf, node| put_entries(buf, head, key, node));
+            return encode_collection_piece(buf, stream.log.nodes().skip(from), |buf, node| {
+                put_stream_entries(buf, head, key, node)
+            });
         }
     };
     if count > 0 {
@@ -228,7 +238,7 @@ fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &O
     count
 }
 
-fn put_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node: &Node) {
+fn put_stream_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node: &Node) {
     let (words, digits) = (&mut Vec::new(), &mut itoa::Buffer::new());
     for entry in node.iter() {
         words.clear();
@@ -240,7 +250,7 @@ fn put_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node: &Node
 }
 
 /// Writes the effects that complete the key, and make it visible.
-fn put_end(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'_>) {
+fn put_final_effects(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'_>) {
     let key = entry.key();
     if let Value::Object(Object::Stream(stream)) = entry.value() {
         let log = &stream.log;

@@ -1,19 +1,19 @@
 //! Recently executed remote writes with their replies. A retry gets the stored reply, and is not executed again.
 //!
-//! A write is forgotten early if a later write to its shard [settles](WriteId::settles) it.
+//! A write is forgotten early if a later write to its shard [settles](WriteId::rules_out_retry_of) it.
 
 use std::collections::VecDeque;
 
-use rondache_protocol::bus::{identity::WriteId, replicate::Write};
+use rondache_protocol::bus::{identity::WriteId, replicate::WriteWithReply};
 
 /// A longer reply is not stored. The client of a retry gets the error that the outcome is unknown.
 pub const REPLY_LEN_MAX: usize = 1024;
 
 /// The largest number of remembered writes per shard (128 KiB).
-const LEN_MAX: usize = 4096;
+const WRITES_PER_SHARD_MAX: usize = 4096;
 
 /// The largest number of stored bytes of replies per shard.
-const REPLIES_LEN_MAX: usize = 128 * 1024;
+const REPLY_BYTES_PER_SHARD_MAX: usize = 128 * 1024;
 
 /// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
@@ -52,7 +52,8 @@ struct RecentWrite {
 
 /// The writes of one shard, oldest first.
 ///
-/// Bounds: [`LEN_MAX`] writes, [`REPLIES_LEN_MAX`] bytes of their replies, and [`Retention::kept_ms`].
+/// Bounds: [`WRITES_PER_SHARD_MAX`] writes, [`REPLY_BYTES_PER_SHARD_MAX`] bytes of their replies, and
+/// [`Retention::kept_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct RecentWrites {
     writes: VecDeque<RecentWrite>,
@@ -66,14 +67,14 @@ pub(crate) struct RecentWrites {
 
 impl RecentWrites {
     /// Remembers a write. Removes the oldest writes if they have expired or a limit is reached.
-    pub(crate) fn put(&mut self, slot: u16, retention: Retention, write: &Write<'_>) {
+    pub(crate) fn put(&mut self, slot: u16, retention: Retention, write: &WriteWithReply<'_>) {
         let Retention { now_boot_ms, kept_ms } = retention;
         let reply = write.reply.filter(|reply| reply.len() <= REPLY_LEN_MAX);
         let reply_len = reply.map_or(0, <[u8]>::len);
         while let Some(oldest) = self.writes.front()
             && (oldest.time_ms + kept_ms < now_boot_ms
-                || self.writes.len() >= LEN_MAX
-                || self.replies.len() + reply_len > REPLIES_LEN_MAX)
+                || self.writes.len() >= WRITES_PER_SHARD_MAX
+                || self.replies.len() + reply_len > REPLY_BYTES_PER_SHARD_MAX)
         {
             self.drop_oldest();
         }
@@ -110,7 +111,7 @@ impl RecentWrites {
         self.writes.retain(|write| {
             let reply = from..from + write.reply_len as usize;
             from = reply.end;
-            let is_settled = place_of(&latest, write.id).is_ok_and(|at| latest[at].settles(write.id));
+            let is_settled = place_of(&latest, write.id).is_ok_and(|at| latest[at].rules_out_retry_of(write.id));
             if !is_settled {
                 replies.copy_within(reply, kept_len);
                 kept_len += write.reply_len as usize;
@@ -151,16 +152,16 @@ impl RecentWrites {
             Some((found, from)) => self.reply_at(found, from).map_or(RetryStatus::ReplyTooLarge, RetryStatus::Done),
             None if tried_ms < self.forgotten_before_ms => RetryStatus::Forgotten,
             // This is a delayed duplicate: a later write's id shows that no client waits for this one any more.
-            None if self.writes.iter().any(|later| later.id.settles(id)) => RetryStatus::Forgotten,
+            None if self.writes.iter().any(|later| later.id.rules_out_retry_of(id)) => RetryStatus::Forgotten,
             None => RetryStatus::NotExecuted,
         }
     }
 
     /// Calls `visit` with each write of a slot, oldest first.
-    pub(crate) fn for_each_of(&self, slot: u16, mut visit: impl FnMut(&Write<'_>)) {
+    pub(crate) fn for_each_in_slot(&self, slot: u16, mut visit: impl FnMut(&WriteWithReply<'_>)) {
         for (remembered, from) in self.iter().filter(|(remembered, _)| remembered.slot == slot) {
             let reply = self.reply_at(remembered, from);
-            visit(&Write { id: remembered.id, reply: reply.as_deref() });
+            visit(&WriteWithReply { id: remembered.id, reply: reply.as_deref() });
         }
     }
 
@@ -184,22 +185,22 @@ impl RecentWrites {
 mod tests {
     use super::*;
 
-    const KEPT_MS: u64 = 1000;
+    const RETENTION_MS: u64 = 1000;
 
     const fn id(number: u64) -> WriteId {
         WriteId { origin: 1, number }
     }
 
-    const fn at(now_boot_ms: u64) -> Retention {
-        Retention { now_boot_ms, kept_ms: KEPT_MS }
+    const fn retention_at(now_boot_ms: u64) -> Retention {
+        Retention { now_boot_ms, kept_ms: RETENTION_MS }
     }
 
     #[test]
     fn retry_gets_the_stored_reply() {
         let mut recent = RecentWrites::default();
-        recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
-        recent.put(1, at(11), &Write { id: id(2), reply: Some(b":2\r\n") });
-        recent.put(1, at(12), &Write { id: id(3), reply: None });
+        recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
+        recent.put(1, retention_at(11), &WriteWithReply { id: id(2), reply: Some(b":2\r\n") });
+        recent.put(1, retention_at(12), &WriteWithReply { id: id(3), reply: None });
         assert_eq!(recent.find(1, id(2), 5), RetryStatus::Done(b":2\r\n".to_vec()));
         assert_eq!(recent.find(1, id(3), 5), RetryStatus::ReplyTooLarge);
         assert_eq!(recent.find(1, id(4), 5), RetryStatus::NotExecuted);
@@ -208,10 +209,10 @@ mod tests {
     #[test]
     fn write_to_a_deleted_slot_counts_as_not_executed() {
         let mut recent = RecentWrites::default();
-        recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
-        recent.put(2, at(10), &Write { id: id(2), reply: Some(b":2\r\n") });
+        recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
+        recent.put(2, retention_at(10), &WriteWithReply { id: id(2), reply: Some(b":2\r\n") });
         recent.forget_slot(1);
-        recent.put(1, at(11), &Write { id: id(3), reply: Some(b":3\r\n") });
+        recent.put(1, retention_at(11), &WriteWithReply { id: id(3), reply: Some(b":3\r\n") });
         assert_eq!(recent.find(1, id(1), 5), RetryStatus::NotExecuted);
         assert_eq!(recent.find(2, id(2), 5), RetryStatus::Done(b":2\r\n".to_vec()));
         assert_eq!(recent.find(1, id(3), 5), RetryStatus::Done(b":3\r\n".to_vec()));
@@ -220,13 +221,17 @@ mod tests {
     #[test]
     fn settled_writes_are_removed_from_between_the_others() {
         let mut recent = RecentWrites::default();
-        let numbered = |origin, count| WriteId { origin, number: WriteId::numbered(count..count + 1, count) };
+        let numbered = |origin, count| WriteId { origin, number: WriteId::number_with_window(count..count + 1, count) };
         let (blocked, of_idle_origin) = (id(1), numbered(2, 1));
-        recent.put(1, at(10), &Write { id: blocked, reply: Some(b"blocked") });
+        recent.put(1, retention_at(10), &WriteWithReply { id: blocked, reply: Some(b"blocked") });
         for count in 2..=10_000 {
-            recent.put(1, at(10), &Write { id: numbered(1, count), reply: Some(count.to_string().as_bytes()) });
+            recent.put(
+                1,
+                retention_at(10),
+                &WriteWithReply { id: numbered(1, count), reply: Some(count.to_string().as_bytes()) },
+            );
             if count == 50 {
-                recent.put(1, at(10), &Write { id: of_idle_origin, reply: Some(b"idle") });
+                recent.put(1, retention_at(10), &WriteWithReply { id: of_idle_origin, reply: Some(b"idle") });
             }
         }
         assert!(recent.writes.capacity() < 20);
@@ -240,15 +245,15 @@ mod tests {
     #[test]
     fn large_reply_is_not_stored() {
         let mut recent = RecentWrites::default();
-        recent.put(1, at(10), &Write { id: id(1), reply: Some(&[b'x'; REPLY_LEN_MAX + 1]) });
+        recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(&[b'x'; REPLY_LEN_MAX + 1]) });
         assert_eq!(recent.find(1, id(1), 5), RetryStatus::ReplyTooLarge);
     }
 
     #[test]
     fn old_writes_are_removed_and_free_their_memory() {
         let mut recent = RecentWrites::default();
-        recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
-        recent.put(1, at(11 + KEPT_MS), &Write { id: id(2), reply: Some(b":2\r\n") });
+        recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
+        recent.put(1, retention_at(11 + RETENTION_MS), &WriteWithReply { id: id(2), reply: Some(b":2\r\n") });
         assert_eq!((recent.writes.len(), recent.replies.len()), (1, 4));
         assert_eq!(recent.find(1, id(1), 10), RetryStatus::Forgotten);
         assert_eq!(recent.find(1, id(3), 11), RetryStatus::NotExecuted);
@@ -257,10 +262,10 @@ mod tests {
     #[test]
     fn old_writes_are_freed_without_a_new_write() {
         let mut recent = RecentWrites::default();
-        recent.put(1, at(10), &Write { id: id(1), reply: Some(b":1\r\n") });
-        recent.trim(at(10 + KEPT_MS));
+        recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
+        recent.trim(retention_at(10 + RETENTION_MS));
         assert_eq!(recent.find(1, id(1), 10), RetryStatus::Done(b":1\r\n".to_vec()));
-        recent.trim(at(11 + KEPT_MS));
+        recent.trim(retention_at(11 + RETENTION_MS));
         assert_eq!((recent.writes.capacity(), recent.replies.capacity()), (0, 0));
         assert_eq!(recent.find(1, id(1), 10), RetryStatus::Forgotten);
     }
@@ -268,18 +273,26 @@ mod tests {
     #[test]
     fn stored_replies_stay_within_their_limit() {
         let mut recent = RecentWrites::default();
-        for number in 0..2 * (REPLIES_LEN_MAX / REPLY_LEN_MAX) as u64 {
-            recent.put(1, at(100 + number), &Write { id: id(number), reply: Some(&[b'x'; REPLY_LEN_MAX]) });
+        for number in 0..2 * (REPLY_BYTES_PER_SHARD_MAX / REPLY_LEN_MAX) as u64 {
+            recent.put(
+                1,
+                retention_at(100 + number),
+                &WriteWithReply { id: id(number), reply: Some(&[b'x'; REPLY_LEN_MAX]) },
+            );
         }
-        assert_eq!(recent.replies.len(), REPLIES_LEN_MAX);
+        assert_eq!(recent.replies.len(), REPLY_BYTES_PER_SHARD_MAX);
         assert_eq!(recent.find(1, id(0), 99), RetryStatus::Forgotten);
     }
 
     #[test]
     fn write_that_may_have_been_removed_is_reported_as_unknown() {
         let mut recent = RecentWrites::default();
-        for number in 0..=LEN_MAX as u64 {
-            recent.put(1, at(100 + number / LEN_MAX as u64), &Write { id: id(number), reply: Some(b"+OK\r\n") });
+        for number in 0..=WRITES_PER_SHARD_MAX as u64 {
+            recent.put(
+                1,
+                retention_at(100 + number / WRITES_PER_SHARD_MAX as u64),
+                &WriteWithReply { id: id(number), reply: Some(b"+OK\r\n") },
+            );
         }
         assert_eq!(recent.find(1, id(0), 99), RetryStatus::Forgotten);
         assert_eq!(recent.find(1, id(9_999_999), 101), RetryStatus::NotExecuted);

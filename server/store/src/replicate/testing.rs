@@ -8,27 +8,27 @@ use rondache_protocol::bus::{
 };
 
 use super::{
-    FillStage, ReplicaLink, Slots,
+    FillStage, ReplicaLink, ShardSlotStates,
     content::{digest_parts, digest_value},
-    index_of,
     outgoing::Outgoing,
+    slot_index_in_shard,
 };
 use crate::{DATABASES, SHARDS, Store, entry::Value, object::Object};
 
-/// Keys with their databases, each with a digest of its value and of its order in a scan, and its deadline.
-pub type Content = BTreeMap<(usize, Vec<u8>), (u128, Option<u64>)>;
+/// Maps `(database, key)` to `(digest, deadline)`. The digest covers the value and the scan order of its members.
+pub type KeyDigests = BTreeMap<(usize, Vec<u8>), (u128, Option<u64>)>;
 
-/// The content of a slot.
-pub fn content_of(store: &Store, slot: u16) -> Content {
+/// The digest and deadline of each key in a slot, in all databases.
+pub fn slot_key_digests(store: &Store, slot: u16) -> KeyDigests {
     let shard = store.lock(usize::from(slot) % SHARDS);
-    let mut content = Content::new();
+    let mut content = KeyDigests::new();
     for db in 0..DATABASES {
         let Some(table) = shard.db(db).map(|content| &content.table) else { continue };
         let mut next = Some(0);
         while let Some(position) = next {
             next = table.scan(position, |entry| {
                 if shard.database(db).slot_of(entry.key()) == slot {
-                    let value = (digest_value(entry, 0) ^ digest_scan(entry.value()), entry.deadline_ms());
+                    let value = (digest_value(entry, 0) ^ digest_scan_order(entry.value()), entry.deadline_ms());
                     content.insert((db, entry.key().to_vec()), value);
                 }
             });
@@ -38,11 +38,11 @@ pub fn content_of(store: &Store, slot: u16) -> Content {
 }
 
 /// A digest of the order in which a scan returns a collection's members.
-fn digest_scan(value: Value<'_>) -> u128 {
+fn digest_scan_order(value: Value<'_>) -> u128 {
     let mut digest = 0_u128;
     let mut add = |member: &[u8]| digest = digest_parts(&[&digest.to_le_bytes(), member]);
     match value {
-        Value::Flat(flat) => return digest_scan(Value::Object(&flat.to_object())),
+        Value::Flat(flat) => return digest_scan_order(Value::Object(&flat.to_object())),
         Value::Object(Object::Set(set)) => set.scan(0, usize::MAX, |item| add(item.as_bytes(&mut itoa::Buffer::new()))),
         Value::Object(Object::ZSet(zset)) => zset.scan(0, usize::MAX, |member, _| add(member)),
         Value::Object(Object::Hash(hash)) => hash.scan(0, usize::MAX, 0, |field, _| add(field)),
@@ -75,10 +75,10 @@ pub struct EffectTap(Arc<Outgoing>);
 impl EffectTap {
     /// Registers the tap as a replica of every slot of `store`.
     pub fn new(store: &Store) -> Self {
-        store.record_effects(true);
+        store.set_records_effects(true);
         let outgoing = Outgoing::new(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default());
         for shard in 0..SHARDS {
-            let slots: &mut Slots = &mut Slots::default();
+            let slots: &mut ShardSlotStates = &mut ShardSlotStates::default();
             for slot in (0..rondache_protocol::slot::SLOTS).filter(|slot| usize::from(*slot) % SHARDS == shard) {
                 let link = ReplicaLink {
                     outgoing: outgoing.clone(),
@@ -89,7 +89,7 @@ impl EffectTap {
                     is_listed: true,
                     extras: None,
                 };
-                slots.states[index_of(slot)].replicas.push(link);
+                slots.states[slot_index_in_shard(slot)].replicas.push(link);
             }
             store.lock(shard).slots = Some(Box::new(std::mem::take(slots)));
         }
@@ -106,8 +106,8 @@ impl EffectTap {
             Records::new(records).map(|record| match record {
                 Ok(Record::Effect(effect)) => {
                     let mut ranges = Vec::new();
-                    effect.words.ranges(&mut ranges).expect("whole words");
-                    let words = ranges.iter().map(|range| Box::from(range.of(effect.words.bytes())));
+                    effect.words.append_word_ranges(&mut ranges).expect("whole words");
+                    let words = ranges.iter().map(|range| Box::from(range.bytes_in(effect.words.bytes())));
                     let head = effect.head;
                     RecordedEffect { slot: head.slot, at: head.at, db: usize::from(head.db), args: words.collect() }
                 }

@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use super::miniatures::SampledKey;
 
 /// The index of the catch-all family, which has the empty prefix.
-const OTHERS: u8 = 0;
+const CATCH_ALL_FAMILY: u8 = 0;
 const FAMILIES_MAX: usize = 96;
 /// Families are merged into their parent prefix only if at least this many share it.
-const SIBLINGS_MIN: usize = 16;
+const SIBLINGS_TO_MERGE_MIN: usize = 16;
 const PREFIX_LEN_MAX: usize = 64;
 /// A longer segment of a key counts as an id, not as part of a family's name.
 const WORD_LEN_MAX: usize = 40;
 
 /// Why a read has found no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Cause {
+pub enum MissCause {
     /// The key was evicted. With more memory the read would have hit.
     Evicted,
     /// The key's TTL has ended.
@@ -48,7 +48,7 @@ pub struct Family {
     pub hits: u64,
     /// The reads that did not find their key.
     pub misses: u64,
-    /// The misses of the sampled keys for each [`Cause`]. Only their proportions count.
+    /// The misses of the sampled keys for each [`MissCause`]. Only their proportions count.
     pub causes: [u64; 4],
     /// How often several clients have loaded the same key at once.
     pub stampedes: u64,
@@ -98,7 +98,7 @@ fn is_separator(byte: u8) -> bool {
 }
 
 /// The beginning of a key that names its family.
-fn prefix_of(key: &[u8]) -> &str {
+fn family_prefix(key: &[u8]) -> &str {
     let head = key[..key.len().min(PREFIX_LEN_MAX)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let (mut len, mut has_name) = (0, false);
     for word in head.split_inclusive(|it| u8::try_from(it).is_ok_and(is_separator)) {
@@ -133,27 +133,27 @@ fn stem_len(word: &[u8]) -> usize {
 }
 
 /// The prefix without its last word.
-fn parent_of(prefix: &str) -> &str {
+fn parent_prefix(prefix: &str) -> &str {
     let words = prefix.as_bytes().split_last().map_or(&[][..], |(_, words)| words);
     &prefix[..words.iter().rposition(|byte| is_separator(*byte)).map_or(0, |at| at + 1)]
 }
 
 impl Families {
-    fn known(&self) -> impl Iterator<Item = (u8, &FamilyEntry)> {
+    fn indexed_entries(&self) -> impl Iterator<Item = (u8, &FamilyEntry)> {
         self.0.iter().zip(0..).filter_map(|(known, index)| Some((index, known.as_ref()?)))
     }
 
     fn find(&self, prefix: &str) -> Option<u8> {
         let has =
             |known: &FamilyEntry| *known.prefix == *prefix || known.is_merged && prefix.starts_with(&*known.prefix);
-        self.known().find(|(_, known)| has(known)).map(|(index, _)| index)
+        self.indexed_entries().find(|(_, known)| has(known)).map(|(index, _)| index)
     }
 
     /// Returns the index of the key's family, and adds the family if it is new. A full table merges siblings into their
     /// parent. If there are too few siblings, the key goes to the catch-all family or, with `may_displace`, the least
     /// read family does. `on_merge` gets the indexes of the merged families, and the index that replaces them.
-    pub(super) fn index_of(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
-        let prefix = prefix_of(key);
+    pub(super) fn find_or_add(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
+        let prefix = family_prefix(key);
         if let Some(index) = self.find(prefix) {
             return index;
         }
@@ -167,22 +167,26 @@ impl Families {
             self.0.push(new);
             return self.0.len() as u8 - 1;
         }
-        let mut ancestors = std::iter::successors(Some(parent_of(prefix)), |prefix| Some(parent_of(prefix)));
+        let mut ancestors = std::iter::successors(Some(parent_prefix(prefix)), |prefix| Some(parent_prefix(prefix)));
         let below = |ancestor: &str| -> Vec<u8> {
-            self.known().filter(|(_, known)| known.prefix.starts_with(ancestor)).map(|(index, _)| index).collect()
+            self.indexed_entries()
+                .filter(|(_, known)| known.prefix.starts_with(ancestor))
+                .map(|(index, _)| index)
+                .collect()
         };
-        let ancestor = ancestors.find(|ancestor| below(ancestor).len() >= SIBLINGS_MIN).unwrap_or_default();
+        let ancestor = ancestors.find(|ancestor| below(ancestor).len() >= SIBLINGS_TO_MERGE_MIN).unwrap_or_default();
         if ancestor.is_empty() {
             let reads =
                 |known: &FamilyEntry| known.counts.iter().map(|counts| counts.hits + counts.misses).sum::<u64>();
-            let least = may_displace.then(|| self.known().skip(1).min_by_key(|(index, known)| (reads(known), !*index)));
-            let Some((index, _)) = least.flatten() else { return OTHERS };
+            let least = may_displace
+                .then(|| self.indexed_entries().skip(1).min_by_key(|(index, known)| (reads(known), !*index)));
+            let Some((index, _)) = least.flatten() else { return CATCH_ALL_FAMILY };
             let displaced = std::mem::replace(&mut self.0[usize::from(index)], new);
-            self.0[usize::from(OTHERS)]
+            self.0[usize::from(CATCH_ALL_FAMILY)]
                 .iter_mut()
                 .zip(displaced)
                 .for_each(|(others, displaced)| others.add(&displaced));
-            on_merge(&[index], OTHERS);
+            on_merge(&[index], CATCH_ALL_FAMILY);
             return index;
         }
         let (merged, mut parent) =
@@ -195,28 +199,28 @@ impl Families {
         merged[0]
     }
 
-    fn count(&mut self, family: u8, count: impl FnOnce(&mut Family)) {
+    fn update_counts(&mut self, family: u8, count: impl FnOnce(&mut Family)) {
         if let Some(known) = &mut self.0[usize::from(family)] {
             count(&mut known.counts[0]);
         }
     }
 
     pub(super) fn count_reads(&mut self, family: u8, are_hits: bool, reads: u64) {
-        self.count(family, |counts| *if are_hits { &mut counts.hits } else { &mut counts.misses } += reads);
+        self.update_counts(family, |counts| *if are_hits { &mut counts.hits } else { &mut counts.misses } += reads);
     }
 
-    pub(super) fn count_cause(&mut self, family: u8, cause: Cause, misses: u64) {
-        self.count(family, |counts| counts.causes[cause as usize] += misses);
+    pub(super) fn count_miss_cause(&mut self, family: u8, cause: MissCause, misses: u64) {
+        self.update_counts(family, |counts| counts.causes[cause as usize] += misses);
     }
 
     pub(super) fn count_stampede(&mut self, family: u8) {
-        self.count(family, |counts| counts.stampedes += 1);
+        self.update_counts(family, |counts| counts.stampedes += 1);
     }
 
     /// Forgets the older period, and the families that have neither counts nor one of the indexes `in_use`.
     pub(super) fn begin_period(&mut self, in_use: impl Iterator<Item = u8>) {
         let mut is_used = [false; FAMILIES_MAX];
-        in_use.chain([OTHERS]).for_each(|family| is_used[usize::from(family)] = true);
+        in_use.chain([CATCH_ALL_FAMILY]).for_each(|family| is_used[usize::from(family)] = true);
         for (place, is_used) in self.0.iter_mut().zip(is_used) {
             place.take_if(|known| {
                 known.counts[1] = std::mem::take(&mut known.counts[0]);
@@ -245,7 +249,7 @@ impl Families {
             known.counts.iter().for_each(|counts| family.add(counts));
             (family != Family::default()).then(|| Family { prefix: known.prefix.to_string(), ..family })
         };
-        self.known().filter_map(complete).collect()
+        self.indexed_entries().filter_map(complete).collect()
     }
 }
 
@@ -274,16 +278,16 @@ mod tests {
             ("größe:1", "größe:"),
             ("a\n:b", ""),
         ] {
-            assert_eq!(prefix_of(key.as_bytes()), prefix, "{key}");
+            assert_eq!(family_prefix(key.as_bytes()), prefix, "{key}");
         }
-        assert_eq!(prefix_of(b"bin:\xff\x00:x"), "bin:");
+        assert_eq!(family_prefix(b"bin:\xff\x00:x"), "bin:");
     }
 
     #[test]
     fn siblings_are_merged_when_the_table_is_full() {
         let (mut families, mut rng) = (Families::default(), fastrand::Rng::with_seed(1));
         let mut read = |key: String| {
-            let family = families.index_of(key.as_bytes(), true, |_, _| {});
+            let family = families.find_or_add(key.as_bytes(), true, |_, _| {});
             families.count_reads(family, true, 1);
         };
         let mut name = || String::from_iter((0..8).map(|_| rng.lowercase()));

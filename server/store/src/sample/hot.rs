@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::miniatures::KeyId;
 
-/// The number of counters. A key with more than `1 / COUNTERS` of the sampled reads is always found.
-const COUNTERS: usize = 48;
+/// The number of counters. A key with more than `1 / COUNTERS_MAX` of the sampled reads is always found.
+const COUNTERS_MAX: usize = 48;
 /// Longer keys are not counted.
 pub const HOT_KEY_LEN_MAX: usize = 200;
 const WINDOW_MS: u64 = 5000;
@@ -44,12 +44,12 @@ pub(super) struct HotKeys {
 }
 
 impl HotKeys {
-    pub(super) fn count(&mut self, id: KeyId, key: &[u8], reads: u64) {
+    pub(super) fn count_reads(&mut self, id: KeyId, key: &[u8], reads: u64) {
         if let Some(counter) = self.counters.iter_mut().find(|counter| counter.id == id) {
             (counter.reads, counter.samples) = (counter.reads + reads, counter.samples + 1);
         } else if key.len() <= HOT_KEY_LEN_MAX {
             let new = |inherited| Counter { id, name: key.into(), inherited, reads, samples: 1 };
-            if self.counters.len() < COUNTERS {
+            if self.counters.len() < COUNTERS_MAX {
                 self.counters.push(new(0));
             } else if let Some(least) = self.counters.iter_mut().min_by_key(|counter| counter.inherited + counter.reads)
             {
@@ -59,7 +59,7 @@ impl HotKeys {
     }
 
     /// Once per `WINDOW_MS`, stores the most read keys in `latest`, and clears the counters.
-    pub(super) fn advance(&mut self, now_ms: u64) {
+    pub(super) fn rotate_window_if_due(&mut self, now_ms: u64) {
         let elapsed_ms = now_ms.abs_diff(self.began_ms);
         if elapsed_ms < WINDOW_MS {
             return;
@@ -74,7 +74,7 @@ impl HotKeys {
         (self.latest, self.began_ms) = (hot.collect(), now_ms);
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.counters.clear();
         self.latest.clear();
     }

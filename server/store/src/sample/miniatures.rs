@@ -13,28 +13,28 @@ use std::collections::VecDeque;
 
 use hashbrown::HashTable;
 
-use super::families::Cause;
+use super::families::MissCause;
 use crate::{
     DATABASES,
     bucket::META_FREQUENCY,
-    evict::{FREQUENCY_GHOST_HIT, GHOST_RATIO, SMALL_PERCENT, SMALL_PERCENT_MAX},
+    evict::{FREQUENCY_GHOST_HIT, GHOST_RATIO, SMALL_QUEUE_PERCENT, SMALL_QUEUE_PERCENT_MAX},
 };
 
 /// The number of miniatures, which are the simulated cache sizes.
-pub const SIZES: usize = 8;
+pub const SIMULATED_SIZES: usize = 8;
 /// The index of the miniature that never evicts.
-pub const UNLIMITED: usize = SIZES - 1;
+pub const UNLIMITED_SIZE_INDEX: usize = SIMULATED_SIZES - 1;
 
 /// A set of miniatures (simulated cache sizes), with one bit for each.
-type SizeSet = u8;
-const ALL: SizeSet = SizeSet::MAX;
-const LIMITED: SizeSet = ALL & !(1 << UNLIMITED);
+type MiniatureMask = u8;
+const ALL_MINIATURES: MiniatureMask = MiniatureMask::MAX;
+const LIMITED_MINIATURES: MiniatureMask = ALL_MINIATURES & !(1 << UNLIMITED_SIZE_INDEX);
 
-/// The keys of the real cache may take `1 / STORED_SHARE` of the records. The remaining records are for the larger
+/// At most one record in this many may belong to a key of the real cache. The remaining records are for the larger
 /// miniatures, and for keys that only the unlimited one remembers.
-const STORED_SHARE: usize = 5;
+const RECORDS_PER_STORED_KEY: usize = 5;
 /// The maximum number of records to examine when a new key needs one to replace.
-const SEARCH_LEN_MAX: usize = 256;
+const VICTIM_SEARCH_LEN_MAX: usize = 256;
 /// Longer TTLs are capped to this (12 days), because the simulation's 32-bit times wrap.
 const TTL_MS_MAX: u64 = 1 << 30;
 
@@ -74,7 +74,7 @@ impl KeyId {
     }
 
     /// Rehashes the id for the index, because the highest bits of all sampled hashes are zero.
-    const fn mixed(self) -> u64 {
+    const fn index_hash(self) -> u64 {
         self.0.rotate_right(DATABASES.ilog2()).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 }
@@ -95,7 +95,7 @@ pub(super) struct SampledKey {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Record {
+struct SampledKeyRecord {
     id: KeyId,
     bytes: u32,
     /// The key's TTL, or 0 if it has none.
@@ -104,22 +104,22 @@ struct Record {
     deadline_ms: u32,
     /// For each miniature: the key's deadline if the miniature holds the key, or its position in the ghost queue after
     /// eviction.
-    times: [u32; SIZES],
-    frequencies: [u8; SIZES],
+    times: [u32; SIMULATED_SIZES],
+    frequencies: [u8; SIMULATED_SIZES],
     /// Bit sets of the miniatures that hold the key, that have it in their main queue, and that have it in their ghost
     /// queue.
-    present: SizeSet,
-    promoted: SizeSet,
-    ghosts: SizeSet,
+    present: MiniatureMask,
+    promoted: MiniatureMask,
+    ghosts: MiniatureMask,
     /// The miniatures whose small or main queue contains this record's index. A removed key stays queued until it
     /// reaches the head.
-    in_small: SizeSet,
-    in_main: SizeSet,
+    in_small: MiniatureMask,
+    in_main: MiniatureMask,
     /// The miniatures to which the key's next write applies. After a real miss, only those that missed too.
-    loading: SizeSet,
+    loading: MiniatureMask,
     family: u8,
     /// Why the key is missing even from the miniature that never evicts.
-    cause: Cause,
+    cause: MissCause,
     /// Whether the real cache has the key.
     is_stored: bool,
     was_read: bool,
@@ -144,14 +144,14 @@ struct Miniature {
 /// All miniatures, with one record for each sampled key.
 #[derive(Debug)]
 pub(super) struct Miniatures {
-    records: Vec<Record>,
+    records: Vec<SampledKeyRecord>,
     index: HashTable<u16>,
     /// The indexes of unused records.
     free: Vec<u16>,
     len_max: usize,
     /// The next record to replace.
     hand: usize,
-    sizes: [Miniature; SIZES],
+    sizes: [Miniature; SIMULATED_SIZES],
     policy: Policy,
     /// The number and the bytes of the sampled keys that the real cache holds.
     stored_len: usize,
@@ -160,9 +160,9 @@ pub(super) struct Miniatures {
 }
 
 /// The indexes of the miniatures in a set.
-pub(super) fn each(mut sizes: SizeSet) -> impl Iterator<Item = usize> {
+pub(super) fn miniature_indexes(mut sizes: MiniatureMask) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
-        let size = (sizes != 0).then(|| sizes.trailing_zeros() as usize % SIZES)?;
+        let size = (sizes != 0).then(|| sizes.trailing_zeros() as usize % SIMULATED_SIZES)?;
         sizes &= sizes - 1;
         Some(size)
     })
@@ -191,7 +191,7 @@ impl Default for Miniatures {
 /// Management of the records.
 impl Miniatures {
     /// Sets the maximum number of records. Resets the simulation if there are already more.
-    pub(super) fn set_len_max(&mut self, len_max: usize) {
+    pub(super) fn set_records_max(&mut self, len_max: usize) {
         if len_max < self.records.len() {
             *self = Self::default();
         }
@@ -199,22 +199,22 @@ impl Miniatures {
     }
 
     /// Whether stored keys use too many of the records, so that the sample has to shrink.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.stored_len * STORED_SHARE > self.len_max
+    pub(super) fn should_shrink_sample(&self) -> bool {
+        self.stored_len * RECORDS_PER_STORED_KEY > self.len_max
     }
 
     /// Whether the sample uses so few records that it could double.
-    pub(super) fn is_sparse(&self) -> bool {
-        self.stored_len * STORED_SHARE * 3 < self.len_max
+    pub(super) fn can_double_sample(&self) -> bool {
+        self.stored_len * RECORDS_PER_STORED_KEY * 3 < self.len_max
     }
 
     pub(super) fn stored_len(&self) -> usize {
         self.stored_len
     }
 
-    pub(super) fn stored(&self) -> impl Iterator<Item = SampledKey> {
+    pub(super) fn stored_keys(&self) -> impl Iterator<Item = SampledKey> {
         self.records.iter().filter(|record| record.is_stored).map(
-            |&Record { family, bytes, ttl_ms, was_read, .. }| SampledKey {
+            |&SampledKeyRecord { family, bytes, ttl_ms, was_read, .. }| SampledKey {
                 family,
                 bytes,
                 has_ttl: ttl_ms != 0,
@@ -223,7 +223,7 @@ impl Miniatures {
         )
     }
 
-    pub(super) fn families(&self) -> impl Iterator<Item = u8> {
+    pub(super) fn family_indexes(&self) -> impl Iterator<Item = u8> {
         self.records.iter().map(|record| record.family)
     }
 
@@ -236,51 +236,53 @@ impl Miniatures {
 
     #[inline]
     pub(super) fn find(&self, id: KeyId) -> Option<usize> {
-        self.index.find(id.mixed(), |at| self.records[usize::from(*at)].id == id).map(|at| usize::from(*at))
+        self.index.find(id.index_hash(), |at| self.records[usize::from(*at)].id == id).map(|at| usize::from(*at))
     }
 
     /// Creates a record for a key that is in no miniature yet. Returns `None` if no record can be reused.
     pub(super) fn add(&mut self, id: KeyId, family: u8) -> Option<usize> {
         if self.free.is_empty() && self.records.len() < self.len_max {
             if self.records.len() == self.records.capacity() {
-                self.records
-                    .reserve_exact(self.records.len().max(SEARCH_LEN_MAX).min(self.len_max - self.records.len()));
+                self.records.reserve_exact(
+                    self.records.len().max(VICTIM_SEARCH_LEN_MAX).min(self.len_max - self.records.len()),
+                );
             }
             self.free.push(self.records.len() as u16);
-            self.records.push(Record::default());
+            self.records.push(SampledKeyRecord::default());
         } else if self.free.is_empty() {
-            let oldest = (0..SEARCH_LEN_MAX).find_map(|_| {
+            let oldest = (0..VICTIM_SEARCH_LEN_MAX).find_map(|_| {
                 self.hand = (self.hand + 1) % self.records.len();
                 let record = &mut self.records[self.hand];
-                let is_needed =
-                    std::mem::take(&mut record.is_recent) || record.is_stored || record.present & LIMITED != 0;
+                let is_needed = std::mem::take(&mut record.is_recent)
+                    || record.is_stored
+                    || record.present & LIMITED_MINIATURES != 0;
                 (!is_needed).then_some(self.hand)
             });
-            self.forget(oldest?);
+            self.free_record(oldest?);
         }
         let at = self.free.pop()?;
         let record = &mut self.records[usize::from(at)];
-        (record.id, record.family, record.loading, record.is_recent) = (id, family, ALL, true);
-        self.index.insert_unique(id.mixed(), at, |at| self.records[usize::from(*at)].id.mixed());
+        (record.id, record.family, record.loading, record.is_recent) = (id, family, ALL_MINIATURES, true);
+        self.index.insert_unique(id.index_hash(), at, |at| self.records[usize::from(*at)].id.index_hash());
         Some(at.into())
     }
 
-    fn forget(&mut self, at: usize) {
-        self.delete(at);
-        let Record { id, in_small, in_main, .. } = self.records[at];
-        if let Ok(entry) = self.index.find_entry(id.mixed(), |known| usize::from(*known) == at) {
+    fn free_record(&mut self, at: usize) {
+        self.simulate_delete(at);
+        let SampledKeyRecord { id, in_small, in_main, .. } = self.records[at];
+        if let Ok(entry) = self.index.find_entry(id.index_hash(), |known| usize::from(*known) == at) {
             entry.remove();
             self.free.push(at as u16);
         }
-        self.records[at] = Record { in_small, in_main, ..Record::default() };
+        self.records[at] = SampledKeyRecord { in_small, in_main, ..SampledKeyRecord::default() };
     }
 
     /// Multiplies the miniatures' capacities by `factor`, after the sample has grown or shrunk by that much. Forgets
     /// the keys for which `stays` returns false.
-    pub(super) fn scale(&mut self, factor: f64, stays: impl Fn(KeyId) -> bool) {
+    pub(super) fn scale_capacities(&mut self, factor: f64, stays: impl Fn(KeyId) -> bool) {
         for at in 0..self.records.len() {
             if !stays(self.records[at].id) {
-                self.forget(at);
+                self.free_record(at);
             }
         }
         for miniature in self.sizes.iter_mut().filter(|miniature| miniature.room_bytes != u64::MAX) {
@@ -290,9 +292,9 @@ impl Miniatures {
 
     /// Sets the policy, and each miniature's capacity relative to the real cache's content. Evicts keys that do not
     /// fit.
-    pub(super) fn configure(&mut self, policy: Policy, rooms: &[f64; SIZES]) {
+    pub(super) fn configure(&mut self, policy: Policy, rooms: &[f64; SIMULATED_SIZES]) {
         self.policy = policy;
-        for size in each(LIMITED) {
+        for size in miniature_indexes(LIMITED_MINIATURES) {
             let is_known = self.stored_bytes > 0 && rooms[size].is_finite();
             self.sizes[size].room_bytes =
                 if is_known { (self.stored_bytes as f64 * rooms[size]) as u64 } else { u64::MAX };
@@ -304,7 +306,7 @@ impl Miniatures {
     pub(super) fn memory_usage(&self) -> usize {
         let queued: usize =
             self.sizes.iter().map(|miniature| miniature.small.capacity() + miniature.main.capacity()).sum();
-        self.records.capacity() * size_of::<Record>()
+        self.records.capacity() * size_of::<SampledKeyRecord>()
             + self.index.allocation_size()
             + 2 * (queued + self.free.capacity())
     }
@@ -314,57 +316,57 @@ impl Miniatures {
 impl Miniatures {
     /// Simulates a read of the key. `found` is set if the real cache hit. Returns the miniatures that missed.
     #[inline]
-    pub(super) fn read(
+    pub(super) fn simulate_read(
         &mut self,
         at: usize,
         found: Option<impl FnOnce() -> SizeAndDeadline>,
         touch: bool,
         now_ms: u64,
-    ) -> SizeSet {
+    ) -> MiniatureMask {
         let is_hit = found.is_some();
         match found {
-            Some(found) => self.confirm(at, found, now_ms),
-            None => self.lose(at),
+            Some(found) => self.mark_stored(at, found, now_ms),
+            None => self.mark_not_stored(at),
         }
-        self.expire(at, now_ms);
+        self.remove_if_expired(at, now_ms);
         if touch {
-            self.touch(at, ALL);
+            self.touch(at, ALL_MINIATURES);
         }
         let record = &mut self.records[at];
         let missed = !record.present;
         (record.was_read, record.is_recent, record.loading) = (record.was_read || is_hit, true, missed);
         if is_hit {
-            record.loading = ALL;
+            record.loading = ALL_MINIATURES;
             let deadline_ms = (now_ms as u32).wrapping_add(record.ttl_ms);
-            each(missed).for_each(|size| self.admit(at, size, deadline_ms));
+            miniature_indexes(missed).for_each(|size| self.admit(at, size, deadline_ms));
         }
         missed
     }
 
     /// The family of a key that the real cache has just missed, and the reason.
-    pub(super) fn cause(&self, at: usize) -> (u8, Cause) {
+    pub(super) fn family_and_miss_cause(&self, at: usize) -> (u8, MissCause) {
         let record = &self.records[at];
-        (record.family, if record.present & 1 << UNLIMITED != 0 { Cause::Evicted } else { record.cause })
+        (record.family, if record.present & 1 << UNLIMITED_SIZE_INDEX != 0 { MissCause::Evicted } else { record.cause })
     }
 
     /// Records that the real cache holds the key. If that was not known, simulates a write of the key.
     #[inline]
-    pub(super) fn confirm(&mut self, at: usize, found: impl FnOnce() -> SizeAndDeadline, now_ms: u64) {
+    pub(super) fn mark_stored(&mut self, at: usize, found: impl FnOnce() -> SizeAndDeadline, now_ms: u64) {
         self.records[at].missed_censuses = 0;
         if !self.records[at].is_stored {
-            self.write(at, found(), false, now_ms);
+            self.simulate_write(at, found(), false, now_ms);
         }
     }
 
     /// Simulates a write of the key. It counts as an access if `touch` is set.
-    pub(super) fn write(
+    pub(super) fn simulate_write(
         &mut self,
         at: usize,
         SizeAndDeadline { bytes, deadline_ms }: SizeAndDeadline,
         touch: bool,
         now_ms: u64,
     ) {
-        self.expire(at, now_ms);
+        self.remove_if_expired(at, now_ms);
         let ttl_ms =
             deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms).clamp(1, TTL_MS_MAX) as u32);
         let (ends_ms, deadline_ms) = ((now_ms as u32).wrapping_add(ttl_ms), deadline_ms.unwrap_or(0) as u32);
@@ -375,23 +377,23 @@ impl Miniatures {
         self.stored_bytes = self.stored_bytes + u64::from(bytes) - if was_stored { old_bytes.into() } else { 0 };
         if !was_stored || record.deadline_ms != deadline_ms {
             (record.ttl_ms, record.deadline_ms) = (ttl_ms, deadline_ms);
-            each(reached & record.present).for_each(|size| record.times[size] = ends_ms);
+            miniature_indexes(reached & record.present).for_each(|size| record.times[size] = ends_ms);
         }
         (record.is_recent, record.missed_censuses) = (true, 0);
         let (present, unqueued) = (record.present, record.promoted & !record.in_main);
         self.touch(at, if touch { reached } else { 0 });
-        each(unqueued & LIMITED).for_each(|size| self.promote(at, size));
-        for size in each(if bytes == old_bytes { 0 } else { present }) {
+        miniature_indexes(unqueued & LIMITED_MINIATURES).for_each(|size| self.promote(at, size));
+        for size in miniature_indexes(if bytes == old_bytes { 0 } else { present }) {
             self.sizes[size].used_bytes = self.sizes[size].used_bytes + u64::from(bytes) - u64::from(old_bytes);
             self.make_room(size, 0);
         }
-        each(reached & !present).for_each(|size| self.admit(at, size, ends_ms));
+        miniature_indexes(reached & !present).for_each(|size| self.admit(at, size, ends_ms));
     }
 
     /// Records that the real cache has evicted or expired the key.
-    pub(super) fn lose(&mut self, at: usize) {
+    pub(super) fn mark_not_stored(&mut self, at: usize) {
         let record = &mut self.records[at];
-        record.loading = ALL;
+        record.loading = ALL_MINIATURES;
         if std::mem::take(&mut record.is_stored) {
             self.stored_len -= 1;
             self.stored_bytes -= u64::from(record.bytes);
@@ -399,15 +401,15 @@ impl Miniatures {
     }
 
     /// Simulates a client's deletion of the key.
-    pub(super) fn delete(&mut self, at: usize) {
-        self.lose(at);
-        self.remove(at, ALL, Cause::Deleted);
+    pub(super) fn simulate_delete(&mut self, at: usize) {
+        self.mark_not_stored(at);
+        self.remove(at, ALL_MINIATURES, MissCause::Deleted);
     }
 
-    pub(super) fn delete_all(&mut self, is_deleted: impl Fn(KeyId) -> bool) {
+    pub(super) fn delete_matching(&mut self, is_deleted: impl Fn(KeyId) -> bool) {
         for at in 0..self.records.len() {
             if self.records[at].present != 0 && is_deleted(self.records[at].id) {
-                self.delete(at);
+                self.simulate_delete(at);
             }
         }
     }
@@ -419,23 +421,23 @@ impl Miniatures {
             let record = &mut self.records[at];
             record.missed_censuses = record.missed_censuses.saturating_add(1);
             if record.is_stored && record.missed_censuses > 2 {
-                self.forget(at);
+                self.free_record(at);
             }
         }
     }
 
-    pub(super) fn expire_all(&mut self, now_ms: u64) {
-        (0..self.records.len()).for_each(|at| self.expire(at, now_ms));
+    pub(super) fn remove_all_expired(&mut self, now_ms: u64) {
+        (0..self.records.len()).for_each(|at| self.remove_if_expired(at, now_ms));
     }
 
     #[inline]
-    fn expire(&mut self, at: usize, now_ms: u64) {
+    fn remove_if_expired(&mut self, at: usize, now_ms: u64) {
         let record = &self.records[at];
         if record.ttl_ms != 0 && record.present != 0 {
             let is_over = |size: usize| record.times[size].wrapping_sub(now_ms as u32).cast_signed() <= 0;
-            let over = (0..SIZES).fold(0, |over, size| over | SizeSet::from(is_over(size)) << size);
+            let over = (0..SIMULATED_SIZES).fold(0, |over, size| over | MiniatureMask::from(is_over(size)) << size);
             if over & record.present != 0 {
-                self.remove(at, over, Cause::Expired);
+                self.remove(at, over, MissCause::Expired);
             }
         }
     }
@@ -444,19 +446,19 @@ impl Miniatures {
 /// Eviction.
 impl Miniatures {
     #[inline]
-    fn touch(&mut self, at: usize, sizes: SizeSet) {
+    fn touch(&mut self, at: usize, sizes: MiniatureMask) {
         for (size, frequency) in self.records[at].frequencies.iter_mut().enumerate() {
             *frequency = (*frequency + (sizes >> size & 1)).min(self.policy.frequency_max);
         }
     }
 
-    fn remove(&mut self, at: usize, sizes: SizeSet, cause: Cause) {
+    fn remove(&mut self, at: usize, sizes: MiniatureMask, cause: MissCause) {
         let record = &mut self.records[at];
-        for size in each(sizes & record.present) {
+        for size in miniature_indexes(sizes & record.present) {
             self.sizes[size].len -= 1;
             self.sizes[size].used_bytes -= u64::from(record.bytes);
         }
-        if sizes & record.present & 1 << UNLIMITED != 0 {
+        if sizes & record.present & 1 << UNLIMITED_SIZE_INDEX != 0 {
             record.cause = cause;
         }
         (record.present, record.promoted) = (record.present & !sizes, record.promoted & !sizes);
@@ -470,7 +472,7 @@ impl Miniatures {
         (record.present, record.ghosts) = (record.present | bit, record.ghosts & !bit);
         record.frequencies[size] = if is_remembered { FREQUENCY_GHOST_HIT } else { 0 };
         (miniature.len, miniature.used_bytes) = (miniature.len + 1, miniature.used_bytes + u64::from(record.bytes));
-        if size == UNLIMITED {
+        if size == UNLIMITED_SIZE_INDEX {
             return;
         }
         if is_remembered || !self.policy.has_small_queue {
@@ -480,7 +482,7 @@ impl Miniatures {
             record.in_small |= bit;
             miniature.small.push_back(at as u16);
         }
-        if miniature.small.len() * 100 > miniature.len * SMALL_PERCENT_MAX + 100
+        if miniature.small.len() * 100 > miniature.len * SMALL_QUEUE_PERCENT_MAX + 100
             && let Some(oldest) = self.pop_small(size)
         {
             self.promote(oldest, size);
@@ -519,7 +521,7 @@ impl Miniatures {
         let bit = 1 << size;
         while self.sizes[size].used_bytes + bytes > self.sizes[size].room_bytes {
             let miniature = &mut self.sizes[size];
-            let is_small_due = miniature.small.len() * 100 > miniature.len * SMALL_PERCENT;
+            let is_small_due = miniature.small.len() * 100 > miniature.len * SMALL_QUEUE_PERCENT;
             if let Some(at) = miniature.main.pop_front_if(|_| !is_small_due).map(usize::from) {
                 let is_candidate = self.records[at].promoted & bit != 0 && self.is_evictable(at);
                 if is_candidate && self.records[at].frequencies[size] > 0 {
@@ -528,7 +530,7 @@ impl Miniatures {
                     continue;
                 }
                 self.records[at].in_main &= !bit;
-                self.remove(at, if is_candidate { bit } else { 0 }, Cause::Evicted);
+                self.remove(at, if is_candidate { bit } else { 0 }, MissCause::Evicted);
             } else if miniature.small.is_empty() {
                 return;
             } else if let Some(at) = self.pop_small(size) {
@@ -536,7 +538,7 @@ impl Miniatures {
                     self.promote(at, size);
                     continue;
                 }
-                self.remove(at, bit, Cause::Evicted);
+                self.remove(at, bit, MissCause::Evicted);
                 let (record, miniature) = (&mut self.records[at], &mut self.sizes[size]);
                 miniature.ghost_end = miniature.ghost_end.wrapping_add(1);
                 (record.ghosts, record.times[size]) = (record.ghosts | bit, miniature.ghost_end);

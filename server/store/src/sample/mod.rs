@@ -9,7 +9,8 @@
 //! would distort any count of hits. So those come from a sample of the reads.
 //!
 //! Both samples shrink when the traffic grows. A command never waits for them: while their lock is taken, it records
-//! nothing. [`Store::take_census`] repairs what that leaves out, and finds the keys that come and go with their slots.
+//! nothing. [`Store::take_sample_census`] repairs what that leaves out, and finds the keys that come and go with their
+//! slots.
 //!
 //! The command's own thread runs the miniatures. A queue to another thread would need more memory than the whole
 //! sample.
@@ -35,9 +36,9 @@ use self::{
     miniatures::{KeyId, Miniatures, SizeAndDeadline},
 };
 pub use self::{
-    families::{Cause, Family},
+    families::{Family, MissCause},
     hot::{HOT_KEY_LEN_MAX, HOT_KEYS_MAX, HotKey},
-    miniatures::{Policy, SIZES, UNLIMITED},
+    miniatures::{Policy, SIMULATED_SIZES, UNLIMITED_SIZE_INDEX},
 };
 use crate::{
     SHARDS, Store,
@@ -52,28 +53,28 @@ use crate::{
 /// The time between two calls of [`Sampler::tick`] while there is traffic.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// At most a twelfth of the keys are in the sample. A read of one takes some 400 instructions more.
-const THRESHOLD_MAX: u32 = u32::MAX / 12;
+/// At most a twelfth of the keys are sampled, because reading a sampled key costs about 400 extra instructions.
+const HASH_THRESHOLD_MAX: u32 = u32::MAX / 12;
 /// The key sample is halved if its keys get more requests than this in one tick.
 const EVENTS_PER_TICK_MAX: u32 = 10_000;
 /// The sample grows no sooner than this after its last change, because the new keys lack a history.
 const GROWTH_PAUSE_MS: u64 = 60_000;
 /// The read sampling rate is halved after this many sampled reads in one tick, and doubled if a tick has only a quarter
 /// as many.
-const READS_PER_TICK: u32 = 16;
+const TARGET_SAMPLED_READS_PER_TICK: u32 = 16;
 
-/// The samples may use `1 / MEMORY_SHARE` of `maxmemory`.
-const MEMORY_SHARE: u64 = 100;
-/// The memory for families and hot keys. Each sampled key needs another `KEY_BYTES`.
-const FIXED_BYTES: u64 = 48 * 1024;
-const KEY_BYTES: u64 = 96;
+/// The samples may use `maxmemory` divided by this.
+const MAXMEMORY_DIVISOR: u64 = 100;
+/// The memory for families and hot keys, which does not depend on the number of sampled keys.
+const FIXED_OVERHEAD_BYTES: u64 = 48 * 1024;
+const BYTES_PER_SAMPLED_KEY: u64 = 96;
 /// The bounds for the number of sampled keys, including keys that are no longer stored.
 const KEYS_MIN: u64 = 256;
 const KEYS_MAX: u64 = 16 * 1024;
 
-/// A census scans at most this many buckets per lock of a shard. It waits up to `LOCK_PATIENCE` for the lock.
+/// A census scans at most this many buckets before it releases the shard's lock.
 const BUCKETS_PER_LOCK: usize = 32;
-const LOCK_PATIENCE: Duration = Duration::from_millis(10);
+const CENSUS_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A node's samples.
 #[derive(Debug)]
@@ -84,16 +85,16 @@ pub struct Sampler {
     /// One read in `read_mask + 1` is sampled. That number is a power of two.
     read_mask: AtomicU64,
     /// Lock order: after a shard. No other lock is taken while it is held.
-    state: CachePadded<Mutex<State>>,
+    state: CachePadded<Mutex<SamplerState>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct SamplerState {
     miniatures: Miniatures,
     families: Families,
     hot: HotKeys,
     /// The misses of each miniature, scaled to all keys: in the present period, and in the one before.
-    misses: [[f64; SIZES]; 2],
+    misses: [[f64; SIMULATED_SIZES]; 2],
     /// Since the last tick: requests for sampled keys, and sampled reads.
     events: u32,
     reads: u32,
@@ -106,7 +107,7 @@ pub struct SamplerInputs {
     /// `maxmemory`. 0: no limit.
     pub limit_bytes: u64,
     /// The capacity of each miniature, relative to what the keys use now. It may be infinite.
-    pub rooms: [f64; SIZES],
+    pub rooms: [f64; SIMULATED_SIZES],
     /// How keys are evicted.
     pub policy: Policy,
     /// Unix time in ms.
@@ -115,9 +116,9 @@ pub struct SamplerInputs {
 
 /// The result of simulating other cache sizes, scaled to all keys of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Simulated {
+pub struct SimulatedMisses {
     /// The misses at each size.
-    pub misses: [u64; SIZES],
+    pub misses: [u64; SIMULATED_SIZES],
     /// The number of stored keys in the sample.
     pub keys: u64,
     /// The number of real keys that each sampled key represents.
@@ -126,17 +127,17 @@ pub struct Simulated {
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self { threshold: THRESHOLD_MAX.into(), read_mask: 0.into(), state: CachePadded::default() }
+        Self { threshold: HASH_THRESHOLD_MAX.into(), read_mask: 0.into(), state: CachePadded::default() }
     }
 }
 
 impl Sampler {
     #[inline]
-    fn has(&self, hash: u64) -> bool {
+    fn is_sampled(&self, hash: u64) -> bool {
         ((hash >> 32) as u32) < self.threshold.load(Relaxed)
     }
 
-    fn weight(&self) -> f64 {
+    fn keys_per_sampled_key(&self) -> f64 {
         f64::from(u32::MAX) / f64::from(self.threshold.load(Relaxed))
     }
 
@@ -146,50 +147,53 @@ impl Sampler {
         let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
         let keys_max = match conditions.limit_bytes {
             0 => KEYS_MAX,
-            bytes => ((bytes / MEMORY_SHARE).saturating_sub(FIXED_BYTES) / KEY_BYTES).clamp(KEYS_MIN, KEYS_MAX),
+            bytes => ((bytes / MAXMEMORY_DIVISOR).saturating_sub(FIXED_OVERHEAD_BYTES) / BYTES_PER_SAMPLED_KEY)
+                .clamp(KEYS_MIN, KEYS_MAX),
         };
-        state.miniatures.set_len_max(keys_max as usize);
+        state.miniatures.set_records_max(keys_max as usize);
         let threshold = self.threshold.load(Relaxed);
         if events > EVENTS_PER_TICK_MAX {
-            self.resize(state, threshold / 2, conditions.now_ms);
+            self.resize_key_sample(state, threshold / 2, conditions.now_ms);
         } else if events < EVENTS_PER_TICK_MAX / 4
-            && state.miniatures.is_sparse()
-            && threshold < THRESHOLD_MAX
+            && state.miniatures.can_double_sample()
+            && threshold < HASH_THRESHOLD_MAX
             && conditions.now_ms.abs_diff(state.resized_ms) > GROWTH_PAUSE_MS
         {
-            self.resize(state, THRESHOLD_MAX.min(2 * threshold), conditions.now_ms);
+            self.resize_key_sample(state, HASH_THRESHOLD_MAX.min(2 * threshold), conditions.now_ms);
         }
-        if reads < READS_PER_TICK / 4 {
+        if reads < TARGET_SAMPLED_READS_PER_TICK / 4 {
             self.read_mask.store(self.read_mask.load(Relaxed) >> if reads == 0 { 3 } else { 1 }, Relaxed);
         }
         if events > 0 {
-            state.miniatures.expire_all(conditions.now_ms);
+            state.miniatures.remove_all_expired(conditions.now_ms);
         }
         state.miniatures.configure(conditions.policy, &conditions.rooms);
-        state.hot.advance(conditions.now_ms);
+        state.hot.rotate_window_if_due(conditions.now_ms);
     }
 
-    fn resize(&self, state: &mut State, threshold: u32, now_ms: u64) {
+    fn resize_key_sample(&self, state: &mut SamplerState, threshold: u32, now_ms: u64) {
         let before = self.threshold.swap(threshold.max(1), Relaxed);
-        state.miniatures.scale(f64::from(threshold.max(1)) / f64::from(before), |id| self.has(id.hash()));
+        state
+            .miniatures
+            .scale_capacities(f64::from(threshold.max(1)) / f64::from(before), |id| self.is_sampled(id.hash()));
         state.resized_ms = now_ms;
     }
 
     /// Begins a new period, and drops the counts of the older one. Reports cover the present and the previous period.
     pub fn begin_period(&self) {
         let state = &mut *self.state.lock();
-        state.misses = [[0.0; SIZES], state.misses[0]];
-        state.families.begin_period(state.miniatures.families());
+        state.misses = [[0.0; SIMULATED_SIZES], state.misses[0]];
+        state.families.begin_period(state.miniatures.family_indexes());
     }
 
     /// Returns the simulated misses for each cache size.
     #[must_use]
-    pub fn simulated(&self) -> Simulated {
+    pub fn simulated_misses(&self) -> SimulatedMisses {
         let state = self.state.lock();
-        Simulated {
+        SimulatedMisses {
             misses: std::array::from_fn(|size| (state.misses[0][size] + state.misses[1][size]) as u64),
             keys: state.miniatures.stored_len() as u64,
-            weight: self.weight().round() as u64,
+            weight: self.keys_per_sampled_key().round() as u64,
         }
     }
 
@@ -197,7 +201,7 @@ impl Sampler {
     #[must_use]
     pub fn families(&self) -> Vec<Family> {
         let state = self.state.lock();
-        state.families.report(state.miniatures.stored(), self.weight())
+        state.families.report(state.miniatures.stored_keys(), self.keys_per_sampled_key())
     }
 
     /// The keys that were read most in the last seconds.
@@ -207,56 +211,59 @@ impl Sampler {
     }
 
     /// Adds reads that the node served without its store to the hot-key counts.
-    pub fn count_hot(&self, db: usize, key: &Key<'_>, reads: u64) {
+    pub fn count_hot_key_reads(&self, db: usize, key: &Key<'_>, reads: u64) {
         if let Some(mut state) = self.state.try_lock() {
-            state.hot.count(KeyId::new(key.hash, db), key.bytes, reads);
+            state.hot.count_reads(KeyId::new(key.hash, db), key.bytes, reads);
         }
     }
 
     /// Forgets which keys were read so far.
     pub fn forget_hot_keys(&self) {
-        self.state.lock().hot.forget();
+        self.state.lock().hot.clear();
     }
 
     /// Records that a database, or all of them, were emptied.
     pub(crate) fn note_flush(&self, db: Option<usize>) {
-        self.state.lock().miniatures.delete_all(|id| db.is_none_or(|db| db == id.db()));
+        self.state.lock().miniatures.delete_matching(|id| db.is_none_or(|db| db == id.db()));
     }
 
     /// Returns the index of a sampled key's record, and creates the record if needed. That may shrink the sample.
     /// `None`: the key is no longer in the sample, or no record is free.
-    fn record_of(&self, state: &mut State, id: KeyId, key: &[u8], now_ms: u64) -> Option<usize> {
+    fn find_or_add_record(&self, state: &mut SamplerState, id: KeyId, key: &[u8], now_ms: u64) -> Option<usize> {
         if let Some(at) = state.miniatures.find(id) {
             return Some(at);
         }
-        while state.miniatures.is_crowded() && self.threshold.load(Relaxed) > 1 {
-            self.resize(state, self.threshold.load(Relaxed) / 4 * 3, now_ms);
+        while state.miniatures.should_shrink_sample() && self.threshold.load(Relaxed) > 1 {
+            self.resize_key_sample(state, self.threshold.load(Relaxed) / 4 * 3, now_ms);
         }
-        let family = self.has(id.hash()).then(|| state.family_of(key, false))?;
+        let family = self.is_sampled(id.hash()).then(|| state.family_of(key, false))?;
         state.miniatures.add(id, family)
     }
 }
 
-impl State {
+impl SamplerState {
     fn family_of(&mut self, key: &[u8], may_displace: bool) -> u8 {
-        self.families.index_of(key, may_displace, |merged, into| self.miniatures.merge_families(merged, into))
+        self.families.find_or_add(key, may_displace, |merged, into| self.miniatures.merge_families(merged, into))
     }
 }
 
 /// An entry's size and deadline. The size is uncompressed, because the miniatures' capacity already accounts for
 /// compression.
-fn stored(entry: EntryRef<'_>) -> SizeAndDeadline {
+fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
     /// The hash table's overhead per entry.
-    const PLACE_BYTES: usize = 12;
+    const TABLE_OVERHEAD_BYTES: usize = 12;
     /// Measuring a collection with more elements would take too long.
     const MEASURED_LEN_MAX: usize = 4096;
-    const ELEMENT_BYTES: usize = 64;
-    let bytes = match entry.stored() {
-        Value::String(StringRef::Compressed(string)) => entry.key().len() + string.len() + PLACE_BYTES,
-        Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ELEMENT_BYTES,
+    const ESTIMATED_ELEMENT_BYTES: usize = 64;
+    let bytes = match entry.stored_representation() {
+        Value::String(StringRef::Compressed(string)) => entry.key().len() + string.len() + TABLE_OVERHEAD_BYTES,
+        Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ESTIMATED_ELEMENT_BYTES,
         _ => entry.memory_usage(),
     };
-    SizeAndDeadline { bytes: u32::try_from(bytes + PLACE_BYTES).unwrap_or(u32::MAX), deadline_ms: entry.deadline_ms() }
+    SizeAndDeadline {
+        bytes: u32::try_from(bytes + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX),
+        deadline_ms: entry.deadline_ms(),
+    }
 }
 
 impl Keyspace<'_> {
@@ -265,7 +272,7 @@ impl Keyspace<'_> {
     pub(crate) fn sample_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, count: u64) {
         let sampler = &self.store().sampler;
         let is_drawn = count & sampler.read_mask.load(Relaxed) == 0;
-        if is_drawn || sampler.has(key.hash) {
+        if is_drawn || sampler.is_sampled(key.hash) {
             self.record_read(key, found, touch, is_drawn);
         }
     }
@@ -281,7 +288,7 @@ impl Keyspace<'_> {
     }
 
     fn is_protected(&self, key: &Key<'_>) -> bool {
-        self.options.rules.is_some_and(|rules| rules.protecting(key.bytes).is_some())
+        self.options.rules.is_some_and(|rules| rules.protecting_rule(key.bytes).is_some())
     }
 
     #[inline(never)]
@@ -293,25 +300,30 @@ impl Keyspace<'_> {
             let weight = sampler.read_mask.load(Relaxed) + 1;
             let family = state.family_of(key.bytes, true);
             state.families.count_reads(family, found.is_some(), weight);
-            state.hot.count(id, key.bytes, weight);
+            state.hot.count_reads(id, key.bytes, weight);
             state.reads += 1;
-            if state.reads.is_multiple_of(READS_PER_TICK) {
+            if state.reads.is_multiple_of(TARGET_SAMPLED_READS_PER_TICK) {
                 sampler.read_mask.store(2 * weight.min(1 << 30) - 1, Relaxed);
             }
         }
-        if !sampler.has(key.hash) || circumstances.role != ExpiryRole::Owner {
+        if !sampler.is_sampled(key.hash) || circumstances.role != ExpiryRole::Owner {
             return;
         }
         state.events = state.events.saturating_add(1);
-        let Some(at) = sampler.record_of(state, id, key.bytes, circumstances.now_ms) else { return };
-        let missed = state.miniatures.read(at, found.map(|entry| move || stored(entry)), touch, circumstances.now_ms);
+        let Some(at) = sampler.find_or_add_record(state, id, key.bytes, circumstances.now_ms) else { return };
+        let missed = state.miniatures.simulate_read(
+            at,
+            found.map(|entry| move || size_and_deadline(entry)),
+            touch,
+            circumstances.now_ms,
+        );
         if missed != 0 {
-            let weight = sampler.weight();
-            miniatures::each(missed).for_each(|size| state.misses[0][size] += weight);
+            let weight = sampler.keys_per_sampled_key();
+            miniatures::miniature_indexes(missed).for_each(|size| state.misses[0][size] += weight);
         }
         if found.is_none() {
-            let (family, cause) = state.miniatures.cause(at);
-            state.families.count_cause(family, cause, sampler.weight() as u64);
+            let (family, cause) = state.miniatures.family_and_miss_cause(at);
+            state.families.count_miss_cause(family, cause, sampler.keys_per_sampled_key() as u64);
         }
     }
 
@@ -319,10 +331,10 @@ impl Keyspace<'_> {
     #[inline]
     pub(crate) fn sample_change(&self, key: &Key<'_>, class: EventClass, event: &str) {
         let latest_miss = self.store().latest_miss(key);
-        if latest_miss.is_of(key.hash) && event == "set" && latest_miss.note_load(self.now_ms()) {
+        if latest_miss.matches_hash(key.hash) && event == "set" && latest_miss.note_load(self.now_ms()) {
             self.record_stampede(key);
         }
-        if self.store().sampler.has(key.hash) && self.circumstances.role == ExpiryRole::Owner {
+        if self.store().sampler.is_sampled(key.hash) && self.circumstances.role == ExpiryRole::Owner {
             self.record_change(key, class);
         }
     }
@@ -340,20 +352,20 @@ impl Keyspace<'_> {
     #[inline(never)]
     fn record_change(&self, key: &Key<'_>, class: EventClass) {
         let (sampler, now_ms) = (&self.store().sampler, self.now_ms());
-        let found = self.stored(key).map(stored);
+        let found = self.peek_including_expired(key).map(size_and_deadline);
         let Some(mut state) = sampler.state.try_lock() else { return };
         let (state, id) = (&mut *state, KeyId::new(key.hash, self.circumstances.db));
         state.events = state.events.saturating_add(1);
         if let Some(found) = found {
-            if let Some(at) = sampler.record_of(state, id, key.bytes, now_ms) {
-                state.miniatures.write(at, found, true, now_ms);
+            if let Some(at) = sampler.find_or_add_record(state, id, key.bytes, now_ms) {
+                state.miniatures.simulate_write(at, found, true, now_ms);
             }
         } else if let Some(at) = state.miniatures.find(id) {
             // A real eviction or expiry does not remove the key from the miniatures, which evict and expire keys on
             // their own.
             match class.intersects(EventClass::EVICTED | EventClass::EXPIRED) && self.circumstances.client_id == 0 {
-                true => state.miniatures.lose(at),
-                false => state.miniatures.delete(at),
+                true => state.miniatures.mark_not_stored(at),
+                false => state.miniatures.simulate_delete(at),
             }
         }
     }
@@ -373,11 +385,11 @@ impl Store {
 
     /// Reconciles the sample with the keys that the node owns. It gives up if a long command holds a shard. The caller
     /// must not hold any shard.
-    pub fn take_census(&self, now_ms: u64) {
+    pub fn take_sample_census(&self, now_ms: u64) {
         for shard in 0..SHARDS {
             let mut next = (0, 0);
             loop {
-                let Some(locked) = self.lock_for(shard, LOCK_PATIENCE) else { return };
+                let Some(locked) = self.lock_for(shard, CENSUS_LOCK_TIMEOUT) else { return };
                 match self.census_step(&locked, next, now_ms) {
                     Some(rest) => next = rest,
                     None => break,
@@ -396,7 +408,7 @@ impl Store {
         now_ms: u64,
     ) -> Option<(usize, u32)> {
         let (sampler, owned) = (&self.sampler, shard.owned_slots());
-        let has_keys = |db: &usize| shard.db(*db).is_some_and(|content| content.len_of(owned) > 0);
+        let has_keys = |db: &usize| shard.db(*db).is_some_and(|content| content.len_in_slots(owned) > 0);
         let db = (from..shard.db_count()).find(has_keys)?;
         if db != from {
             position = 0;
@@ -405,14 +417,14 @@ impl Store {
         for _ in 0..BUCKETS_PER_LOCK {
             let next = content.table.scan(position, |entry| {
                 let hash = content.table.hash(entry.key());
-                if sampler.has(hash) && owned.has_key(content.database, entry.key()) {
-                    let (found, state) = (stored(entry), &mut *sampler.state.lock());
-                    if let Some(at) = sampler.record_of(state, KeyId::new(hash, db), entry.key(), now_ms) {
-                        state.miniatures.confirm(at, || found, now_ms);
+                if sampler.is_sampled(hash) && owned.has_key(content.database, entry.key()) {
+                    let (found, state) = (size_and_deadline(entry), &mut *sampler.state.lock());
+                    if let Some(at) = sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now_ms) {
+                        state.miniatures.mark_stored(at, || found, now_ms);
                     }
                 }
             });
-            match next.filter(|next| sampler.has(u64::from(*next) << 32)) {
+            match next.filter(|next| sampler.is_sampled(u64::from(*next) << 32)) {
                 Some(next) => position = next,
                 None => return Some((db + 1, 0)),
             }

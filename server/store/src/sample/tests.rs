@@ -7,8 +7,8 @@ use crate::{
     observer::NoObserver,
 };
 
-const ROOMS: [f64; SIZES] = [0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, f64::INFINITY];
-const NOW: usize = 3;
+const CAPACITY_FACTORS: [f64; SIMULATED_SIZES] = [0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, f64::INFINITY];
+const CURRENT_SIZE_INDEX: usize = 3;
 const LIMIT_BYTES: u64 = 32 << 20;
 
 /// A cache that holds a number of keys. Each request takes a millisecond.
@@ -32,22 +32,22 @@ impl Cache {
         self.now_ms += 1;
         if self.now_ms.is_multiple_of(100) {
             self.len = (0..SHARDS).map(|shard| self.store.lock(shard).len()).sum();
-            let rooms = ROOMS.map(|room| room * self.len_max as f64 / self.len.max(1) as f64);
+            let rooms = CAPACITY_FACTORS.map(|room| room * self.len_max as f64 / self.len.max(1) as f64);
             let (limit_bytes, policy, now_ms) = (LIMIT_BYTES, Policy::default(), self.now_ms);
             self.store.sampler.tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
-            let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::at(now_ms));
+            let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::background_at(now_ms));
             let mut sweeper = crate::expire::Sweeper::default();
             while !sweeper.step(&mut ks).ends_round {}
             self.len -= ks.counts().expired as usize;
         }
-        let circumstances = CommandContext { touch: true, client_id: 1, ..CommandContext::at(self.now_ms) };
+        let circumstances = CommandContext { touch: true, client_id: 1, ..CommandContext::background_at(self.now_ms) };
         let options = Options { random: self.rng.u64(..), ..Options::default() };
         let mut ks = Keyspace::with_options(&self.store, &NoObserver, circumstances, options);
         while self.len > self.len_max && ks.evict_s3fifo(Candidates::ALL, &mut self.rng) {
             self.len -= 1;
         }
         let key = self.store.key(0, name.as_bytes());
-        ks.hold_one(key.shard());
+        ks.hold_shard(key.shard());
         work(&mut ks, &key)
     }
 
@@ -60,17 +60,17 @@ impl Cache {
     fn set(&mut self, name: &str, ttl_ms: Option<u64>) {
         self.with_key(name, |ks, key| {
             ks.put_string(key, &[0; 100], ttl_ms.map_or(Ttl::Clear, |ttl_ms| Ttl::At(ks.now_ms() + ttl_ms)));
-            ks.changed(key, EventClass::STRING, "set");
+            ks.notify_change(key, EventClass::STRING, "set");
         });
         self.len += 1;
     }
 
     fn delete(&mut self, name: &str) {
-        self.with_key(name, |ks, key| ks.remove(key).then(|| ks.changed(key, EventClass::GENERIC, "del")));
+        self.with_key(name, |ks, key| ks.remove(key).then(|| ks.notify_change(key, EventClass::GENERIC, "del")));
     }
 
-    /// Each request takes the same time, whether it hits or not.
-    fn look_aside(&mut self, name: &str, ttl_ms: Option<u64>) {
+    /// Reads a key, and stores it after a miss. A hit takes as much virtual time as a miss.
+    fn get_or_load(&mut self, name: &str, ttl_ms: Option<u64>) {
         if self.get(name) { self.with_key(name, |_, _| {}) } else { self.set(name, ttl_ms) }
     }
 
@@ -86,15 +86,19 @@ fn miniatures_predict_the_misses_at_other_sizes() {
         let replay = |room: f64| {
             let (mut cache, mut rng) = (Cache::new((3000.0 * room.min(100.0)) as usize), fastrand::Rng::with_seed(3));
             (0..READS)
-                .for_each(|_| cache.look_aside(&format!("key:{}", (30_000.0 * rng.f64().powi(4)) as u64), ttl_ms));
+                .for_each(|_| cache.get_or_load(&format!("key:{}", (30_000.0 * rng.f64().powi(4)) as u64), ttl_ms));
             cache
         };
         let now = replay(1.0);
-        let simulated = now.store.sampler.simulated().misses;
-        for size in [1, 5, UNLIMITED] {
-            let predicted = now.misses as f64 * simulated[size] as f64 / simulated[NOW] as f64;
-            let points = (predicted - replay(ROOMS[size]).misses as f64) * 100.0 / READS as f64;
-            assert!(points.abs() < 2.0, "{points:.1} points off at {} with a TTL of {ttl_ms:?}", ROOMS[size]);
+        let simulated = now.store.sampler.simulated_misses().misses;
+        for size in [1, 5, UNLIMITED_SIZE_INDEX] {
+            let predicted = now.misses as f64 * simulated[size] as f64 / simulated[CURRENT_SIZE_INDEX] as f64;
+            let points = (predicted - replay(CAPACITY_FACTORS[size]).misses as f64) * 100.0 / READS as f64;
+            assert!(
+                points.abs() < 2.0,
+                "{points:.1} points off at {} with a TTL of {ttl_ms:?}",
+                CAPACITY_FACTORS[size]
+            );
         }
     }
 }
@@ -125,10 +129,10 @@ fn sample_stays_within_its_share_of_the_memory() {
     let mut cache = Cache::new(20_000);
     for _ in 0..100_000 {
         let name = format!("key:{}", cache.rng.u32(..200_000));
-        cache.look_aside(&name, None);
+        cache.get_or_load(&name, None);
     }
     let bytes = cache.store.sampler.state.lock().miniatures.memory_usage() as u64;
-    assert!(bytes + FIXED_BYTES <= LIMIT_BYTES / MEMORY_SHARE, "{bytes}");
+    assert!(bytes + FIXED_OVERHEAD_BYTES <= LIMIT_BYTES / MAXMEMORY_DIVISOR, "{bytes}");
     let family = cache.family("key:");
     assert!((17_000..23_000).contains(&family.keys) && family.keys_without_ttl == family.keys, "{family:?}");
     assert!((80_000..120_000).contains(&(family.hits + family.misses)), "{family:?}");
@@ -140,11 +144,11 @@ fn census_finds_keys_that_came_and_went_without_a_command() {
     let names = || (0..2000).map(|number| format!("key:{number}"));
     names().for_each(|name| cache.with_key(&name, |ks, key| ks.put_string(key, b"v", Ttl::Clear)));
     assert_eq!(cache.family("key:").keys, 0);
-    cache.store.take_census(cache.now_ms);
+    cache.store.take_sample_census(cache.now_ms);
     let family = cache.family("key:");
     assert!((1600..2400).contains(&family.keys) && family.keys_never_read == family.keys, "{family:?}");
     names().for_each(|name| _ = cache.with_key(&name, |ks, key| ks.take(key)));
-    (0..2).for_each(|_| cache.store.take_census(cache.now_ms));
+    (0..2).for_each(|_| cache.store.take_sample_census(cache.now_ms));
     assert_eq!(cache.family("key:").keys, 0);
 }
 

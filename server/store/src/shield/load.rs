@@ -20,16 +20,16 @@ use super::rules::{LEASE_MS_MAX, RuleTimes};
 
 /// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
 /// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
-pub const SKEW_MS: u32 = 100;
+pub const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 
 /// After a reply has shown that a key exists, no GET returns nil to trigger a reload for this time. That holds for all
 /// connections, because a pool may send the GET on another one.
-pub const SHOWN_MS: u32 = 500;
+pub const EXISTENCE_SHOWN_GRACE_MS: u32 = 500;
 
 /// How long a lease holder's repeated read waits if no other connection has asked for the key (ms). It is short,
 /// because a lone client would be waiting for its own load. A connection pool is detected within this time, because its
 /// next caller has to use another connection.
-pub const PROBE_MS: u32 = 25;
+pub const LONE_HOLDER_WAIT_MS: u32 = 25;
 
 /// The low 32 bits of a Unix time in ms. A [`LoadRecord`] is forgotten long before the value wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl WrappingTime {
 
     /// The moment at a Unix time in ms.
     #[must_use]
-    pub fn at(unix_ms: u64) -> Self {
+    pub fn from_unix_ms(unix_ms: u64) -> Self {
         Self((unix_ms as u32).max(1))
     }
 
@@ -69,11 +69,11 @@ impl WrappingTime {
         self != Self::NEVER && (other == Self::NEVER || self.0.wrapping_sub(other.0).cast_signed() > 0)
     }
 
-    fn later(self, other: Self) -> Self {
+    fn later_of(self, other: Self) -> Self {
         if other.is_after(self) { other } else { self }
     }
 
-    fn earlier(self, other: Self) -> Self {
+    fn earlier_of(self, other: Self) -> Self {
         if self.is_after(other) { other } else { self }
     }
 
@@ -96,7 +96,7 @@ bitflags! {
         const ASKED_TWICE = 1 << 3;
         /// A SET has arrived since the last nil. A further SET does not complete that load.
         const SET_SINCE_NIL = 1 << 4;
-        /// The origin has no value. `holder` is the moment until which this holds.
+        /// The origin has no value. `LoadRecord::holder` then stores the time until which this absence is cached.
         const ABSENT = 1 << 5;
         /// The last change happened while a load may have been under way.
         const CHANGED_DURING_LOAD = 1 << 6;
@@ -116,7 +116,7 @@ pub struct LoadRecord {
     outdated_nil_at: WrappingTime,
     /// Loads that begin at or after this time see the last deletion or overwrite.
     change_visible_at: WrappingTime,
-    /// When a reply last showed that the key exists: see [`SHOWN_MS`].
+    /// When a reply last showed that the key exists: see [`EXISTENCE_SHOWN_GRACE_MS`].
     shown_at: WrappingTime,
     /// The connection id of the lease holder. While `ABSENT` is set: the time until which the absence is cached.
     holder: u32,
@@ -172,7 +172,7 @@ pub struct Reader {
 
 /// The shield's reply to a read of a key that is missing or due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ReadVerdict {
     /// The stored value.
     Value,
     /// Nil, and the lease: this client is the one that loads.
@@ -233,62 +233,62 @@ impl LoadRecord {
 
     /// Whether the origin is known to have no value.
     #[must_use]
-    pub fn is_absent(&self, now: WrappingTime) -> bool {
+    pub fn is_absent_at_origin(&self, now: WrappingTime) -> bool {
         self.marks.contains(LoadFlags::ABSENT) && WrappingTime(self.holder).is_after(now)
     }
 
     /// Records that a reply has shown that the key exists.
-    pub fn note_shown(&mut self, now: WrappingTime) {
+    pub fn note_existence_shown(&mut self, now: WrappingTime) {
         self.shown_at = now;
     }
 
     /// Whether a recent reply has shown that the key exists, so that a client may rely on it.
     #[must_use]
-    pub fn is_shown(&self, now: WrappingTime) -> bool {
-        self.shown_at.is_within(SHOWN_MS, now)
+    pub fn was_existence_just_shown(&self, now: WrappingTime) -> bool {
+        self.shown_at.is_within(EXISTENCE_SHOWN_GRACE_MS, now)
     }
 
     /// Whether the next SET ends a load that may have missed a change, even if its `LEASE` is over.
     #[must_use]
-    pub fn expects_outdated(&self, now: WrappingTime) -> bool {
+    pub fn expects_outdated_set(&self, now: WrappingTime) -> bool {
         self.expects_set(LEASE_MS_MAX, now) && self.outdated_nil_at == self.nil_at
     }
 
     /// Decides what a read returns. `may_load` is called only if the client would get the lease, and says whether the
     /// `LOADS` limit allows another load.
-    pub fn read(
+    pub fn decide_read(
         &mut self,
         found: KeyState,
         reader: Reader,
         times: RuleTimes,
         now: WrappingTime,
         may_load: impl FnOnce() -> bool,
-    ) -> Verdict {
-        if reader.has_token && self.is_absent(now) {
-            return Verdict::Absent(self.holder.wrapping_sub(now.0));
+    ) -> ReadVerdict {
+        if reader.has_token && self.is_absent_at_origin(now) {
+            return ReadVerdict::Absent(self.holder.wrapping_sub(now.0));
         }
-        let is_promised = found != KeyState::Nothing && !reader.has_token && self.is_shown(now);
+        let is_promised = found != KeyState::Nothing && !reader.has_token && self.was_existence_just_shown(now);
         if found == KeyState::InDoubt && self.outdated_nil_at.is_within(times.lease_ms, now) || is_promised {
-            return Verdict::Value;
+            return ReadVerdict::Value;
         }
         let is_leased = self.is_leased(times.lease_ms, now);
         if !is_leased && may_load() {
             self.give_lease(reader, times.lease_ms, now);
-            return Verdict::Lease;
+            return ReadVerdict::Lease;
         }
         if is_leased && self.is_holders_second_read(found, reader) {
             self.marks |= LoadFlags::ASKED_TWICE;
-            self.note_nil(now, now);
-            return Verdict::Lease;
+            self.note_nil_reply(now, now);
+            return ReadVerdict::Lease;
         }
         if found != KeyState::Nothing {
-            return Verdict::Value;
+            return ReadVerdict::Value;
         }
         let wait_ms = reader.wait_ms.min(self.useful_wait_ms(reader, times, now));
         if !reader.has_token && (wait_ms == 0 || reader.blocks) {
-            self.note_nil(now.after_ms(wait_ms), now);
+            self.note_nil_reply(now.after_ms(wait_ms), now);
         }
-        if wait_ms == 0 { Verdict::Nil } else { Verdict::Wait(wait_ms) }
+        if wait_ms == 0 { ReadVerdict::Nil } else { ReadVerdict::Wait(wait_ms) }
     }
 
     /// Whether the lease holder gets nil a second time, because some libraries (Spring) read twice before they load. On
@@ -306,7 +306,7 @@ impl LoadRecord {
     }
 
     /// Whether the last lease has recently expired without a value.
-    fn has_lapsed(&self, lease_ms: u32, now: WrappingTime) -> bool {
+    fn has_lease_just_expired(&self, lease_ms: u32, now: WrappingTime) -> bool {
         self.is_leased(lease_ms.saturating_mul(4), now) && !self.is_leased(lease_ms, now)
     }
 
@@ -316,7 +316,7 @@ impl LoadRecord {
     fn useful_wait_ms(&mut self, reader: Reader, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
             // The client waits for its turn under the limit on loads.
-            return if self.has_lapsed(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
+            return if self.has_lease_just_expired(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
         }
         if reader.has_token {
             return self.leased_at.left_ms(times.lease_ms, now);
@@ -329,14 +329,15 @@ impl LoadRecord {
             return self.leased_at.left_ms(times.wait_ms, now);
         }
         if self.probe_ends_ms == 0 {
-            self.probe_ends_ms = saturated(now.since_ms(self.leased_at) + PROBE_MS);
+            self.probe_ends_ms = saturate_to_u16(now.since_ms(self.leased_at) + LONE_HOLDER_WAIT_MS);
         }
         self.leased_at.left_ms(times.wait_ms.min(self.probe_ends_ms.into()), now)
     }
 
     fn give_lease(&mut self, reader: Reader, lease_ms: u32, now: WrappingTime) {
         let since_first_ms = u32::from(self.fruitless_ms) + now.since_ms(self.leased_at);
-        self.fruitless_ms = if self.has_lapsed(lease_ms, now) { saturated(since_first_ms) } else { 0 };
+        self.fruitless_ms =
+            if self.has_lease_just_expired(lease_ms, now) { saturate_to_u16(since_first_ms) } else { 0 };
         self.marks -= LoadFlags::CONTENDED | LoadFlags::ASKED_TWICE | LoadFlags::ABSENT;
         self.marks |= LoadFlags::LEASED;
         self.marks.set(LoadFlags::TOKEN, reader.has_token);
@@ -344,13 +345,13 @@ impl LoadRecord {
         self.leased_at = if now.is_after(self.leased_at) { now } else { self.leased_at.after_ms(1) };
         (self.holder, self.probe_ends_ms) = (reader.id, 0);
         if !reader.has_token {
-            self.note_nil(now, now);
+            self.note_nil_reply(now, now);
         }
     }
 
     /// Ends a lease that a plain GET was granted. A client may send GET before FETCH, and would otherwise wait for its
     /// own lease.
-    pub fn take_plain_lease(&mut self) -> Option<Lease> {
+    pub fn take_tokenless_lease(&mut self) -> Option<Lease> {
         let lease = self.lease().filter(|lease| !lease.has_token)?;
         self.marks -= LoadFlags::LEASED;
         Some(lease)
@@ -366,7 +367,7 @@ impl LoadRecord {
     }
 
     /// Records the nil of a GET, after which the client may load the key and SET it. `until` is the end of its wait.
-    pub fn note_nil(&mut self, until: WrappingTime, now: WrappingTime) {
+    pub fn note_nil_reply(&mut self, until: WrappingTime, now: WrappingTime) {
         self.note_miss(until, now);
         self.marks |= LoadFlags::WANTS_STRING;
     }
@@ -374,14 +375,14 @@ impl LoadRecord {
     /// Records a miss of any read, after which the client may load the key. `until` is the end of its wait.
     pub fn note_miss(&mut self, until: WrappingTime, now: WrappingTime) {
         if !self.expects_set(LEASE_MS_MAX, now) && self.lease().is_none() {
-            self.leased_at = self.leased_at.later(now);
+            self.leased_at = self.leased_at.later_of(now);
         }
         if self.marks.contains(LoadFlags::SET_SINCE_NIL) {
             self.marks -= LoadFlags::SET_SINCE_NIL | LoadFlags::WANTS_STRING;
         }
-        self.nil_at = self.nil_at.later(until);
+        self.nil_at = self.nil_at.later_of(until);
         if self.change_visible_at.is_after(now) {
-            self.outdated_nil_at = self.outdated_nil_at.later(until);
+            self.outdated_nil_at = self.outdated_nil_at.later_of(until);
         }
     }
 
@@ -389,23 +390,23 @@ impl LoadRecord {
     /// tokens, and forgets a cached absence.
     pub fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
         self.outdated_nil_at = self.nil_at;
-        self.change_visible_at = self.change_visible_at.later(times.change_visible_at(now));
+        self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         self.marks -= LoadFlags::ABSENT;
         self.marks.set(LoadFlags::CHANGED_DURING_LOAD, self.nil_at.is_within(times.lease_ms, now));
-        self.void_tokens();
+        self.invalidate_tokens();
     }
 
     /// Invalidates all tokens issued so far.
-    pub fn void_tokens(&mut self) {
+    pub fn invalidate_tokens(&mut self) {
         self.version = self.version.wrapping_add(1);
     }
 
     /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load counts as a change,
     /// unless it stores the value that the key already has (`is_same`).
-    pub fn fill(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
+    pub fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         // Clients that were waiting get the value. They do not load.
-        self.nil_at = self.nil_at.earlier(now);
-        self.outdated_nil_at = self.outdated_nil_at.earlier(now);
+        self.nil_at = self.nil_at.earlier_of(now);
+        self.outdated_nil_at = self.outdated_nil_at.earlier_of(now);
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
             // After several leases timed out, the first SET may come from the oldest one, and its load looks too short.
@@ -418,9 +419,9 @@ impl LoadRecord {
         } else if times.lag_ms > 0 && !self.expects_set(times.lease_ms, now) {
             // The previous SET may have been an update that this load has already seen. With a lagging origin, the next
             // load may still miss it.
-            self.change_visible_at = self.change_visible_at.later(times.change_visible_at(now));
+            self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
-        self.void_tokens();
+        self.invalidate_tokens();
         let doubt_ms = if self.nil_at.is_within(times.lease_ms, now) {
             self.outdated_nil_at.left_ms(times.lease_ms, now)
         } else {
@@ -440,18 +441,18 @@ impl LoadRecord {
     }
 
     /// The time until a new load is sure to see the last change at the origin (ms).
-    pub(super) fn unsettled_ms(&self, now: WrappingTime) -> u32 {
+    pub(super) fn ms_until_change_visible(&self, now: WrappingTime) -> u32 {
         if self.change_visible_at.is_after(now) { self.change_visible_at.since_ms(now) } else { 0 }
     }
 
     /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write does not count
     /// as a change. The hash may be outdated only if it was deleted during a load, or a load began within `LAG` after a
     /// change.
-    pub fn fill_hash(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
+    pub fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         let is_first = !self.marks.contains(LoadFlags::SET_SINCE_NIL) && self.leased_at.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.marks.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
         let doubt_ms = if may_be_outdated { self.outdated_nil_at.left_ms(times.lease_ms, now) } else { 0 };
-        self.void_tokens();
+        self.invalidate_tokens();
         FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased_at)) }
     }
 
@@ -463,9 +464,9 @@ impl LoadRecord {
         }
         let (leased_at, doubt_ms) = (token.leased_at(), self.token_doubt_ms(token, times, now));
         if doubt_ms > 0 {
-            self.outdated_nil_at = self.outdated_nil_at.later(leased_at);
+            self.outdated_nil_at = self.outdated_nil_at.later_of(leased_at);
         }
-        self.void_tokens();
+        self.invalidate_tokens();
         Some(FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: Some(now.since_ms(leased_at)) })
     }
 
@@ -476,13 +477,13 @@ impl LoadRecord {
     }
 
     /// Records until when the origin has no value for the key.
-    pub fn note_absent(&mut self, until: WrappingTime) {
+    pub fn note_absent_at_origin(&mut self, until: WrappingTime) {
         self.marks |= LoadFlags::ABSENT;
         self.holder = until.0;
     }
 
     /// Ends and returns the present lease if the token belongs to it, even if a write has invalidated the token.
-    pub fn release(&mut self, token: Token) -> Option<Lease> {
+    pub fn release_lease(&mut self, token: Token) -> Option<Lease> {
         self.lease().filter(|lease| lease.has_token && lease.given == token.leased_at())?;
         self.end_lease()
     }
@@ -509,19 +510,21 @@ impl LoadRecord {
 
     /// Whether a load began within the last `window_ms` and has not stored a value yet.
     #[must_use]
-    pub fn is_open(&self, window_ms: u32, now: WrappingTime) -> bool {
+    pub fn has_pending_load(&self, window_ms: u32, now: WrappingTime) -> bool {
         self.is_leased(window_ms, now) || self.expects_set(window_ms, now)
     }
 
     /// Whether the record is still needed: a miss or a lease happened within `kept_ms`, or a reply has just shown the
     /// key.
     #[must_use]
-    pub fn is_recent(&self, kept_ms: u32, now: WrappingTime) -> bool {
-        self.nil_at.is_within(kept_ms, now) || self.leased_at.is_within(kept_ms, now) || self.is_shown(now)
+    pub fn has_recent_activity(&self, kept_ms: u32, now: WrappingTime) -> bool {
+        self.nil_at.is_within(kept_ms, now)
+            || self.leased_at.is_within(kept_ms, now)
+            || self.was_existence_just_shown(now)
     }
 }
 
-fn saturated(ms: u32) -> u16 {
+fn saturate_to_u16(ms: u32) -> u16 {
     u16::try_from(ms).unwrap_or(u16::MAX)
 }
 
@@ -533,22 +536,22 @@ mod tests {
     const READER: Reader = Reader { id: 1, wait_ms: 500, blocks: true, has_token: false };
 
     fn at(ms: u64) -> WrappingTime {
-        WrappingTime::at(1_700_000_000_000 + ms)
+        WrappingTime::from_unix_ms(1_700_000_000_000 + ms)
     }
 
     /// A client reads the missing key.
-    fn read(load: &mut LoadRecord, id: u32, ms: u64) -> Verdict {
-        load.read(KeyState::Nothing, Reader { id, ..READER }, TIMES, at(ms), || true)
+    fn read_missing_key(load: &mut LoadRecord, id: u32, ms: u64) -> ReadVerdict {
+        load.decide_read(KeyState::Nothing, Reader { id, ..READER }, TIMES, at(ms), || true)
     }
 
-    fn fetch(load: &mut LoadRecord, ms: u64) -> Token {
+    fn fetch_lease_token(load: &mut LoadRecord, ms: u64) -> Token {
         let reader = Reader { has_token: true, ..READER };
-        assert_eq!(load.read(KeyState::Nothing, reader, TIMES, at(ms), || true), Verdict::Lease);
+        assert_eq!(load.decide_read(KeyState::Nothing, reader, TIMES, at(ms), || true), ReadVerdict::Lease);
         load.token()
     }
 
     fn set(load: &mut LoadRecord, ms: u64) -> FillOutcome {
-        load.fill(false, TIMES, at(ms))
+        load.record_set(false, TIMES, at(ms))
     }
 
     #[test]
@@ -558,7 +561,7 @@ mod tests {
 
     #[test]
     fn moment_before_the_low_bits_start_again_is_earlier() {
-        let (before, after) = (WrappingTime::at((7 << 32) - 10), WrappingTime::at((7 << 32) + 20));
+        let (before, after) = (WrappingTime::from_unix_ms((7 << 32) - 10), WrappingTime::from_unix_ms((7 << 32) + 20));
         assert!(after.is_after(before) && !before.is_after(after));
         assert_eq!((after.since_ms(before), before.since_ms(after)), (30, 0));
         assert!(!WrappingTime::NEVER.is_within(u32::MAX, after) && after.is_after(WrappingTime::NEVER));
@@ -567,16 +570,16 @@ mod tests {
     #[test]
     fn limit_on_loads_lets_a_client_wait_without_a_lease() {
         let mut load = LoadRecord::default();
-        assert_eq!(load.read(KeyState::Nothing, READER, TIMES, at(0), || false), Verdict::Wait(500));
-        assert_eq!(load.read(KeyState::Due, READER, TIMES, at(0), || false), Verdict::Value);
+        assert_eq!(load.decide_read(KeyState::Nothing, READER, TIMES, at(0), || false), ReadVerdict::Wait(500));
+        assert_eq!(load.decide_read(KeyState::Due, READER, TIMES, at(0), || false), ReadVerdict::Value);
         assert!(!load.is_leased(TIMES.lease_ms, at(0)));
-        assert_eq!(read(&mut load, 1, 1), Verdict::Lease);
+        assert_eq!(read_missing_key(&mut load, 1, 1), ReadVerdict::Lease);
     }
 
     #[test]
     fn one_load_makes_one_set_certain() {
         let mut load = LoadRecord::default();
-        assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
+        assert_eq!(read_missing_key(&mut load, 1, 0), ReadVerdict::Lease);
         assert_eq!(set(&mut load, 50).doubt_ms, 0);
         assert_eq!(set(&mut load, 1000).doubt_ms, 2000, "either is from a client that has changed the origin");
         assert_eq!(set(&mut load, 3000).doubt_ms, 0);
@@ -585,17 +588,17 @@ mod tests {
     #[test]
     fn set_of_the_same_value_is_no_change() {
         let mut load = LoadRecord::default();
-        assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
+        assert_eq!(read_missing_key(&mut load, 1, 0), ReadVerdict::Lease);
         assert_eq!(set(&mut load, 50).doubt_ms, 0);
-        assert_eq!(load.fill(true, TIMES, at(60)).doubt_ms, 0);
+        assert_eq!(load.record_set(true, TIMES, at(60)).doubt_ms, 0);
     }
 
     #[test]
     fn load_that_begins_right_after_a_deletion_may_be_too_early() {
-        for (begins_ms, is_certain) in [(SKEW_MS - 1, false), (SKEW_MS, true)] {
+        for (begins_ms, is_certain) in [(DELETE_TO_COMMIT_GRACE_MS - 1, false), (DELETE_TO_COMMIT_GRACE_MS, true)] {
             let mut load = LoadRecord::default();
             load.note_change(TIMES, at(0));
-            assert_eq!(read(&mut load, 1, begins_ms.into()), Verdict::Lease);
+            assert_eq!(read_missing_key(&mut load, 1, begins_ms.into()), ReadVerdict::Lease);
             assert_eq!(set(&mut load, 500).doubt_ms == 0, is_certain, "{begins_ms}");
         }
     }
@@ -603,22 +606,22 @@ mod tests {
     #[test]
     fn client_that_waited_in_vain_counts_as_loading_from_then_on() {
         let mut load = LoadRecord::default();
-        assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
-        assert_eq!(read(&mut load, 2, 100), Verdict::Wait(400));
+        assert_eq!(read_missing_key(&mut load, 1, 0), ReadVerdict::Lease);
+        assert_eq!(read_missing_key(&mut load, 2, 100), ReadVerdict::Wait(400));
         load.note_change(TIMES, at(800));
         assert!(set(&mut load, 3400).doubt_ms > 0, "the second client loads since 500 at the latest");
     }
 
     #[test]
     fn holder_waits_in_earnest_only_if_another_connection_asks_too() {
-        for (is_pool, verdict) in [(false, Verdict::Nil), (true, Verdict::Wait(450))] {
+        for (is_pool, verdict) in [(false, ReadVerdict::Nil), (true, ReadVerdict::Wait(450))] {
             let mut load = LoadRecord::default();
-            assert_eq!([read(&mut load, 1, 0), read(&mut load, 1, 1)], [Verdict::Lease; 2]);
-            assert_eq!(read(&mut load, 1, 2), Verdict::Wait(PROBE_MS));
+            assert_eq!([read_missing_key(&mut load, 1, 0), read_missing_key(&mut load, 1, 1)], [ReadVerdict::Lease; 2]);
+            assert_eq!(read_missing_key(&mut load, 1, 2), ReadVerdict::Wait(LONE_HOLDER_WAIT_MS));
             if is_pool {
-                assert_eq!(read(&mut load, 2, 5), Verdict::Wait(495));
+                assert_eq!(read_missing_key(&mut load, 2, 5), ReadVerdict::Wait(495));
             }
-            assert_eq!(read(&mut load, 1, 50), verdict);
+            assert_eq!(read_missing_key(&mut load, 1, 50), verdict);
         }
     }
 
@@ -626,7 +629,7 @@ mod tests {
     fn late_sets_show_how_long_loads_take() {
         let mut load = LoadRecord::default();
         for ms in [0, 3000, 6000] {
-            assert_eq!(read(&mut load, 1, ms), Verdict::Lease);
+            assert_eq!(read_missing_key(&mut load, 1, ms), ReadVerdict::Lease);
         }
         assert_eq!([8000, 11_000, 14_000].map(|ms| set(&mut load, ms).load_ms), [2000, 5000, 6000].map(Some));
     }
@@ -634,15 +637,15 @@ mod tests {
     #[test]
     fn set_of_a_writer_is_no_sample() {
         let mut load = LoadRecord::default();
-        assert_eq!(read(&mut load, 1, 0), Verdict::Lease);
+        assert_eq!(read_missing_key(&mut load, 1, 0), ReadVerdict::Lease);
         assert_eq!([5, 2500].map(|ms| set(&mut load, ms).load_ms), [Some(5), None]);
     }
 
     #[test]
     fn token_outlasts_its_lease_but_no_write() {
         let mut load = LoadRecord::new(7);
-        let (first, second) = (fetch(&mut load, 0), fetch(&mut load, 3000));
-        assert!(!LoadRecord::new(8).accepts(first) && load.release(first).is_none());
+        let (first, second) = (fetch_lease_token(&mut load, 0), fetch_lease_token(&mut load, 3000));
+        assert!(!LoadRecord::new(8).accepts(first) && load.release_lease(first).is_none());
         let fill = load.fill_with_token(first, TIMES, at(4000)).unwrap();
         assert_eq!((fill.doubt_ms, fill.load_ms), (0, Some(4000)));
         assert!(!load.accepts(first) && !load.accepts(second));

@@ -22,7 +22,7 @@ const PREFIXES_MAX: usize = 1024;
 const PREFIX_LEN_MAX: usize = 256;
 
 #[derive(Debug)]
-struct Prefix {
+struct InvalidatedPrefix {
     db: usize,
     bytes: Box<[u8]>,
     at_ms: u64,
@@ -34,7 +34,7 @@ pub(crate) struct InvalidatedPrefixes {
     /// A wrapping count of the invalidations. Changes only while `prefixes` is locked.
     last: AtomicU16,
     /// The prefixes, newest first. Lock order: after a shard.
-    prefixes: RwLock<VecDeque<Prefix>>,
+    prefixes: RwLock<VecDeque<InvalidatedPrefix>>,
 }
 
 impl InvalidatedPrefixes {
@@ -42,12 +42,12 @@ impl InvalidatedPrefixes {
     pub(crate) fn add(&self, db: usize, prefix: &[u8], at_ms: u64) {
         let mut prefixes = self.prefixes.write();
         prefixes.truncate(PREFIXES_MAX - 1);
-        prefixes.push_front(Prefix { db, bytes: prefix[..prefix.len().min(PREFIX_LEN_MAX)].into(), at_ms });
+        prefixes.push_front(InvalidatedPrefix { db, bytes: prefix[..prefix.len().min(PREFIX_LEN_MAX)].into(), at_ms });
         self.last.fetch_add(1, Ordering::Release);
     }
 
     /// Creates a load record: see [`LoadRecord::new`]. Invalidations within the last `LAG` will still be applied to it.
-    pub(crate) fn new_load(&self, random: u32, lag_ms: u32, now_ms: u64) -> LoadRecord {
+    pub(crate) fn new_load_record(&self, random: u32, lag_ms: u32, now_ms: u64) -> LoadRecord {
         let mut load = LoadRecord::new(random);
         load.invalidation = self.last.load(Ordering::Acquire);
         if lag_ms > 0 {
@@ -59,16 +59,17 @@ impl InvalidatedPrefixes {
     }
 
     /// Records a change of the key if an invalidation has covered it since the last call.
-    pub(crate) fn apply(&self, load: &mut LoadRecord, db: usize, key: &[u8], times: RuleTimes) {
+    pub(crate) fn apply_missed_invalidations(&self, load: &mut LoadRecord, db: usize, key: &[u8], times: RuleTimes) {
         if load.invalidation == self.last.load(Ordering::Acquire) {
             return;
         }
         let prefixes = self.prefixes.read();
         let last = self.last.load(Ordering::Acquire);
         let missed = usize::from(last.wrapping_sub(std::mem::replace(&mut load.invalidation, last)));
-        let covers = |prefix: &&Prefix| missed > PREFIXES_MAX || prefix.db == db && key.starts_with(&prefix.bytes);
+        let covers =
+            |prefix: &&InvalidatedPrefix| missed > PREFIXES_MAX || prefix.db == db && key.starts_with(&prefix.bytes);
         if let Some(prefix) = prefixes.iter().take(missed).find(covers) {
-            load.note_change(times, WrappingTime::at(prefix.at_ms));
+            load.note_change(times, WrappingTime::from_unix_ms(prefix.at_ms));
         }
     }
 }

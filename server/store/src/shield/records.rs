@@ -8,26 +8,26 @@ use std::{
 use hashbrown::{HashMap, hash_map::Entry};
 
 use super::{
-    load::{LoadRecord, SKEW_MS, WrappingTime},
+    load::{DELETE_TO_COMMIT_GRACE_MS, LoadRecord, WrappingTime},
     rules::{LAG_MS_MAX, LEASE_MS_MAX, Rule, RuleTimes},
 };
 use crate::key::Key;
 
 /// The maximum number of load records per shard. That is 1 million for the whole store, or 50 to 100 MB.
-const KEYS_MAX: usize = 1024;
+const RECORDS_PER_SHARD_MAX: usize = 1024;
 
 /// A higher limit that a few shards may use, because all keys of a hash tag or a whole database share one shard. This
 /// many records take 6 MB.
-const WIDE_KEYS_MAX: usize = 7 << 14;
-const WIDE_SHARDS_MAX: usize = 16;
+const ENLARGED_SHARD_RECORDS_MAX: usize = 7 << 14;
+const ENLARGED_SHARDS_MAX: usize = 16;
 
-/// Counts the shards that use the higher limit `WIDE_KEYS_MAX`. Each holds a clone, so the reference count is the
-/// counter.
+/// Counts the shards that use the higher limit `ENLARGED_SHARD_RECORDS_MAX`. Each holds a clone, so the reference count
+/// is the counter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EnlargedShards(Arc<()>);
 
 /// Below this many records, insertions do not clean up expired ones. Only the sweep does.
-const CLEAN_LEN_MIN: usize = 64;
+const RECORDS_FOR_CLEANUP_MIN: usize = 64;
 
 /// Insertions clean up expired records at most this often (ms).
 const CLEAN_INTERVAL_MS: u32 = 100;
@@ -68,9 +68,9 @@ pub(crate) fn record_id(db: usize, key: &Key<'_>) -> u64 {
 
 /// The shield's load records for the keys of one shard.
 ///
-/// Bound: `KEYS_MAX` keys, or `WIDE_KEYS_MAX`.
+/// Bound: `RECORDS_PER_SHARD_MAX`, or `ENLARGED_SHARD_RECORDS_MAX`.
 #[derive(Debug, Default)]
-pub struct Records {
+pub struct LoadRecords {
     by_key: HashMap<u64, LoadRecord, IdentityHashBuilder>,
     /// The longest `LEASE` of the keys (ms). After this time no recorded load can still be running.
     lease_ms: u32,
@@ -86,16 +86,16 @@ pub struct Records {
     wide: Option<EnlargedShards>,
 }
 
-impl Records {
-    fn keys_max(&self) -> usize {
-        if self.wide.is_some() { WIDE_KEYS_MAX } else { KEYS_MAX }
+impl LoadRecords {
+    fn records_max(&self) -> usize {
+        if self.wide.is_some() { ENLARGED_SHARD_RECORDS_MAX } else { RECORDS_PER_SHARD_MAX }
     }
 
-    /// Raises a full shard's limit to `WIDE_KEYS_MAX`, unless too many shards already use that limit.
-    pub(crate) fn widen_if_full(&mut self, shards: &EnlargedShards) {
-        if self.wide.is_none() && self.by_key.len() >= KEYS_MAX {
+    /// Raises a full shard's limit to `ENLARGED_SHARD_RECORDS_MAX`, unless too many shards already use that limit.
+    pub(crate) fn enlarge_if_full(&mut self, shards: &EnlargedShards) {
+        if self.wide.is_none() && self.by_key.len() >= RECORDS_PER_SHARD_MAX {
             // The store's own reference is counted, too.
-            self.wide = Some(shards.clone()).filter(|shards| Arc::strong_count(&shards.0) <= WIDE_SHARDS_MAX + 1);
+            self.wide = Some(shards.clone()).filter(|shards| Arc::strong_count(&shards.0) <= ENLARGED_SHARDS_MAX + 1);
         }
     }
 
@@ -108,11 +108,13 @@ impl Records {
         new: impl FnOnce() -> LoadRecord,
         now: WrappingTime,
     ) -> Option<&mut LoadRecord> {
-        self.lease_ms = self.lease_ms.max(rule.times().lease_ms).max(SKEW_MS);
-        if self.by_key.len() >= self.clean_at.max(CLEAN_LEN_MIN) && !self.cleaned_at.is_within(CLEAN_INTERVAL_MS, now) {
+        self.lease_ms = self.lease_ms.max(rule.effective_times().lease_ms).max(DELETE_TO_COMMIT_GRACE_MS);
+        if self.by_key.len() >= self.clean_at.max(RECORDS_FOR_CLEANUP_MIN)
+            && !self.cleaned_at.is_within(CLEAN_INTERVAL_MS, now)
+        {
             self.clean(now);
         }
-        let is_full = self.by_key.len() >= self.keys_max();
+        let is_full = self.by_key.len() >= self.records_max();
         match self.by_key.entry(name) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
@@ -130,24 +132,24 @@ impl Records {
 
     /// How much longer untracked loads may be running (ms). Until then every SET counts as possibly outdated.
     #[must_use]
-    pub fn gap_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
+    pub fn untracked_load_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         self.untracked_at
             .map_or(0, |untracked_at| untracked_at.left_ms(times.lease_ms, now))
-            .max(self.lag_gap_ms(times, now))
+            .max(self.untracked_change_doubt_ms(times, now))
     }
 
     /// For how long a value may still arrive whose load began within `LAG` after an untracked change (ms). Even a value
     /// with a valid token is in doubt until then. 0 without a `LAG`.
     #[must_use]
-    pub fn lag_gap_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
+    pub fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.unlisted_change.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
     /// Records that another node has served some keys, so that loads and writes are untracked. Invalidates all tokens.
-    pub fn note_gap(&mut self, now: WrappingTime) {
+    pub fn note_untracked_activity(&mut self, now: WrappingTime) {
         (self.untracked_at, self.unlisted_change) = (Some(now), Some(now));
-        self.by_key.values_mut().for_each(LoadRecord::void_tokens);
+        self.by_key.values_mut().for_each(LoadRecord::invalidate_tokens);
     }
 
     /// Records that all keys were deleted.
@@ -157,9 +159,9 @@ impl Records {
         self.unlisted_change = Some(now);
     }
 
-    /// Runs [`Records::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no state.
-    /// The sweep calls this regularly, because a [`WrappingTime`] wraps after some weeks.
-    pub fn clean_sometimes(&mut self, now: WrappingTime) -> bool {
+    /// Runs [`LoadRecords::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no
+    /// state. The sweep calls this regularly, because a [`WrappingTime`] wraps after some weeks.
+    pub fn clean_if_due(&mut self, now: WrappingTime) -> bool {
         !self.cleaned_at.is_within(self.lease_ms, now) && self.clean(now)
     }
 
@@ -169,26 +171,28 @@ impl Records {
     pub fn clean(&mut self, now: WrappingTime) -> bool {
         // Older records serve late SETs and negative caching. Keep them only while the table is less than half full, to
         // leave room for new loads.
-        let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.keys_max() / 2);
+        let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.records_max() / 2);
         let is_useful = |load: &LoadRecord| {
-            load.is_recent(2 * lease_ms, now) || load.is_open(LEASE_MS_MAX, now) || load.is_absent(now)
+            load.has_recent_activity(2 * lease_ms, now)
+                || load.has_pending_load(LEASE_MS_MAX, now)
+                || load.is_absent_at_origin(now)
         };
-        let is_full = self.by_key.len() >= self.keys_max();
-        self.by_key.retain(|_, load| match load.unsettled_ms(now) {
-            _ if load.is_recent(lease_ms, now) => true,
+        let is_full = self.by_key.len() >= self.records_max();
+        self.by_key.retain(|_, load| match load.ms_until_change_visible(now) {
+            _ if load.has_recent_activity(lease_ms, now) => true,
             0 => has_room && is_useful(load),
             // Drop the record and remember only that some key changed. Otherwise a mass deletion would leave no room
             // for leases until its `LAG` is over.
-            left_ms if is_full && left_ms > SKEW_MS => {
+            left_ms if is_full && left_ms > DELETE_TO_COMMIT_GRACE_MS => {
                 self.unlisted_change = Some(now);
                 false
             }
             _ => true,
         });
-        if self.by_key.len() < KEYS_MAX {
+        if self.by_key.len() < RECORDS_PER_SHARD_MAX {
             self.wide = None;
         }
-        self.clean_at = (2 * self.by_key.len()).min(self.keys_max());
+        self.clean_at = (2 * self.by_key.len()).min(self.records_max());
         self.cleaned_at = now;
         self.untracked_at = self.untracked_at.filter(|untracked_at| untracked_at.is_within(LEASE_MS_MAX, now));
         self.unlisted_change = self.unlisted_change.filter(|at| at.is_within(LAG_MS_MAX + LEASE_MS_MAX, now));
@@ -202,52 +206,69 @@ mod tests {
     use super::{super::rules::Rules, *};
 
     const TIMES: RuleTimes = RuleTimes { lease_ms: 3000, wait_ms: 0, lag_ms: 0 };
-    const LAGGING: RuleTimes = RuleTimes { lag_ms: 100_000, ..TIMES };
+    const TIMES_WITH_LAG: RuleTimes = RuleTimes { lag_ms: 100_000, ..TIMES };
 
-    fn add<'l>(loads: &'l mut Records, name: &str, ms: u64) -> Option<&'l mut LoadRecord> {
+    fn add<'l>(loads: &'l mut LoadRecords, name: &str, ms: u64) -> Option<&'l mut LoadRecord> {
         let name = record_id(0, &Key::new(Default::default(), name.as_bytes(), 7));
-        loads.get_or_add(name, Rules::default().of_fetched(b""), LoadRecord::default, WrappingTime::at(ms))
+        loads.get_or_add(
+            name,
+            Rules::default().rule_for_fetch(b""),
+            LoadRecord::default,
+            WrappingTime::from_unix_ms(ms),
+        )
     }
 
     #[test]
     fn too_many_keys_leave_a_gap_until_their_loads_have_ended() {
-        let mut loads = Records::default();
-        let add = |loads: &mut Records, name: String, ms| {
-            add(loads, &name, ms)?.note_nil(WrappingTime::at(ms), WrappingTime::at(ms));
+        let mut loads = LoadRecords::default();
+        let add = |loads: &mut LoadRecords, name: String, ms| {
+            add(loads, &name, ms)?.note_nil_reply(WrappingTime::from_unix_ms(ms), WrappingTime::from_unix_ms(ms));
             Some(())
         };
-        for index in 0..KEYS_MAX {
+        for index in 0..RECORDS_PER_SHARD_MAX {
             assert_eq!(add(&mut loads, format!("k{index}"), 1000), Some(()));
         }
-        assert_eq!((loads.gap_ms(TIMES, WrappingTime::at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
-        assert_eq!(loads.gap_ms(TIMES, WrappingTime::at(2500)), 2500);
+        assert_eq!(
+            (
+                loads.untracked_load_doubt_ms(TIMES, WrappingTime::from_unix_ms(1000)),
+                add(&mut loads, "late".into(), 2000)
+            ),
+            (0, None)
+        );
+        assert_eq!(loads.untracked_load_doubt_ms(TIMES, WrappingTime::from_unix_ms(2500)), 2500);
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
-        assert!(!loads.clean(WrappingTime::at(7000)) && loads.by_key.len() == 1);
-        assert!(loads.clean(WrappingTime::at(700_000)));
+        assert!(!loads.clean(WrappingTime::from_unix_ms(7000)) && loads.by_key.len() == 1);
+        assert!(loads.clean(WrappingTime::from_unix_ms(700_000)));
     }
 
     #[test]
     fn unknown_changes_leave_a_gap_of_lag_and_lease() {
-        let overflow = |loads: &mut Records, now: WrappingTime| {
-            for index in 0..KEYS_MAX {
-                add(loads, &index.to_string(), 500).unwrap().note_change(LAGGING, now);
+        let overflow = |loads: &mut LoadRecords, now: WrappingTime| {
+            for index in 0..RECORDS_PER_SHARD_MAX {
+                add(loads, &index.to_string(), 500).unwrap().note_change(TIMES_WITH_LAG, now);
             }
             assert!(add(loads, "loaded", 1000).is_some(), "changes make room for loads");
         };
-        let causes: [fn(&mut Records, WrappingTime); 3] = [Records::note_gap, Records::note_flush, overflow];
+        let causes: [fn(&mut LoadRecords, WrappingTime); 3] =
+            [LoadRecords::note_untracked_activity, LoadRecords::note_flush, overflow];
         for cause in causes {
-            let (mut loads, later) = (Records::default(), WrappingTime::at(101_000));
-            cause(&mut loads, WrappingTime::at(1000));
+            let (mut loads, later) = (LoadRecords::default(), WrappingTime::from_unix_ms(101_000));
+            cause(&mut loads, WrappingTime::from_unix_ms(1000));
             assert!(!loads.clean(later));
-            assert_eq!([loads.gap_ms(LAGGING, later), loads.gap_ms(TIMES, later)], [3000, 0]);
+            assert_eq!(
+                [loads.untracked_load_doubt_ms(TIMES_WITH_LAG, later), loads.untracked_load_doubt_ms(TIMES, later)],
+                [3000, 0]
+            );
         }
     }
 
     /// As many keys as fit, which are known to be absent for an hour.
-    fn full_of_absent_keys() -> Records {
-        let mut loads = Records::default();
-        for index in 0..KEYS_MAX {
-            add(&mut loads, &index.to_string(), 1000).unwrap().note_absent(WrappingTime::at(3_600_000));
+    fn full_of_absent_keys() -> LoadRecords {
+        let mut loads = LoadRecords::default();
+        for index in 0..RECORDS_PER_SHARD_MAX {
+            add(&mut loads, &index.to_string(), 1000)
+                .unwrap()
+                .note_absent_at_origin(WrappingTime::from_unix_ms(3_600_000));
         }
         loads
     }
@@ -260,11 +281,14 @@ mod tests {
     #[test]
     fn only_a_few_shards_are_wide_at_a_time() {
         let shards = EnlargedShards::default();
-        let mut all: Vec<Records> = (0..=WIDE_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
-        all.iter_mut().for_each(|loads| loads.widen_if_full(&shards));
-        assert_eq!(all.iter().position(|loads| loads.keys_max() == KEYS_MAX), Some(WIDE_SHARDS_MAX));
-        all[0].clean(WrappingTime::at(4_000_000));
-        all[WIDE_SHARDS_MAX].widen_if_full(&shards);
-        assert_eq!(all[WIDE_SHARDS_MAX].keys_max(), WIDE_KEYS_MAX);
+        let mut all: Vec<LoadRecords> = (0..=ENLARGED_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
+        all.iter_mut().for_each(|loads| loads.enlarge_if_full(&shards));
+        assert_eq!(
+            all.iter().position(|loads| loads.records_max() == RECORDS_PER_SHARD_MAX),
+            Some(ENLARGED_SHARDS_MAX)
+        );
+        all[0].clean(WrappingTime::from_unix_ms(4_000_000));
+        all[ENLARGED_SHARDS_MAX].enlarge_if_full(&shards);
+        assert_eq!(all[ENLARGED_SHARDS_MAX].records_max(), ENLARGED_SHARD_RECORDS_MAX);
     }
 }

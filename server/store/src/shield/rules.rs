@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    load::{SKEW_MS, WrappingTime},
+    load::{DELETE_TO_COMMIT_GRACE_MS, WrappingTime},
     tally::{LoadPercentiles, Report, RuleStats},
 };
 
@@ -16,11 +16,12 @@ const AUTO_LEASE_MS_MIN: u32 = 3000;
 /// The longest `LAG`.
 pub const LAG_MS_MAX: u32 = 600_000;
 
-/// `WAIT auto`. A read that waits occupies a connection of its pool, and clients often time out after 250 ms.
+/// The wait under `WAIT auto`. It is short, because a waiting read occupies a pooled connection, and clients often time
+/// out after 250 ms.
 const AUTO_WAIT_MS: u32 = 100;
 
 /// A longer `WAIT` is advised only after at least this many nil replies without a lease.
-const ADVISED_NILS_MIN: u64 = 3;
+const NILS_FOR_WAIT_ADVICE_MIN: u64 = 3;
 
 /// How the keys of one prefix are protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,13 +62,13 @@ impl Options {
     /// The shortest TTL that gets an early refresh: 5 × `EARLY`, minus what jitter may have taken off. A key with a
     /// shorter TTL would be loaded 1.3 times as often as without a rule.
     #[must_use]
-    pub fn ttl_ms_min(&self) -> u64 {
+    pub fn early_refresh_ttl_ms_min(&self) -> u64 {
         u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100
     }
 
     /// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved from the measured load times.
     #[must_use]
-    pub fn times(&self, pace: LoadPercentiles) -> RuleTimes {
+    pub fn effective_times(&self, pace: LoadPercentiles) -> RuleTimes {
         RuleTimes {
             lease_ms: self.lease_ms.unwrap_or(pace.slow_ms.saturating_mul(2).clamp(AUTO_LEASE_MS_MIN, LEASE_MS_MAX)),
             wait_ms: self.wait_ms.unwrap_or(if pace.median_ms > AUTO_WAIT_MS { 0 } else { AUTO_WAIT_MS }),
@@ -96,13 +97,13 @@ pub struct RuleTimes {
 impl RuleTimes {
     /// The time from which a new load is sure to see a change made at `changed`.
     pub(super) fn change_visible_at(self, changed: WrappingTime) -> WrappingTime {
-        changed.after_ms(self.lag_ms.max(SKEW_MS))
+        changed.after_ms(self.lag_ms.max(DELETE_TO_COMMIT_GRACE_MS))
     }
 
     /// How long a possibly outdated value is stored (ms). It becomes due after `doubt_ms`, and two more leases leave
     /// time to reload it.
     #[must_use]
-    pub fn life_in_doubt_ms(self, doubt_ms: u32) -> u64 {
+    pub fn doubtful_value_ttl_ms(self, doubt_ms: u32) -> u64 {
         u64::from(doubt_ms) + 2 * u64::from(self.lease_ms)
     }
 }
@@ -123,23 +124,23 @@ pub struct Rule {
 impl Rule {
     /// The rule's effective `LEASE`, `WAIT` and `LAG` on this node.
     #[must_use]
-    pub fn times(&self) -> RuleTimes {
-        self.options.times(self.tally.pace())
+    pub fn effective_times(&self) -> RuleTimes {
+        self.options.effective_times(self.tally.load_percentiles())
     }
 
     /// Suggests a `WAIT` (ms) if `WAIT auto` is shorter than the slow loads, and has let duplicate loads through.
     #[must_use]
     pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
-        let slow_ms = self.tally.pace().slow_ms;
+        let slow_ms = self.tally.load_percentiles().slow_ms;
         let is_too_short = self.options.wait_ms.is_none() && slow_ms > AUTO_WAIT_MS;
-        (is_too_short && self.report(now_ms).unleased >= ADVISED_NILS_MIN)
+        (is_too_short && self.report(now_ms).unleased >= NILS_FOR_WAIT_ADVICE_MIN)
             .then(|| slow_ms.saturating_mul(2).min(LEASE_MS_MAX).next_multiple_of(AUTO_WAIT_MS))
     }
 
     /// The counters at this node.
     #[must_use]
     pub fn report(&self, now_ms: u64) -> Report {
-        self.tally.report(self.times(), WrappingTime::at(now_ms))
+        self.tally.report(self.effective_times(), WrappingTime::from_unix_ms(now_ms))
     }
 }
 
@@ -165,13 +166,13 @@ impl Default for Rules {
 pub const RULES_MAX: usize = 1024;
 
 impl Rules {
-    /// Rules for prefixes. If a prefix occurs twice, the last one counts. A prefix that `before` also has keeps its
-    /// tally.
+    /// Builds the rules from prefixes and their options. If a prefix occurs twice, the last one counts. A prefix that
+    /// is also in `before` keeps its statistics.
     #[must_use]
     pub fn new(wanted: impl IntoIterator<Item = (Box<[u8]>, Options)>, before: &Self) -> Self {
         let mut rules: Vec<Rule> = Vec::new();
         for (prefix, options) in wanted {
-            let tally = before.of_prefix(&prefix).map(|rule| rule.tally.clone()).unwrap_or_default();
+            let tally = before.by_exact_prefix(&prefix).map(|rule| rule.tally.clone()).unwrap_or_default();
             let rule = Rule { prefix, options, tally, parent: None };
             match rules.binary_search_by(|other| other.prefix.cmp(&rule.prefix)) {
                 Ok(at) => rules[at] = rule,
@@ -198,26 +199,26 @@ impl Rules {
 
     /// The rule with the longest prefix of the key, even if its `LEASE 0` turns the shield off.
     #[must_use]
-    pub fn of(&self, key: &[u8]) -> Option<&Rule> {
+    pub fn matching_rule(&self, key: &[u8]) -> Option<&Rule> {
         self.rules.get(longest_match(&self.rules, key)?)
     }
 
     /// The rule with the longest prefix of the key. `None` if there is none, or if its `LEASE 0` turns the shield off.
     #[inline]
     #[must_use]
-    pub fn protecting(&self, key: &[u8]) -> Option<&Rule> {
-        self.of(key).filter(|rule| rule.options.lease_ms != Some(0))
+    pub fn protecting_rule(&self, key: &[u8]) -> Option<&Rule> {
+        self.matching_rule(key).filter(|rule| rule.options.lease_ms != Some(0))
     }
 
     /// The rule for a FETCH of the key: the rule that protects it, or else the default rule.
     #[must_use]
-    pub fn of_fetched(&self, key: &[u8]) -> &Rule {
-        self.protecting(key).unwrap_or(&self.fallback)
+    pub fn rule_for_fetch(&self, key: &[u8]) -> &Rule {
+        self.protecting_rule(key).unwrap_or(&self.fallback)
     }
 
     /// The rule with exactly this prefix.
     #[must_use]
-    pub fn of_prefix(&self, prefix: &[u8]) -> Option<&Rule> {
+    pub fn by_exact_prefix(&self, prefix: &[u8]) -> Option<&Rule> {
         let at = self.rules.binary_search_by(|rule| (*rule.prefix).cmp(prefix)).ok()?;
         self.rules.get(at)
     }
@@ -273,9 +274,9 @@ mod tests {
     fn rule_keeps_its_tally_when_others_change() {
         let before = rules(&["a:", "b:"]);
         let after = Rules::new([(b"b:"[..].into(), Options { early_ms: 7, ..Options::default() })], &before);
-        let tally = |rules: &Rules| Arc::as_ptr(&rules.of(b"b:1").unwrap().tally);
+        let tally = |rules: &Rules| Arc::as_ptr(&rules.matching_rule(b"b:1").unwrap().tally);
         assert_eq!(tally(&after), tally(&before));
-        assert_eq!((after.len(), after.of(b"b:1").unwrap().options.early_ms), (1, 7));
+        assert_eq!((after.len(), after.matching_rule(b"b:1").unwrap().options.early_ms), (1, 7));
     }
 
     #[test]
@@ -283,14 +284,14 @@ mod tests {
         let off = Options { lease_ms: Some(0), ..Options::default() };
         let rules =
             Rules::new([(b"page:"[..].into(), Options::default()), (b"page:lock:"[..].into(), off)], &Rules::default());
-        assert!(rules.protecting(b"page:1").is_some() && rules.protecting(b"page:lock:1").is_none());
+        assert!(rules.protecting_rule(b"page:1").is_some() && rules.protecting_rule(b"page:lock:1").is_none());
         assert_eq!(Rules::new([(b"x"[..].into(), off)], &rules).due_window_ms(), 0);
     }
 
     #[test]
     fn automatic_times_follow_the_loads_within_their_limits() {
         let times = [0, 100, 600, 8000, u32::MAX]
-            .map(|ms| Options::default().times(LoadPercentiles { median_ms: ms, slow_ms: ms }));
+            .map(|ms| Options::default().effective_times(LoadPercentiles { median_ms: ms, slow_ms: ms }));
         assert_eq!(times.map(|times| times.wait_ms), [100, 100, 0, 0, 0]);
         assert_eq!(times.map(|times| times.lease_ms), [3000, 3000, 3000, 16_000, LEASE_MS_MAX]);
     }
@@ -299,7 +300,7 @@ mod tests {
         #[test]
         fn longest_prefix_wins(prefixes in prop::collection::vec("[ab]{0,5}", 0..12), key in "[abc]{0,7}") {
             let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
-            let found = rules(&prefixes).of(key.as_bytes()).map(|rule| rule.prefix.len());
+            let found = rules(&prefixes).matching_rule(key.as_bytes()).map(|rule| rule.prefix.len());
             let wanted = prefixes.iter().filter(|prefix| key.starts_with(**prefix)).map(|prefix| prefix.len()).max();
             prop_assert_eq!(found, wanted);
         }

@@ -7,7 +7,7 @@
 use std::{cmp::Reverse, collections::BinaryHeap};
 
 use super::{
-    load::{FillOutcome, KeyState, LoadRecord, Reader, Token, Verdict, WrappingTime},
+    load::{FillOutcome, KeyState, LoadRecord, ReadVerdict, Reader, Token, WrappingTime},
     rules::{Options, RuleTimes},
     tally::LoadPercentiles,
 };
@@ -17,7 +17,7 @@ const START_MS: u64 = 1_700_000_000_000;
 
 /// The parameters of one simulation run.
 #[derive(Clone, Copy, Debug)]
-struct Clients {
+struct Workload {
     writers: usize,
     /// The share of writers that SET the new value. The others delete the key.
     setters: f64,
@@ -35,7 +35,7 @@ struct Clients {
     lag_ms: u32,
 }
 
-const USUAL: Clients = Clients {
+const DEFAULT_WORKLOAD: Workload = Workload {
     writers: 3,
     setters: 0.3,
     load_ms: 1000.0,
@@ -72,7 +72,7 @@ enum Event {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Cached {
+struct CachedValue {
     value: u32,
     deadline_ms: u64,
     is_in_doubt: bool,
@@ -80,7 +80,7 @@ struct Cached {
 
 struct World {
     random: fastrand::Rng,
-    clients: Clients,
+    clients: Workload,
     times: RuleTimes,
     /// Whether the store follows the rule, or is a plain cache.
     is_shielded: bool,
@@ -90,7 +90,7 @@ struct World {
     origin: u32,
     /// When the origin was changed.
     written_ms: Vec<u64>,
-    cached: Option<Cached>,
+    cached: Option<CachedValue>,
     load: LoadRecord,
     loads: u32,
     /// How often a possibly outdated value became due for a reload.
@@ -106,9 +106,10 @@ struct Outcome {
 }
 
 impl World {
-    fn run(seed: u64, clients: Clients, is_shielded: bool) -> Outcome {
+    fn run(seed: u64, clients: Workload, is_shielded: bool) -> Outcome {
         let pace = LoadPercentiles { median_ms: clients.load_ms as u32, slow_ms: clients.load_ms_max };
-        let times = Options { wait_ms: clients.wait_ms, lag_ms: clients.lag_ms, ..Options::default() }.times(pace);
+        let times =
+            Options { wait_ms: clients.wait_ms, lag_ms: clients.lag_ms, ..Options::default() }.effective_times(pace);
         let writing_ms = u64::from(times.lease_ms) * 4 / 3;
         let settled_ms = writing_ms + 150 + u64::from(times.lag_ms + 3 * times.lease_ms);
         let mut world = Self {
@@ -126,7 +127,7 @@ impl World {
             load: LoadRecord::default(),
             loads: 0,
         };
-        // Writers do not overlap: no cache can know the order of two that SET.
+        // Writers do not overlap, because no cache can know in which order two concurrent writers changed the origin.
         let turn_ms = writing_ms / clients.writers.max(1) as u64;
         for writer in 0..clients.writers as u64 {
             let at_ms = writer * turn_ms + world.random.u64(..turn_ms - 50);
@@ -139,17 +140,17 @@ impl World {
         }
         let mut at_ms = 0;
         while at_ms < settled_ms {
-            at_ms += world.exponential(60.0);
+            at_ms += world.sample_exponential(60.0);
             world.schedule(at_ms, Event::Get);
         }
         while let Some(Reverse((at_ms, _, event))) = world.events.pop()
             && at_ms <= settled_ms
         {
             world.now_ms = at_ms;
-            world.take(event);
+            world.handle_event(event);
         }
         world.now_ms = settled_ms;
-        let is_wrong = world.present().is_some_and(|cached| cached.value != world.origin);
+        let is_wrong = world.unexpired_value().is_some_and(|cached| cached.value != world.origin);
         Outcome { is_wrong, doubts: world.doubts, loads: world.loads }
     }
 
@@ -158,22 +159,22 @@ impl World {
         self.events.push(Reverse((at_ms, self.scheduled, event)));
     }
 
-    fn exponential(&mut self, average: f64) -> u64 {
+    fn sample_exponential(&mut self, average: f64) -> u64 {
         (-average * (1.0 - self.random.f64()).ln()) as u64
     }
 
     fn now(&self) -> WrappingTime {
-        WrappingTime::at(START_MS + self.now_ms)
+        WrappingTime::from_unix_ms(START_MS + self.now_ms)
     }
 
-    fn present(&self) -> Option<Cached> {
+    fn unexpired_value(&self) -> Option<CachedValue> {
         self.cached.filter(|cached| cached.deadline_ms > self.now_ms)
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Get => self.get(),
-            Event::Timeout if self.present().is_none() => self.load(None),
+            Event::Timeout if self.unexpired_value().is_none() => self.start_origin_load(None),
             Event::Timeout => {}
             Event::ReadOrigin { then_ms, ticket } => {
                 let behind_ms = if self.clients.lag_ms > 0 && self.random.bool() { self.clients.lag_ms } else { 0 };
@@ -184,7 +185,7 @@ impl World {
             Event::FillOutcome { value, ticket: Some(token) } => {
                 match self.load.fill_with_token(token, self.times, self.now()) {
                     Some(fill) => self.store(value, fill),
-                    None => _ = self.load.release(token),
+                    None => _ = self.load.release_lease(token),
                 }
             }
             Event::Delete => {
@@ -202,21 +203,21 @@ impl World {
     }
 
     fn get(&mut self) {
-        let found = match self.present() {
-            Some(Cached { is_in_doubt: false, .. }) => return,
+        let found = match self.unexpired_value() {
+            Some(CachedValue { is_in_doubt: false, .. }) => return,
             Some(_) => KeyState::InDoubt,
-            None if !self.is_shielded => return self.load(None),
+            None if !self.is_shielded => return self.start_origin_load(None),
             None => KeyState::Nothing,
         };
         let wait_ms = if self.random.f64() < self.clients.hurried { 0 } else { self.times.wait_ms };
         let reader = Reader { id: self.random.u32(1..20), wait_ms, blocks: true, has_token: self.clients.has_tokens };
-        match self.load.read(found, reader, self.times, self.now(), || true) {
-            Verdict::Lease => {
+        match self.load.decide_read(found, reader, self.times, self.now(), || true) {
+            ReadVerdict::Lease => {
                 self.doubts += u32::from(found == KeyState::InDoubt);
-                self.load(reader.has_token.then(|| self.load.token()));
+                self.start_origin_load(reader.has_token.then(|| self.load.token()));
             }
-            Verdict::Nil if !reader.has_token => self.load(None),
-            Verdict::Wait(wait_ms) if !reader.has_token => {
+            ReadVerdict::Nil if !reader.has_token => self.start_origin_load(None),
+            ReadVerdict::Wait(wait_ms) if !reader.has_token => {
                 self.schedule(self.now_ms + u64::from(wait_ms), Event::Timeout)
             }
             _ => {}
@@ -224,52 +225,52 @@ impl World {
     }
 
     /// A client loads the value. It reads the origin at some point during that time.
-    fn load(&mut self, ticket: Option<Token>) {
+    fn start_origin_load(&mut self, ticket: Option<Token>) {
         self.loads += 1;
         if self.random.f64() < self.clients.lost {
             return;
         }
-        let load_ms = self.exponential(self.clients.load_ms).min(self.clients.load_ms_max.into());
+        let load_ms = self.sample_exponential(self.clients.load_ms).min(self.clients.load_ms_max.into());
         let read_ms = self.random.u64(..=load_ms);
         self.schedule(self.now_ms + read_ms, Event::ReadOrigin { then_ms: load_ms - read_ms, ticket });
     }
 
     fn set(&mut self, value: u32) {
-        let is_same = self.present().is_some_and(|cached| cached.value == value);
-        let fill = self.load.fill(is_same, self.times, self.now());
+        let is_same = self.unexpired_value().is_some_and(|cached| cached.value == value);
+        let fill = self.load.record_set(is_same, self.times, self.now());
         self.store(value, fill);
     }
 
     fn store(&mut self, value: u32, fill: FillOutcome) {
         let is_in_doubt = self.is_shielded && fill.doubt_ms > 0;
-        let life_ms = if is_in_doubt { self.times.life_in_doubt_ms(fill.doubt_ms) } else { TTL_MS };
-        self.cached = Some(Cached { value, deadline_ms: self.now_ms + life_ms, is_in_doubt });
+        let life_ms = if is_in_doubt { self.times.doubtful_value_ttl_ms(fill.doubt_ms) } else { TTL_MS };
+        self.cached = Some(CachedValue { value, deadline_ms: self.now_ms + life_ms, is_in_doubt });
     }
 }
 
 const SEEDS: u64 = 1000;
 
-fn run_all(clients: Clients, is_shielded: bool) -> Vec<Outcome> {
+fn run_all_seeds(clients: Workload, is_shielded: bool) -> Vec<Outcome> {
     (0..SEEDS).map(|seed| World::run(seed, clients, is_shielded)).collect()
 }
 
 #[test]
 fn cache_agrees_with_the_origin_and_causes_few_loads() {
     let kinds = [
-        USUAL,
-        Clients { setters: 1.0, ..USUAL },
-        Clients { setters: 0.0, writers: 10, ..USUAL },
-        Clients { writers: 0, ..USUAL },
-        Clients { lost: 0.3, ..USUAL },
-        Clients { hurried: 1.0, ..USUAL },
-        Clients { has_tokens: true, ..USUAL },
-        Clients { wait_ms: Some(800), ..USUAL },
-        Clients { lag_ms: 5000, ..USUAL },
-        Clients { lag_ms: 5000, has_tokens: true, ..USUAL },
+        DEFAULT_WORKLOAD,
+        Workload { setters: 1.0, ..DEFAULT_WORKLOAD },
+        Workload { setters: 0.0, writers: 10, ..DEFAULT_WORKLOAD },
+        Workload { writers: 0, ..DEFAULT_WORKLOAD },
+        Workload { lost: 0.3, ..DEFAULT_WORKLOAD },
+        Workload { hurried: 1.0, ..DEFAULT_WORKLOAD },
+        Workload { has_tokens: true, ..DEFAULT_WORKLOAD },
+        Workload { wait_ms: Some(800), ..DEFAULT_WORKLOAD },
+        Workload { lag_ms: 5000, ..DEFAULT_WORKLOAD },
+        Workload { lag_ms: 5000, has_tokens: true, ..DEFAULT_WORKLOAD },
     ];
     for (kind, load_ms_max) in kinds.into_iter().flat_map(|kind| [5, 300, 1500, 8000].map(|ms| (kind, ms))) {
-        let clients = Clients { load_ms: f64::from(load_ms_max), load_ms_max, ..kind };
-        let (shielded, plain) = (run_all(clients, true), run_all(clients, false));
+        let clients = Workload { load_ms: f64::from(load_ms_max), load_ms_max, ..kind };
+        let (shielded, plain) = (run_all_seeds(clients, true), run_all_seeds(clients, false));
         let wrong = shielded.iter().position(|outcome| outcome.is_wrong);
         assert_eq!(wrong, None, "the seed that ended with a wrong value: {clients:?}");
         let loads = |all: &[Outcome]| all.iter().map(|outcome| outcome.loads - outcome.doubts).sum::<u32>();
@@ -281,6 +282,6 @@ fn cache_agrees_with_the_origin_and_causes_few_loads() {
 
 #[test]
 fn plain_cache_often_keeps_a_wrong_value() {
-    let wrong = run_all(USUAL, false).iter().filter(|outcome| outcome.is_wrong).count();
+    let wrong = run_all_seeds(DEFAULT_WORKLOAD, false).iter().filter(|outcome| outcome.is_wrong).count();
     assert!(wrong > 100, "the simulation would not notice outdated values: {wrong}");
 }

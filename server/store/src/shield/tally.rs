@@ -19,10 +19,10 @@ use super::{
 };
 
 /// Only one hit in this many is counted, with this weight, to keep hits cheap.
-pub const HITS_SAMPLED: u64 = 64;
+pub const HITS_PER_SAMPLE: u64 = 64;
 
 /// How long a lease without a token counts against `LOADS` while no load was measured (ms).
-const UNMEASURED_LOAD_MS: u32 = 1000;
+const DEFAULT_LOAD_TIME_MS: u32 = 1000;
 
 /// Once loads were measured, a lease without a token counts against `LOADS` for their 90th percentile plus this slack
 /// (ms).
@@ -53,7 +53,7 @@ struct Leases {
     outstanding: u32,
     begun: u64,
     loaded: u64,
-    times: LoadTimes,
+    times: LoadTimeHistogram,
     /// The 90th percentile of the load times (ms).
     p90_ms: Option<u32>,
     /// Keys whose clients wait because of the `LOADS` limit, with the end of their wait.
@@ -90,7 +90,7 @@ pub struct Report {
     pub hits: u64,
     /// Leases given: loads that the shield let through.
     pub loads: u64,
-    /// Reads that got a value while one client loaded it, and did not load it themselves.
+    /// Avoided loads: reads that got a value while another client was loading the key.
     pub saved: u64,
     /// Nils without a lease: loads that the shield could not prevent.
     pub unleased: u64,
@@ -114,16 +114,16 @@ pub struct Report {
 
 /// A guard that counts one waiting client until it is dropped.
 #[derive(Debug)]
-pub struct Wait(Arc<RuleStats>);
+pub struct WaitGuard(Arc<RuleStats>);
 
-impl Wait {
+impl WaitGuard {
     /// Counts a wait that has ended with nil.
     pub fn count_nil(&self) {
-        self.0.count_unleased();
+        self.0.count_nil_without_lease();
     }
 }
 
-impl Drop for Wait {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Relaxed);
     }
@@ -132,48 +132,48 @@ impl Drop for Wait {
 impl RuleStats {
     /// Counts a sampled hit.
     pub(crate) fn count_sampled_hit(&self) {
-        self.hits.fetch_add(HITS_SAMPLED, Relaxed);
+        self.hits.fetch_add(HITS_PER_SAMPLE, Relaxed);
     }
 
     /// Counts a read that got a value, although the key was being loaded.
-    pub(crate) fn count_saved(&self) {
+    pub(crate) fn count_avoided_load(&self) {
         self.saved.fetch_add(1, Relaxed);
     }
 
     /// Counts a value that was stored as possibly outdated.
-    pub(crate) fn count_in_doubt(&self) {
+    pub(crate) fn count_doubtful_value(&self) {
         self.in_doubt.fetch_add(1, Relaxed);
     }
 
     /// Counts a nil without a lease.
-    pub(crate) fn count_unleased(&self) {
+    pub(crate) fn count_nil_without_lease(&self) {
         self.unleased.fetch_add(1, Relaxed);
     }
 
     /// How long recent loads have taken.
-    pub(crate) fn pace(&self) -> LoadPercentiles {
+    pub(crate) fn load_percentiles(&self) -> LoadPercentiles {
         LoadPercentiles { median_ms: self.median_ms.load(Relaxed), slow_ms: self.slow_ms.load(Relaxed) }
     }
 
     /// Records how long a load has taken.
-    pub(crate) fn record_load(&self, load_ms: u32, now: WrappingTime) {
+    pub(crate) fn record_load_time(&self, load_ms: u32, now: WrappingTime) {
         let loads = &mut *self.loads.lock();
         let times = &mut loads.times;
         times.record(load_ms, now);
         loads.p90_ms = Some(times.percentile_ms(90));
         self.median_ms.store(times.percentile_ms(50), Relaxed);
-        self.slow_ms.store(times.ranked_ms(times.total() * 99 / 100), Relaxed);
+        self.slow_ms.store(times.nth_fastest_ms(times.sample_count() * 99 / 100), Relaxed);
     }
 
     /// Counts a client as waiting until the returned guard is dropped.
     #[must_use]
-    pub fn wait(self: &Arc<Self>) -> Wait {
+    pub fn begin_wait(self: &Arc<Self>) -> WaitGuard {
         self.waiting.fetch_add(1, Relaxed);
-        Wait(self.clone())
+        WaitGuard(self.clone())
     }
 
     /// Grants a lease and returns `true`, unless `share` leases are already outstanding. A `share` of 0 means no limit.
-    pub(crate) fn begin_load(&self, share: u32, has_token: bool, lease_ms: u32, now: WrappingTime) -> bool {
+    pub(crate) fn try_begin_load(&self, share: u32, has_token: bool, lease_ms: u32, now: WrappingTime) -> bool {
         let mut loads = self.loads.lock();
         loads.forget_expired(lease_ms, now);
         if share > 0 && loads.outstanding >= share {
@@ -208,7 +208,7 @@ impl RuleStats {
     }
 
     /// Queues a key for the next free lease. Its wait ends at `until`.
-    pub(crate) fn queue(&self, db: usize, key: &[u8], until: WrappingTime, now: WrappingTime) {
+    pub(crate) fn queue_for_lease(&self, db: usize, key: &[u8], until: WrappingTime, now: WrappingTime) {
         let queue = &mut self.loads.lock().queue;
         while queue.front().is_some_and(|(until, ..)| !until.is_after(now)) {
             queue.pop_front();
@@ -217,7 +217,12 @@ impl RuleStats {
     }
 
     /// Takes the key that has waited longest, if a lease is free for it.
-    pub(crate) fn next_queued(&self, share: u32, lease_ms: u32, now: WrappingTime) -> Option<(usize, Box<[u8]>)> {
+    pub(crate) fn pop_queued_if_lease_free(
+        &self,
+        share: u32,
+        lease_ms: u32,
+        now: WrappingTime,
+    ) -> Option<(usize, Box<[u8]>)> {
         let mut loads = self.loads.lock();
         loads.forget_expired(lease_ms, now);
         while share == 0 || loads.outstanding < share {
@@ -229,7 +234,7 @@ impl RuleStats {
         None
     }
 
-    /// The counters.
+    /// Returns the rule's current counters, after dropping the leases that have timed out.
     pub(crate) fn report(&self, times: RuleTimes, now: WrappingTime) -> Report {
         let mut loads = self.loads.lock();
         loads.forget_expired(times.lease_ms, now);
@@ -254,7 +259,7 @@ impl Leases {
     /// Drops the leases that have timed out. A client without a token never reports that the origin has no value, so
     /// its lease times out after a typical load time.
     fn forget_expired(&mut self, lease_ms: u32, now: WrappingTime) {
-        let plain_ms = self.p90_ms.map_or(UNMEASURED_LOAD_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
+        let plain_ms = self.p90_ms.map_or(DEFAULT_LOAD_TIME_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
         for (given, lasts_ms) in self.given.iter_mut().zip([plain_ms, lease_ms]) {
             while let Some((_, count)) = given.pop_front_if(|(at, count)| *count == 0 || !at.is_within(lasts_ms, now)) {
                 self.outstanding -= count;
@@ -263,10 +268,10 @@ impl Leases {
     }
 }
 
-/// The number of buckets per doubling, as a power of two.
-const SUB_BITS: u32 = 2;
-const SUB: u32 = 1 << SUB_BITS;
-const BUCKETS: usize = (33 - SUB_BITS as usize) << SUB_BITS;
+/// The base-2 logarithm of the number of histogram buckets per doubling of the load time.
+const SUB_BUCKET_BITS: u32 = 2;
+const SUB_BUCKETS: u32 = 1 << SUB_BUCKET_BITS;
+const HISTOGRAM_BUCKETS: usize = (33 - SUB_BUCKET_BITS as usize) << SUB_BUCKET_BITS;
 
 /// When there are this many samples, all counts are halved, so that recent loads outweigh old ones.
 const SAMPLES_MAX: u32 = 1024;
@@ -276,28 +281,28 @@ const HALF_LIFE_MS: u32 = 3_600_000;
 
 /// A histogram of recent load times. The width of a bucket is at most a quarter of its values.
 #[derive(Debug)]
-struct LoadTimes {
-    counts: [u32; BUCKETS],
+struct LoadTimeHistogram {
+    counts: [u32; HISTOGRAM_BUCKETS],
     longest_ms: u32,
     halved_at: WrappingTime,
 }
 
-impl Default for LoadTimes {
+impl Default for LoadTimeHistogram {
     fn default() -> Self {
-        Self { counts: [0; BUCKETS], longest_ms: 0, halved_at: WrappingTime::default() }
+        Self { counts: [0; HISTOGRAM_BUCKETS], longest_ms: 0, halved_at: WrappingTime::default() }
     }
 }
 
-impl LoadTimes {
+impl LoadTimeHistogram {
     fn record(&mut self, ms: u32, now: WrappingTime) {
         let bucket = match ms.checked_ilog2() {
-            Some(exponent) if exponent >= SUB_BITS => {
-                let sub = (ms >> (exponent - SUB_BITS)) & (SUB - 1);
-                (exponent - SUB_BITS + 1) << SUB_BITS | sub
+            Some(exponent) if exponent >= SUB_BUCKET_BITS => {
+                let sub = (ms >> (exponent - SUB_BUCKET_BITS)) & (SUB_BUCKETS - 1);
+                (exponent - SUB_BUCKET_BITS + 1) << SUB_BUCKET_BITS | sub
             }
             _ => ms,
         };
-        if self.total() >= SAMPLES_MAX || !self.halved_at.is_within(HALF_LIFE_MS, now) {
+        if self.sample_count() >= SAMPLES_MAX || !self.halved_at.is_within(HALF_LIFE_MS, now) {
             self.counts.iter_mut().for_each(|count| *count /= 2);
             self.halved_at = now;
         }
@@ -305,23 +310,23 @@ impl LoadTimes {
         self.longest_ms = self.longest_ms.max(ms);
     }
 
-    fn total(&self) -> u32 {
+    fn sample_count(&self) -> u32 {
         self.counts.iter().sum()
     }
 
     /// The time that `percent` of the loads do not exceed.
     fn percentile_ms(&self, percent: u32) -> u32 {
-        self.ranked_ms((self.total() * percent).div_ceil(100))
+        self.nth_fastest_ms((self.sample_count() * percent).div_ceil(100))
     }
 
     /// The duration of the `rank`-th quickest load. Rank 0 counts as 1.
-    fn ranked_ms(&self, rank: u32) -> u32 {
+    fn nth_fastest_ms(&self, rank: u32) -> u32 {
         let mut seen = 0;
         for (bucket, count) in (0_u64..).zip(self.counts) {
             seen += count;
             if seen >= rank.max(1) {
-                let (group, sub) = (bucket >> SUB_BITS, bucket & (u64::from(SUB) - 1));
-                let end_ms = if group == 0 { sub } else { ((u64::from(SUB) + sub + 1) << (group - 1)) - 1 };
+                let (group, sub) = (bucket >> SUB_BUCKET_BITS, bucket & (u64::from(SUB_BUCKETS) - 1));
+                let end_ms = if group == 0 { sub } else { ((u64::from(SUB_BUCKETS) + sub + 1) << (group - 1)) - 1 };
                 return end_ms.min(self.longest_ms.into()) as u32;
             }
         }
@@ -336,19 +341,19 @@ mod tests {
     const LEASE_MS: u32 = 3000;
 
     fn at(ms: u64) -> WrappingTime {
-        WrappingTime::at(1_700_000_000_000 + ms)
+        WrappingTime::from_unix_ms(1_700_000_000_000 + ms)
     }
 
-    fn end(tally: &RuleStats, given_ms: u64, now_ms: u64) {
+    fn end_lease(tally: &RuleStats, given_ms: u64, now_ms: u64) {
         tally.end_load(Lease { given: at(given_ms), has_token: true }, LoadEnd::Loaded, LEASE_MS, at(now_ms));
     }
 
     #[test]
     fn leases_are_limited_until_one_ends_or_expires() {
         let tally = RuleStats::default();
-        let begin = |ms| tally.begin_load(2, true, LEASE_MS, at(ms));
+        let begin = |ms| tally.try_begin_load(2, true, LEASE_MS, at(ms));
         assert!(begin(0) && begin(0) && !begin(10));
-        end(&tally, 0, 50);
+        end_lease(&tally, 0, 50);
         assert!(begin(50) && !begin(60));
         assert!(begin(3000), "the first lease has expired");
         let report = tally.report(RuleTimes { lease_ms: LEASE_MS, ..RuleTimes::default() }, at(3000));
@@ -358,53 +363,53 @@ mod tests {
     #[test]
     fn lease_without_a_token_counts_for_as_long_as_a_load_takes() {
         let tally = RuleStats::default();
-        tally.record_load(5, at(0));
-        let begin = |ms| tally.begin_load(1, false, LEASE_MS, at(ms));
+        tally.record_load_time(5, at(0));
+        let begin = |ms| tally.try_begin_load(1, false, LEASE_MS, at(ms));
         assert!(begin(0) && !begin(54) && begin(55));
     }
 
     #[test]
     fn lease_that_has_expired_ends_only_once() {
         let tally = RuleStats::default();
-        let begin = |ms| tally.begin_load(1, true, LEASE_MS, at(ms));
+        let begin = |ms| tally.try_begin_load(1, true, LEASE_MS, at(ms));
         assert!(begin(0) && begin(4000));
-        end(&tally, 0, 4001);
+        end_lease(&tally, 0, 4001);
         assert!(!begin(4002));
     }
 
     #[test]
     fn keys_wait_in_order_for_a_free_lease() {
         let tally = RuleStats::default();
-        assert!(tally.begin_load(1, true, LEASE_MS, at(0)));
-        tally.queue(0, b"late", at(100), at(1));
-        tally.queue(1, b"a", at(500), at(1));
-        tally.queue(0, b"b", at(500), at(2));
-        assert_eq!(tally.next_queued(1, LEASE_MS, at(150)), None);
-        end(&tally, 0, 200);
-        assert_eq!(tally.next_queued(1, LEASE_MS, at(200)), Some((1, b"a"[..].into())));
+        assert!(tally.try_begin_load(1, true, LEASE_MS, at(0)));
+        tally.queue_for_lease(0, b"late", at(100), at(1));
+        tally.queue_for_lease(1, b"a", at(500), at(1));
+        tally.queue_for_lease(0, b"b", at(500), at(2));
+        assert_eq!(tally.pop_queued_if_lease_free(1, LEASE_MS, at(150)), None);
+        end_lease(&tally, 0, 200);
+        assert_eq!(tally.pop_queued_if_lease_free(1, LEASE_MS, at(200)), Some((1, b"a"[..].into())));
     }
 
     #[test]
     fn slow_loads_count_only_if_they_are_no_exception() {
         for (quick, slow, slow_ms) in [(1000, 1, 5), (1000, 10, 5), (3, 1, 5), (0, 1, 31_000), (900, 20, 31_000)] {
             let tally = RuleStats::default();
-            (0..quick).for_each(|_| tally.record_load(5, at(0)));
-            (0..slow).for_each(|_| tally.record_load(31_000, at(0)));
-            assert_eq!(tally.pace().slow_ms, slow_ms, "{quick} {slow}");
-            (1..6).for_each(|hours| tally.record_load(5, at(hours * u64::from(HALF_LIFE_MS))));
-            assert_eq!(tally.pace().slow_ms, 5, "{quick} {slow}");
+            (0..quick).for_each(|_| tally.record_load_time(5, at(0)));
+            (0..slow).for_each(|_| tally.record_load_time(31_000, at(0)));
+            assert_eq!(tally.load_percentiles().slow_ms, slow_ms, "{quick} {slow}");
+            (1..6).for_each(|hours| tally.record_load_time(5, at(hours * u64::from(HALF_LIFE_MS))));
+            assert_eq!(tally.load_percentiles().slow_ms, 5, "{quick} {slow}");
         }
     }
 
     #[test]
     fn load_times_are_exact_to_a_quarter() {
         for ms in (0..300).chain([5000, 60_000, u32::MAX]) {
-            let mut times = LoadTimes::default();
+            let mut times = LoadTimeHistogram::default();
             times.record(ms, at(0));
             times.record(u32::MAX, at(0));
             let (ms, shown) = (u64::from(ms), u64::from(times.percentile_ms(50)));
             assert!(shown >= ms && shown <= ms + ms / 4, "{ms} {shown}");
         }
-        assert_eq!(LoadTimes::default().percentile_ms(99), 0);
+        assert_eq!(LoadTimeHistogram::default().percentile_ms(99), 0);
     }
 }

@@ -9,8 +9,9 @@
 //! with linear probing, because the processor has usually loaded the next line already.)
 //!
 //! **Reads without the lock.** The prefetch pass of a batch reads buckets without the shard's lock. For that, each
-//! shard publishes the array of its main table in one word ([`TableHint`]). What is read there is only ever prefetched.
-//! After a resize, the new array is published first, and then the old one is freed through crossbeam's epochs.
+//! shard publishes the array of its main table in one word ([`TablePrefetchHint`]). What is read there is only ever
+//! prefetched. After a resize, the new array is published first, and then the old one is freed through crossbeam's
+//! epochs.
 #![allow(unsafe_code)]
 
 use std::{
@@ -24,8 +25,8 @@ use crate::{
     prefetch::prefetch_read,
 };
 
-/// The load factor of a table without a free lane.
-const FULL_LOAD: usize = 16 * crate::SHARDS;
+/// Load factors are fixed-point numbers, in which this value means 100 % full.
+const LOAD_FACTOR_SCALE: usize = 16 * crate::SHARDS;
 
 /// The position of an entry. Valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,17 +36,17 @@ pub(crate) struct Location {
 }
 
 #[repr(C)]
-pub(crate) struct Array {
+pub(crate) struct BucketArray {
     buckets: Box<[Bucket]>,
     size: SizeClass,
     len: usize,
     /// The table grows beyond this many entries.
     len_max: usize,
     /// The array that was in use when the shard last published one. Other threads may read it until the next one is
-    /// published. See [`TableHint`].
+    /// published. See [`TablePrefetchHint`].
     replaced: Box<[Bucket]>,
-    /// The load factor at which this table grows, in parts of `FULL_LOAD`. It differs between tables, so that they do
-    /// not all grow at the same moment.
+    /// The load factor at which this table grows, in parts of `LOAD_FACTOR_SCALE`. It differs between tables, so that
+    /// they do not all grow at the same moment.
     load_max: u32,
     /// The number of upper hash bits that select this array among the parts of a table. 0: the table is not divided.
     part_bits: u32,
@@ -59,39 +60,39 @@ pub(crate) struct SizeClass(u8);
 impl SizeClass {
     /// The smallest class with room for `buckets` buckets.
     fn for_buckets(buckets: usize) -> Self {
-        (0..=u8::MAX >> 1).map(Self).find(|class| class.buckets() >= buckets).unwrap_or(Self(u8::MAX >> 1))
+        (0..=u8::MAX >> 1).map(Self).find(|class| class.bucket_count() >= buckets).unwrap_or(Self(u8::MAX >> 1))
     }
 
-    const fn buckets(self) -> usize {
+    const fn bucket_count(self) -> usize {
         if self.0 < 4 { self.0 as usize + 1 } else { (4 + (self.0 as usize & 3)) << (self.0 as usize / 4 - 1) }
     }
 }
 
-impl Array {
+impl BucketArray {
     /// An empty table. `stagger` may be any number. It varies the load factor at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
         // From 14 to 15 sixteenths, and different for each shard.
-        let load_max = (FULL_LOAD / 16 * 14 + stagger as usize % (FULL_LOAD / 16)) as u32;
+        let load_max = (LOAD_FACTOR_SCALE / 16 * 14 + stagger as usize % (LOAD_FACTOR_SCALE / 16)) as u32;
         Self::with_size(SizeClass(0), seed, load_max)
     }
 
     /// An empty array with the same hash function, as the part `index` of a table with `1 << part_bits` parts.
-    pub(super) fn sibling(&self, part_bits: u32, index: u32) -> Self {
+    pub(super) fn new_empty_part(&self, part_bits: u32, index: u32) -> Self {
         let mut part = Self::new(self.seed, index);
         part.part_bits = part_bits;
         part
     }
 
     fn with_size(size: SizeClass, seed: u64, load_max: u32) -> Self {
-        let slots = size.buckets() * LANES;
+        let slots = size.bucket_count() * LANES;
         Self {
-            buckets: (0..size.buckets()).map(|_| Bucket::default()).collect(),
+            buckets: (0..size.bucket_count()).map(|_| Bucket::default()).collect(),
             replaced: Box::default(),
             size,
             len: 0,
             // The smallest tables may be full except for one lane. Every table keeps at least one empty lane, which
             // ends a search.
-            len_max: (slots * load_max as usize / FULL_LOAD).min(slots - 1),
+            len_max: (slots * load_max as usize / LOAD_FACTOR_SCALE).min(slots - 1),
             load_max,
             part_bits: 0,
             seed,
@@ -113,14 +114,14 @@ impl Array {
 
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> u64 {
-        within_part(hash_key(key, self.seed), self.part_bits)
+        hash_within_part(hash_key(key, self.seed), self.part_bits)
     }
 
     /// The position of `key`, whose hash is `hash`.
     #[inline]
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Location> {
         let tag = Bucket::tag_of(hash);
-        let mut at = home(hash, self.buckets.len());
+        let mut at = home_bucket_index(hash, self.buckets.len());
         for _ in 0..self.buckets.len() {
             let bucket = &self.buckets[at];
             for lane in bucket.matches(tag) {
@@ -134,14 +135,14 @@ impl Array {
             if !bucket.overflowed() {
                 return None;
             }
-            at = self.next(at);
+            at = self.next_bucket_index(at);
         }
         None
     }
 
     /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
-    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Location> {
-        let mut at = home(hash, self.buckets.len());
+    pub(crate) fn find_by_tag_and_meta(&self, hash: u64, mark: u8) -> Option<Location> {
+        let mut at = home_bucket_index(hash, self.buckets.len());
         for _ in 0..self.buckets.len() {
             let bucket = &self.buckets[at];
             if let Some(lane) = bucket.matches(Bucket::tag_of(hash)).find(|&lane| bucket.meta(lane) & mark == mark) {
@@ -150,7 +151,7 @@ impl Array {
             if !bucket.overflowed() {
                 return None;
             }
-            at = self.next(at);
+            at = self.next_bucket_index(at);
         }
         None
     }
@@ -165,12 +166,12 @@ impl Array {
     pub(crate) fn entry(&self, place: Location) -> EntryRef<'_> {
         // SAFETY: an occupied lane holds the address of an entry that this table owns; it is freed or changed only
         // through `&mut self`, which the returned borrow excludes.
-        unsafe { EntryRef::from_raw(self.block(place)) }
+        unsafe { EntryRef::from_raw(self.entry_ptr(place)) }
     }
 
     /// Changes the entry at an occupied position. `change` may return another entry with the same key.
     pub(crate) fn update<R>(&mut self, place: Location, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
-        let block = self.block(place);
+        let block = self.entry_ptr(place);
         let bucket = &self.buckets[place.bucket];
         let (tag, meta) = (bucket.tag(place.lane), bucket.meta(place.lane));
         bucket.clear(place.lane);
@@ -178,7 +179,7 @@ impl Array {
         // no other owner, and a panic in `change` cannot leave a dangling address.
         let owned = unsafe { EntryBox::from_raw(block) };
         let (owned, result) = change(owned);
-        bucket.set(place.lane, tag, expose(owned.into_raw()), meta);
+        bucket.set(place.lane, tag, expose_address(owned.into_raw()), meta);
         result
     }
 
@@ -186,15 +187,15 @@ impl Array {
     #[inline]
     pub(crate) fn entry_mut(&mut self, place: Location) -> EntryGuard<'_> {
         // SAFETY: the guard borrows the table mutably, so the entry is reached by nothing else; it never drops it.
-        let entry = std::mem::ManuallyDrop::new(unsafe { EntryBox::from_raw(self.block(place)) });
+        let entry = std::mem::ManuallyDrop::new(unsafe { EntryBox::from_raw(self.entry_ptr(place)) });
         EntryGuard { entry, table: std::marker::PhantomData }
     }
 
     /// Replaces the entry at an occupied position by another with the same key, and returns the old one.
     pub(crate) fn replace(&mut self, place: Location, entry: EntryBox) -> EntryBox {
         // SAFETY: the old entry leaves the table before the new address is stored.
-        let old = unsafe { EntryBox::from_raw(self.block(place)) };
-        self.buckets[place.bucket].set_address(place.lane, expose(entry.into_raw()));
+        let old = unsafe { EntryBox::from_raw(self.entry_ptr(place)) };
+        self.buckets[place.bucket].set_address(place.lane, expose_address(entry.into_raw()));
         old
     }
 
@@ -203,35 +204,35 @@ impl Array {
         if self.len >= self.len_max {
             self.resize(SizeClass(self.size.0 + 1));
         }
-        let mut at = home(hash, self.buckets.len());
+        let mut at = home_bucket_index(hash, self.buckets.len());
         loop {
             let bucket = &self.buckets[at];
             if let Some(lane) = bucket.empty_lane() {
-                bucket.set(lane, Bucket::tag_of(hash), expose(entry.into_raw()), meta);
+                bucket.set(lane, Bucket::tag_of(hash), expose_address(entry.into_raw()), meta);
                 self.len += 1;
                 return Location { bucket: at, lane };
             }
-            bucket.count_overflow();
-            at = self.next(at);
+            bucket.increment_overflow();
+            at = self.next_bucket_index(at);
         }
     }
 
     /// Makes room for `len` entries.
     pub(super) fn reserve(&mut self, len: usize) {
         if len > self.len_max {
-            self.resize(SizeClass::for_buckets(len * FULL_LOAD / self.load_max as usize / LANES + 1));
+            self.resize(SizeClass::for_buckets(len * LOAD_FACTOR_SCALE / self.load_max as usize / LANES + 1));
         }
     }
 
     /// Removes the entry at an occupied position.
     pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         // SAFETY: the lane is cleared at once, so the address is owned by the returned box alone.
-        let owned = unsafe { EntryBox::from_raw(self.block(place)) };
+        let owned = unsafe { EntryBox::from_raw(self.entry_ptr(place)) };
         self.buckets[place.bucket].clear(place.lane);
-        let mut at = home(hash, self.buckets.len());
+        let mut at = home_bucket_index(hash, self.buckets.len());
         while at != place.bucket {
-            self.buckets[at].uncount_overflow();
-            at = self.next(at);
+            self.buckets[at].decrement_overflow();
+            at = self.next_bucket_index(at);
         }
         self.len -= 1;
         owned
@@ -250,7 +251,7 @@ impl Array {
     /// Shrinks the table if it is far too large for its entries.
     pub(crate) fn shrink_if_sparse(&mut self) {
         if self.size.0 > 0 && self.len * 2 < self.len_max {
-            let slots_wanted = (self.len + 1) * FULL_LOAD / self.load_max as usize * 5 / 4;
+            let slots_wanted = (self.len + 1) * LOAD_FACTOR_SCALE / self.load_max as usize * 5 / 4;
             let size = SizeClass::for_buckets(slots_wanted / LANES + 1);
             if size < self.size {
                 self.resize(size);
@@ -262,10 +263,10 @@ impl Array {
     /// `None` at the end of the table.
     pub(crate) fn scan(&self, position: u32, mut visit: impl FnMut(EntryRef<'_>)) -> Option<u32> {
         /// Entries are prefetched this many buckets ahead, because each key must be read.
-        const AHEAD: usize = 2;
+        const PREFETCH_AHEAD_BUCKETS: usize = 2;
         let count = self.buckets.len();
-        let home_bucket = home(u64::from(position) << 32, count);
-        if let Some(bucket) = self.buckets.get(home_bucket + AHEAD) {
+        let home_bucket = home_bucket_index(u64::from(position) << 32, count);
+        if let Some(bucket) = self.buckets.get(home_bucket + PREFETCH_AHEAD_BUCKETS) {
             bucket.occupied().for_each(|lane| prefetch_read(bucket.address(lane)));
         }
         let mut at = home_bucket;
@@ -274,25 +275,25 @@ impl Array {
             for lane in bucket.occupied() {
                 let entry = self.entry(Location { bucket: at, lane });
                 let hash = self.hash(entry.key());
-                if home(hash, count) == home_bucket && (hash >> 32) as u32 >= position {
+                if home_bucket_index(hash, count) == home_bucket && (hash >> 32) as u32 >= position {
                     visit(entry);
                 }
             }
             if !bucket.overflowed() {
                 break;
             }
-            at = self.next(at);
+            at = self.next_bucket_index(at);
         }
         let next = ((home_bucket as u64 + 1) << 32).div_ceil(count as u64);
         u32::try_from(next).ok()
     }
 
     /// An entry that is chosen by a random number. All entries have nearly the same probability.
-    pub(crate) fn sample(&self, random: u64) -> Option<Location> {
+    pub(crate) fn random_location(&self, random: u64) -> Option<Location> {
         if self.len == 0 {
             return None;
         }
-        let mut at = home(random, self.buckets.len());
+        let mut at = home_bucket_index(random, self.buckets.len());
         loop {
             let occupied = self.buckets[at].occupied();
             let count = occupied.count();
@@ -300,22 +301,22 @@ impl Array {
                 let lane = occupied.into_iter().nth(random as u32 as usize % count)?;
                 return Some(Location { bucket: at, lane });
             }
-            at = self.next(at);
+            at = self.next_bucket_index(at);
         }
     }
 
-    /// The array's address and size for [`TableHint`].
-    pub(crate) fn hint(&self) -> u64 {
+    /// The array's address and size for [`TablePrefetchHint`].
+    pub(crate) fn packed_address_and_size(&self) -> u64 {
         let address = self.buckets.as_ptr().expose_provenance() as u64;
         address | u64::from(self.size.0) << 48
     }
 
-    fn next(&self, at: usize) -> usize {
+    fn next_bucket_index(&self, at: usize) -> usize {
         if at + 1 == self.buckets.len() { 0 } else { at + 1 }
     }
 
     #[inline]
-    fn block(&self, place: Location) -> NonNull<u8> {
+    fn entry_ptr(&self, place: Location) -> NonNull<u8> {
         let address = self.buckets[place.bucket].address(place.lane);
         NonNull::new(ptr::with_exposed_provenance_mut(address)).expect("an occupied lane")
     }
@@ -323,10 +324,10 @@ impl Array {
     /// Moves all entries to an array of another size. Entries are prefetched some buckets ahead, because each key must
     /// be read to compute its new home.
     fn resize(&mut self, size: SizeClass) {
-        const AHEAD: usize = 4;
+        const PREFETCH_AHEAD_BUCKETS: usize = 4;
         let mut grown = Self::with_size(size, self.seed, self.load_max);
         for at in 0..self.buckets.len() {
-            if let Some(bucket) = self.buckets.get(at + AHEAD) {
+            if let Some(bucket) = self.buckets.get(at + PREFETCH_AHEAD_BUCKETS) {
                 bucket.occupied().for_each(|lane| prefetch_read(bucket.address(lane)));
             }
             let bucket = &self.buckets[at];
@@ -334,7 +335,7 @@ impl Array {
                 let place = Location { bucket: at, lane };
                 let hash = self.hash(self.entry(place).key());
                 // SAFETY: each entry moves once; the old array is emptied of ownership below without dropping entries.
-                let owned = unsafe { EntryBox::from_raw(self.block(place)) };
+                let owned = unsafe { EntryBox::from_raw(self.entry_ptr(place)) };
                 grown.insert(hash, owned, bucket.meta(lane));
             }
         }
@@ -350,22 +351,22 @@ impl Array {
             self.replaced = old;
         } else {
             // The table has grown twice since the last publication, so this array was never published.
-            retire(old);
+            free_after_epoch(old);
         }
     }
 }
 
-impl Drop for Array {
+impl Drop for BucketArray {
     fn drop(&mut self) {
         for at in 0..self.buckets.len() {
             for lane in self.buckets[at].occupied() {
                 // SAFETY: the table owns the entries of its occupied lanes and is going away itself.
-                drop(unsafe { EntryBox::from_raw(self.block(Location { bucket: at, lane })) });
+                drop(unsafe { EntryBox::from_raw(self.entry_ptr(Location { bucket: at, lane })) });
             }
         }
         if self.part_bits == 0 {
-            retire(std::mem::take(&mut self.buckets));
-            retire(std::mem::take(&mut self.replaced));
+            free_after_epoch(std::mem::take(&mut self.buckets));
+            free_after_epoch(std::mem::take(&mut self.replaced));
         }
     }
 }
@@ -373,7 +374,7 @@ impl Drop for Array {
 /// A mutably borrowed entry. It stays in the table.
 pub(crate) struct EntryGuard<'t> {
     entry: std::mem::ManuallyDrop<EntryBox>,
-    table: std::marker::PhantomData<&'t mut Array>,
+    table: std::marker::PhantomData<&'t mut BucketArray>,
 }
 
 impl std::ops::Deref for EntryGuard<'_> {
@@ -397,7 +398,7 @@ impl<'t> EntryGuard<'t> {
             if let Some(bytes) = self.entry.embedded_mut() {
                 return Some(&mut *ptr::from_mut(bytes));
             }
-            self.entry.shared_mut().map(|bytes| &mut *ptr::from_mut(bytes.as_mut_slice()))
+            self.entry.long_string_mut().map(|bytes| &mut *ptr::from_mut(bytes.as_mut_slice()))
         }
     }
 }
@@ -410,24 +411,24 @@ impl std::ops::DerefMut for EntryGuard<'_> {
 
 /// The address of a shard's main table. The prefetch pass reads it without the shard's lock.
 #[derive(Default)]
-pub(crate) struct TableHint(AtomicU64);
+pub(crate) struct TablePrefetchHint(AtomicU64);
 
-impl TableHint {
+impl TablePrefetchHint {
     /// Publishes the table's present array, then frees the previous one.
     #[inline]
-    pub(crate) fn publish(&self, table: &mut Array) {
-        let hint = table.hint();
+    pub(crate) fn publish(&self, table: &mut BucketArray) {
+        let hint = table.packed_address_and_size();
         if self.0.load(Ordering::Relaxed) != hint {
             self.0.store(hint, Ordering::Release);
-            retire(std::mem::take(&mut table.replaced));
+            free_after_epoch(std::mem::take(&mut table.replaced));
         }
     }
 
     /// Prefetches the home bucket of `hash`, and the next one, to which entries overflow.
     #[inline]
     pub(crate) fn prefetch_bucket(&self, hash: u64) {
-        if let Some((array, count)) = self.array() {
-            let address = array + home(hash, count) * size_of::<Bucket>();
+        if let Some((array, count)) = self.address_and_bucket_count() {
+            let address = array + home_bucket_index(hash, count) * size_of::<Bucket>();
             prefetch_read(address);
             prefetch_read(address + size_of::<Bucket>());
         }
@@ -438,8 +439,8 @@ impl TableHint {
     /// `_pinned` keeps the array from being freed during the call.
     #[inline]
     pub(crate) fn prefetch_entry(&self, hash: u64, _pinned: &crossbeam_epoch::Guard) {
-        let Some((array, count)) = self.array() else { return };
-        let at = home(hash, count);
+        let Some((array, count)) = self.address_and_bucket_count() else { return };
+        let at = home_bucket_index(hash, count);
         // SAFETY: the table published the array with its length. A replaced array is freed only when all threads that
         // were pinned at that time have unpinned, and this thread is pinned. The array's fields are atomics. Addresses
         // that are read here are only prefetched.
@@ -459,14 +460,14 @@ impl TableHint {
     }
 
     #[inline]
-    fn array(&self) -> Option<(usize, usize)> {
+    fn address_and_bucket_count(&self) -> Option<(usize, usize)> {
         let hint = self.0.load(Ordering::Acquire);
-        (hint != 0).then(|| ((hint & ((1 << 48) - 1)) as usize, SizeClass((hint >> 48) as u8).buckets()))
+        (hint != 0).then(|| ((hint & ((1 << 48) - 1)) as usize, SizeClass((hint >> 48) as u8).bucket_count()))
     }
 }
 
 /// Frees a bucket array when no thread can read it any more for a prefetch. Its entries must have been moved.
-fn retire(buckets: Box<[Bucket]>) {
+fn free_after_epoch(buckets: Box<[Bucket]>) {
     if buckets.is_empty() {
         return;
     }
@@ -478,17 +479,17 @@ fn retire(buckets: Box<[Bucket]>) {
 }
 
 #[inline]
-fn home(hash: u64, buckets: usize) -> usize {
+fn home_bucket_index(hash: u64, buckets: usize) -> usize {
     (((hash >> 32) * buckets as u64) >> 32) as usize
 }
 
 /// A hash without the upper bits that chose the part. The lower half, with the tag, stays as it is.
 #[inline]
-pub(super) fn within_part(hash: u64, part_bits: u32) -> u64 {
+pub(super) fn hash_within_part(hash: u64, part_bits: u32) -> u64 {
     (hash >> 32) << (32 + part_bits) | hash & u64::from(u32::MAX)
 }
 
-fn expose(block: NonNull<u8>) -> usize {
+fn expose_address(block: NonNull<u8>) -> usize {
     block.as_ptr().expose_provenance()
 }
 
@@ -505,15 +506,17 @@ mod tests {
 
     #[test]
     fn large_tables_of_different_shards_grow_at_different_lengths() {
-        let len_max = |shard| Array::with_size(SizeClass::for_buckets(2000), 1, Array::new(1, shard).load_max).len_max;
+        let len_max = |shard| {
+            BucketArray::with_size(SizeClass::for_buckets(2000), 1, BucketArray::new(1, shard).load_max).len_max
+        };
         assert!((0..crate::SHARDS as u32).map(len_max).is_sorted_by(|a, b| a < b));
     }
 
     #[test]
     fn published_array_is_kept_until_the_next_publication() {
-        let (mut table, hint) = (Array::new(1, 0), TableHint::default());
+        let (mut table, hint) = (BucketArray::new(1, 0), TablePrefetchHint::default());
         hint.publish(&mut table);
-        let (published, count) = hint.array().expect("a published array");
+        let (published, count) = hint.address_and_bucket_count().expect("a published array");
         for number in 0..1000_u32 {
             let key = number.to_le_bytes();
             table.insert(hash_key(&key, 1), EntryBox::new(&key, Payload::Bytes(b""), None, 0), 0);

@@ -1,6 +1,7 @@
 //! The hash table of one database in one shard.
 //!
-//! A table is usually one [`Array`]. A resize moves all of its entries while the shard is locked, which is quick for a
+//! A table is usually one [`BucketArray`]. A resize moves all of its entries while the shard is locked, which is quick
+//! for a
 //! 1024th of the keys. A whole database has all of its keys in one table, though. So that table is divided into
 //! [`PARTS`] arrays by the upper bits of the hash, and each is resized alone. The parts are in hash order, so a scan's
 //! position means the same in both forms.
@@ -9,8 +10,8 @@ mod array;
 
 use std::sync::LazyLock;
 
-use self::array::{Array, within_part};
-pub(crate) use self::array::{EntryGuard, Location, TableHint, hash_key};
+use self::array::{BucketArray, hash_within_part};
+pub(crate) use self::array::{EntryGuard, Location, TablePrefetchHint, hash_key};
 use super::{
     bucket::Bucket,
     entry::{EntryBox, EntryRef},
@@ -25,21 +26,21 @@ const UNDIVIDED_LEN_MAX: usize = 2048;
 const DIVIDED_LEN_MIN: usize = 512;
 
 /// An empty placeholder for bucket indexes beyond the end of a part that is smaller than the largest one.
-static NO_BUCKET: LazyLock<Bucket> = LazyLock::new(Bucket::default);
+static EMPTY_BUCKET: LazyLock<Bucket> = LazyLock::new(Bucket::default);
 
 /// The entries of one database in one shard.
 #[repr(C)]
 pub struct Table {
     parts: Option<Box<Parts>>,
     /// The array of an undivided table. It is empty while the table is divided.
-    single: Array,
+    single: BucketArray,
     /// The number of entries beyond which the table is divided.
     undivided_len_max: usize,
 }
 
 /// The arrays of a divided table. Bucket `b` of part `p` has the index `p × stride + b` in the table.
 struct Parts {
-    arrays: Box<[Array]>,
+    arrays: Box<[BucketArray]>,
     /// The number of buckets of the largest part.
     stride: usize,
     len: usize,
@@ -49,7 +50,7 @@ impl Table {
     /// An empty table. `stagger` may be any number. It varies the load factor at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32, may_divide: bool) -> Self {
         let undivided_len_max = if may_divide { UNDIVIDED_LEN_MAX } else { usize::MAX };
-        Self { parts: None, single: Array::new(seed, stagger), undivided_len_max }
+        Self { parts: None, single: BucketArray::new(seed, stagger), undivided_len_max }
     }
 
     pub fn len(&self) -> usize {
@@ -63,7 +64,7 @@ impl Table {
     /// Heap bytes of the buckets.
     pub(crate) fn memory_usage(&self) -> usize {
         let parts = self.parts.iter().flat_map(|parts| &parts.arrays);
-        self.single.memory_usage() + parts.map(|part| size_of::<Array>() + part.memory_usage()).sum::<usize>()
+        self.single.memory_usage() + parts.map(|part| size_of::<BucketArray>() + part.memory_usage()).sum::<usize>()
     }
 
     #[inline]
@@ -76,54 +77,54 @@ impl Table {
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<Location> {
         match &self.parts {
             None => self.single.find(hash, key),
-            Some(parts) => parts.search(hash, |part, hash| part.find(hash, key)),
+            Some(parts) => parts.search_in_part(hash, |part, hash| part.find(hash, key)),
         }
     }
 
     /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
-    pub(crate) fn find_marked(&self, hash: u64, mark: u8) -> Option<Location> {
+    pub(crate) fn find_by_tag_and_meta(&self, hash: u64, mark: u8) -> Option<Location> {
         match &self.parts {
-            None => self.single.find_marked(hash, mark),
-            Some(parts) => parts.search(hash, |part, hash| part.find_marked(hash, mark)),
+            None => self.single.find_by_tag_and_meta(hash, mark),
+            Some(parts) => parts.search_in_part(hash, |part, hash| part.find_by_tag_and_meta(hash, mark)),
         }
     }
 
     #[inline]
     pub(crate) fn bucket(&self, index: usize) -> &Bucket {
-        let (array, Location { bucket, .. }) = self.array(Location { bucket: index, lane: 0 });
-        if bucket < array.bucket_count() { array.bucket(bucket) } else { &NO_BUCKET }
+        let (array, Location { bucket, .. }) = self.array_containing(Location { bucket: index, lane: 0 });
+        if bucket < array.bucket_count() { array.bucket(bucket) } else { &EMPTY_BUCKET }
     }
 
     /// The entry at an occupied position.
     #[inline]
     pub(crate) fn entry(&self, place: Location) -> EntryRef<'_> {
-        let (array, place) = self.array(place);
+        let (array, place) = self.array_containing(place);
         array.entry(place)
     }
 
     /// The entry at an occupied position, for changes in place.
     #[inline]
     pub(crate) fn entry_mut(&mut self, place: Location) -> EntryGuard<'_> {
-        let (array, place) = self.array_mut(place);
+        let (array, place) = self.array_containing_mut(place);
         array.entry_mut(place)
     }
 
     /// Changes the entry at an occupied position. `change` may return another entry with the same key.
     pub(crate) fn update<R>(&mut self, place: Location, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
-        let (array, place) = self.array_mut(place);
+        let (array, place) = self.array_containing_mut(place);
         array.update(place, change)
     }
 
     /// Replaces the entry at an occupied position by another with the same key, and returns the old one.
     pub(crate) fn replace(&mut self, place: Location, entry: EntryBox) -> EntryBox {
-        let (array, place) = self.array_mut(place);
+        let (array, place) = self.array_containing_mut(place);
         array.replace(place, entry)
     }
 
     /// Adds an entry whose key is not in the table.
     pub(crate) fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Location {
         if self.single.len() >= self.undivided_len_max {
-            self.divide();
+            self.divide_into_parts();
         }
         match &mut self.parts {
             None => self.single.insert(hash, entry, meta),
@@ -155,7 +156,7 @@ impl Table {
     }
 
     /// Frees the entries, and calls `after_part` after each array.
-    pub(crate) fn free(self, mut after_part: impl FnMut()) {
+    pub(crate) fn free_part_by_part(self, mut after_part: impl FnMut()) {
         for array in self.parts.into_iter().flat_map(|parts| parts.arrays).chain([self.single]) {
             drop(array);
             after_part();
@@ -165,7 +166,7 @@ impl Table {
     /// Shrinks the table if it is far too large for its entries.
     pub(crate) fn shrink_if_sparse(&mut self) {
         if self.parts.as_ref().is_some_and(|parts| parts.len < DIVIDED_LEN_MIN) {
-            self.unite();
+            self.merge_parts();
         }
         self.single.shrink_if_sparse();
     }
@@ -173,46 +174,46 @@ impl Table {
     /// Calls `visit` for the entries of one bucket whose hash is at or after `position`, and returns the next position.
     /// `None` at the end of the table.
     pub(crate) fn scan(&self, position: u32, visit: impl FnMut(EntryRef<'_>)) -> Option<u32> {
-        const PART_SPAN: u32 = 1 << (u32::BITS - PART_BITS);
+        const POSITIONS_PER_PART: u32 = 1 << (u32::BITS - PART_BITS);
         let Some(parts) = &self.parts else { return self.single.scan(position, visit) };
-        let part = position / PART_SPAN;
+        let part = position / POSITIONS_PER_PART;
         let next = parts.arrays[part as usize].scan(position << PART_BITS, visit);
-        (part * PART_SPAN).checked_add(next.map_or(PART_SPAN, |next| next.div_ceil(PARTS as u32)))
+        (part * POSITIONS_PER_PART).checked_add(next.map_or(POSITIONS_PER_PART, |next| next.div_ceil(PARTS as u32)))
     }
 
     /// An entry that is chosen by a random number. All entries have nearly the same probability.
-    pub(crate) fn sample(&self, random: u64) -> Option<Location> {
-        let Some(parts) = &self.parts else { return self.single.sample(random) };
+    pub(crate) fn random_location(&self, random: u64) -> Option<Location> {
+        let Some(parts) = &self.parts else { return self.single.random_location(random) };
         let mut in_each_part = (0..PARTS as u64).map(|step| random.wrapping_add(step << (u64::BITS - PART_BITS)));
-        in_each_part.find_map(|random| parts.search(random, Array::sample))
+        in_each_part.find_map(|random| parts.search_in_part(random, BucketArray::random_location))
     }
 
     /// Publishes the array for prefetching. A divided table is not prefetched.
     #[inline]
-    pub(crate) fn publish(&mut self, hint: &TableHint) {
+    pub(crate) fn publish_for_prefetch(&mut self, hint: &TablePrefetchHint) {
         hint.publish(&mut self.single);
     }
 
     /// Returns the array that contains a table position, and the position within that array.
     #[inline]
-    fn array(&self, place: Location) -> (&Array, Location) {
+    fn array_containing(&self, place: Location) -> (&BucketArray, Location) {
         let Some(parts) = &self.parts else { return (&self.single, place) };
         let (part, place) = parts.locate(place);
         (&parts.arrays[part], place)
     }
 
     #[inline]
-    fn array_mut(&mut self, place: Location) -> (&mut Array, Location) {
+    fn array_containing_mut(&mut self, place: Location) -> (&mut BucketArray, Location) {
         let Some(parts) = &mut self.parts else { return (&mut self.single, place) };
         let (part, place) = parts.locate(place);
         (&mut parts.arrays[part], place)
     }
 
     #[cold]
-    fn divide(&mut self) {
-        let arrays = (0..PARTS as u32).map(|index| self.single.sibling(PART_BITS, index)).collect();
+    fn divide_into_parts(&mut self) {
+        let arrays = (0..PARTS as u32).map(|index| self.single.new_empty_part(PART_BITS, index)).collect();
         let mut parts = Box::new(Parts { arrays, stride: 1, len: 0 });
-        let empty = self.single.sibling(0, 0);
+        let empty = self.single.new_empty_part(0, 0);
         std::mem::replace(&mut self.single, empty).drain(|entry, meta| {
             parts.insert(self.hash(entry.as_ref().key()), entry, meta);
         });
@@ -220,7 +221,7 @@ impl Table {
     }
 
     #[cold]
-    fn unite(&mut self) {
+    fn merge_parts(&mut self) {
         for mut part in self.parts.take().into_iter().flat_map(|parts| parts.arrays) {
             part.drain(|entry, meta| {
                 self.single.insert(self.single.hash(entry.as_ref().key()), entry, meta);
@@ -237,14 +238,18 @@ impl Parts {
 
     /// Calls `search` with the part of a hash, and converts its result to a position in the table.
     #[inline(never)]
-    fn search(&self, hash: u64, search: impl FnOnce(&Array, u64) -> Option<Location>) -> Option<Location> {
-        let place = search(&self.arrays[part_of(hash)], within_part(hash, PART_BITS))?;
+    fn search_in_part(
+        &self,
+        hash: u64,
+        search: impl FnOnce(&BucketArray, u64) -> Option<Location>,
+    ) -> Option<Location> {
+        let place = search(&self.arrays[part_of(hash)], hash_within_part(hash, PART_BITS))?;
         Some(Location { bucket: part_of(hash) * self.stride + place.bucket, ..place })
     }
 
     fn insert(&mut self, hash: u64, entry: EntryBox, meta: u8) -> Location {
         let part = &mut self.arrays[part_of(hash)];
-        let place = part.insert(within_part(hash, PART_BITS), entry, meta);
+        let place = part.insert(hash_within_part(hash, PART_BITS), entry, meta);
         self.stride = self.stride.max(part.bucket_count());
         self.len += 1;
         Location { bucket: part_of(hash) * self.stride + place.bucket, ..place }
@@ -254,10 +259,10 @@ impl Parts {
         let (part, place) = self.locate(place);
         let part = &mut self.arrays[part];
         let was_largest = part.bucket_count() == self.stride;
-        let entry = part.remove(within_part(hash, PART_BITS), place);
+        let entry = part.remove(hash_within_part(hash, PART_BITS), place);
         part.shrink_if_sparse();
         if was_largest && part.bucket_count() < self.stride {
-            self.stride = self.arrays.iter().map(Array::bucket_count).max().unwrap_or(1);
+            self.stride = self.arrays.iter().map(BucketArray::bucket_count).max().unwrap_or(1);
         }
         self.len -= 1;
         entry
@@ -292,9 +297,9 @@ mod tests {
 
     #[test]
     fn scan_returns_each_key_once_while_the_table_is_divided_and_united() {
-        const STAYING: u32 = 400;
+        const PERMANENT_KEYS: u32 = 400;
         let mut table = Table::new(1, 0, true);
-        add(&mut table, 0..STAYING);
+        add(&mut table, 0..PERMANENT_KEYS);
         let (mut seen, mut next) = (Vec::new(), Some(0));
         for quarter in 1..=4_u64 {
             while let Some(position) = next.filter(|position| u64::from(*position) < quarter << 30) {
@@ -302,15 +307,15 @@ mod tests {
             }
             let grows = quarter % 2 == 1;
             if grows {
-                add(&mut table, STAYING..100_000)
+                add(&mut table, PERMANENT_KEYS..100_000)
             } else {
-                remove(&mut table, STAYING..100_000)
+                remove(&mut table, PERMANENT_KEYS..100_000)
             }
             assert_eq!(table.parts.is_some(), grows);
         }
-        seen.retain(|number| *number < STAYING);
+        seen.retain(|number| *number < PERMANENT_KEYS);
         seen.sort_unstable();
-        assert_eq!(seen, Vec::from_iter(0..STAYING));
+        assert_eq!(seen, Vec::from_iter(0..PERMANENT_KEYS));
     }
 
     #[test]
@@ -320,6 +325,6 @@ mod tests {
         remove(&mut table, 0..90_000);
         let counted: usize = (0..table.bucket_count()).map(|at| table.bucket(at).occupied().count()).sum();
         assert_eq!((counted, table.len()), (10_000, 10_000));
-        assert_eq!(table.sample(u64::MAX).map(|place| table.entry(place).key().len()), Some(4));
+        assert_eq!(table.random_location(u64::MAX).map(|place| table.entry(place).key().len()), Some(4));
     }
 }

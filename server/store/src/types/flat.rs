@@ -15,26 +15,27 @@ use std::{
 
 use crate::size_class::round_up;
 
-/// Bytes behind the padding.
+/// The bytes after the padding: the element count and the padding's length.
 pub(crate) const TRAILER_LEN: usize = 3;
-/// No form of an empty collection is longer. A set of integers keeps one byte.
-pub(crate) const EMPTY_LEN_MAX: usize = 1 + u8::MAX as usize + TRAILER_LEN;
+/// The longest flat form of an empty collection: an integer set's width byte, the maximum padding, and the trailer.
+pub(crate) const EMPTY_FORM_LEN_MAX: usize = 1 + u8::MAX as usize + TRAILER_LEN;
 /// A collection with more bytes of elements has a block of its own, because copying it would slow its commands.
-const LEN_MAX: usize = 256;
-/// The same for hashes. It covers a session with a value of 1 KB.
-pub(crate) const HASH_LEN_MAX: usize = 1280;
-/// The spare's capacity, by which it is recognised. It is no size class, so other buffers seldom have it.
-const SPARE_BYTES: usize = 2039;
+const FLAT_ELEMENT_BYTES_MAX: usize = 256;
+/// A hash with more bytes than this is not stored flat. The limit covers a session with a value of 1 KB.
+pub(crate) const FLAT_HASH_BYTES_MAX: usize = 1280;
+/// The thread's reusable spare buffer is recognised by this capacity. It is not a size class, so other buffers seldom
+/// have it.
+const SPARE_BUFFER_CAPACITY: usize = 2039;
 /// Buffers below this size are not worth shrinking.
-const SPARSE_MIN_BYTES: usize = 512;
+const SHRINKABLE_CAPACITY_MIN: usize = 512;
 
 thread_local! {
-    static SPARE: Cell<Vec<u8>> = Cell::new(Vec::with_capacity(SPARE_BYTES));
+    static SPARE: Cell<Vec<u8>> = Cell::new(Vec::with_capacity(SPARE_BUFFER_CAPACITY));
 }
 
 /// The type and the encoding of a flat collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum FlatEncoding {
     /// A packed list.
     List,
     /// A set of integers.
@@ -45,45 +46,50 @@ pub enum Shape {
     ZSet,
     /// A packed hash.
     Hash,
-    /// A packed hash that acts as a table.
+    /// A packed hash beyond the `listpack` limits. It reports `hashtable`, and has a table's order and scan cursors.
     HashAsTable,
 }
 
 /// A collection type that has a flat form.
 pub trait Flatten {
-    /// The shape of an empty collection.
-    const EMPTY: Shape;
+    /// The encoding of a new, empty collection.
+    const EMPTY_ENCODING: FlatEncoding;
 
     /// Builds a collection of `count` elements in the empty `buf`. `append` appends the elements, and returns `count`.
-    fn unflatten(shape: Shape, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self;
+    fn unflatten(shape: FlatEncoding, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self;
 
     /// Takes the elements out if the collection is small enough. The collection must be dropped then.
-    fn flatten(&mut self) -> Option<Form>;
+    fn flatten(&mut self) -> Option<FlatForm>;
 }
 
 /// The elements of a collection on their way into an entry.
-pub struct Form {
-    pub(crate) shape: Shape,
+pub struct FlatForm {
+    pub(crate) shape: FlatEncoding,
     count: u16,
     buf: Buffer,
     start: usize,
 }
 
-impl Form {
-    /// Takes `buf`, whose elements begin at `start`. If they are too long, moves them out of the spare instead.
+impl FlatForm {
+    /// Takes `buf`, whose elements begin at `start`. If they are too long to be stored flat, returns `None`, and makes
+    /// sure that `buf` is no longer the thread's spare buffer.
     #[inline]
-    pub(super) fn take(shape: Shape, count: usize, buf: &mut Buffer, start: usize) -> Option<Self> {
-        let len_max = if matches!(shape, Shape::Hash | Shape::HashAsTable) { HASH_LEN_MAX } else { LEN_MAX };
+    pub(super) fn take_if_small(shape: FlatEncoding, count: usize, buf: &mut Buffer, start: usize) -> Option<Self> {
+        let len_max = if matches!(shape, FlatEncoding::Hash | FlatEncoding::HashAsTable) {
+            FLAT_HASH_BYTES_MAX
+        } else {
+            FLAT_ELEMENT_BYTES_MAX
+        };
         if buf.len() - start <= len_max {
             return Some(Self { shape, count: count as u16, buf: std::mem::take(buf), start });
         }
-        if buf.is_spare() {
-            buf.fit();
+        if buf.is_thread_spare() {
+            buf.shrink_to_size_class();
         }
         None
     }
 
-    /// Completes the form. Pads it to `old_len`, unless that wastes too much.
+    /// Appends the trailer, and returns the bytes to store. Pads them to `old_len` if at most 255 bytes are missing.
     #[inline]
     pub(crate) fn finish(&mut self, old_len: usize) -> &[u8] {
         let end = self.buf.len();
@@ -91,13 +97,13 @@ impl Form {
         if padding > 0 {
             self.buf.resize(end + usize::from(padding), 0);
         }
-        self.buf.extend_from_slice(&trailer(self.count, padding));
+        self.buf.extend_from_slice(&encode_trailer(self.count, padding));
         &self.buf[self.start..]
     }
 }
 
 #[inline]
-pub(crate) fn trailer(count: u16, padding: u8) -> [u8; TRAILER_LEN] {
+pub(crate) fn encode_trailer(count: u16, padding: u8) -> [u8; TRAILER_LEN] {
     let [low, high] = count.to_le_bytes();
     [low, high, padding]
 }
@@ -109,46 +115,47 @@ pub(crate) fn read_trailer(form: &[u8]) -> (usize, usize) {
     (u16::from_le_bytes([low, high]).into(), form.len() - TRAILER_LEN - usize::from(padding))
 }
 
-/// The bytes of a packed collection. If it is the spare, dropping it gives it back to the thread.
+/// The bytes of a packed collection. If this is the thread's reusable spare buffer, dropping it returns it to the
+/// thread.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Buffer(pub(super) Vec<u8>);
 
 impl Buffer {
     /// An empty buffer for `len` bytes and a header: the spare, if that is free and large enough.
     #[inline]
-    pub(crate) fn for_copy(len: usize) -> Self {
+    pub(crate) fn take_spare_or_allocate(len: usize) -> Self {
         const HEADER_LEN_MAX: usize = 8;
         let len = len + HEADER_LEN_MAX;
-        let spare = if len <= SPARE_BYTES { SPARE.take() } else { Vec::new() };
+        let spare = if len <= SPARE_BUFFER_CAPACITY { SPARE.take() } else { Vec::new() };
         Self(if spare.capacity() > 0 { spare } else { Vec::with_capacity(round_up(len)) })
     }
 
     /// Gives the thread a new spare if a collection has outgrown the old one, and so has kept it.
-    pub(crate) fn renew_spare() {
+    pub(crate) fn replenish_thread_spare() {
         let mut spare = SPARE.take();
-        spare.reserve_exact(SPARE_BYTES);
+        spare.reserve_exact(SPARE_BUFFER_CAPACITY);
         SPARE.set(spare);
     }
 
     #[inline]
-    pub(super) fn is_spare(&self) -> bool {
-        self.capacity() == SPARE_BYTES
+    pub(super) fn is_thread_spare(&self) -> bool {
+        self.capacity() == SPARE_BUFFER_CAPACITY
     }
 
     /// Heap bytes owned. The spare belongs to the thread, so only its content counts.
     pub(super) fn memory_usage(&self) -> usize {
-        if self.is_spare() { self.len() } else { self.capacity() }
+        if self.is_thread_spare() { self.len() } else { self.capacity() }
     }
 
     /// Whether `used` bytes are less than a quarter of a buffer that is worth shrinking.
     #[inline]
     pub(super) fn is_sparse(&self, used: usize) -> bool {
-        !self.is_spare() && self.capacity() > SPARSE_MIN_BYTES && used < self.capacity() / 4
+        !self.is_thread_spare() && self.capacity() > SHRINKABLE_CAPACITY_MIN && used < self.capacity() / 4
     }
 
     /// Gives a part of the bytes a new length, and returns it for the caller to fill.
     #[inline]
-    pub(super) fn resize_part(&mut self, part: Range<usize>, len: usize) -> &mut [u8] {
+    pub(super) fn resize_range(&mut self, part: Range<usize>, len: usize) -> &mut [u8] {
         let (old_end, end) = (self.len(), self.len() - part.len() + len);
         if end > old_end {
             if end > self.capacity() {
@@ -162,14 +169,14 @@ impl Buffer {
         if end < old_end {
             self.truncate(end);
             if self.is_sparse(end) {
-                self.fit();
+                self.shrink_to_size_class();
             }
         }
         &mut self.0[part.start..part.start + len]
     }
 
     /// Moves the bytes to a block of their size class.
-    fn fit(&mut self) {
+    fn shrink_to_size_class(&mut self) {
         let mut bytes = Vec::with_capacity(round_up(self.len()));
         bytes.extend_from_slice(&self.0);
         *self = Self(bytes);
@@ -179,7 +186,7 @@ impl Buffer {
 impl Drop for Buffer {
     #[inline]
     fn drop(&mut self) {
-        if self.is_spare() {
+        if self.is_thread_spare() {
             self.clear();
             // A thread that is ending has no spare any more.
             let _ = SPARE.try_with(|spare| spare.set(std::mem::take(&mut self.0)));
@@ -204,6 +211,6 @@ impl DerefMut for Buffer {
 
 /// As `==`. Names of one length mostly differ in their last byte, which saves a linear search the call of `memcmp`.
 #[inline]
-pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+pub(super) fn fast_bytes_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.last() == b.last() && a == b
 }

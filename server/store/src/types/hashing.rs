@@ -19,16 +19,16 @@ pub struct HashKeys {
     pub strong: [u64; 2],
 }
 
-static KEYS: OnceLock<HashKeys> = OnceLock::new();
+static HASH_KEYS: OnceLock<HashKeys> = OnceLock::new();
 
 /// Sets the keys. Call it once, before anything is hashed. Returns whether the keys were accepted. Without a call they
 /// are zero.
-pub fn set_keys(keys: HashKeys) -> bool {
-    KEYS.set(keys).is_ok()
+pub fn init_hash_keys(keys: HashKeys) -> bool {
+    HASH_KEYS.set(keys).is_ok()
 }
 
-fn keys() -> &'static HashKeys {
-    KEYS.get_or_init(HashKeys::default)
+fn hash_keys() -> &'static HashKeys {
+    HASH_KEYS.get_or_init(HashKeys::default)
 }
 
 /// The hash function of a large collection.
@@ -43,51 +43,53 @@ pub(super) enum MemberHash {
 
 impl MemberHash {
     #[inline]
-    pub(super) fn of(self, member: &[u8]) -> u64 {
+    pub(super) fn hash_member(self, member: &[u8]) -> u64 {
         match self {
-            Self::Fast => xxh3_64_with_seed(member, keys().fast),
-            Self::Strong => strong().hash(member),
+            Self::Fast => xxh3_64_with_seed(member, hash_keys().fast),
+            Self::Strong => keyed_sip_hasher().hash(member),
         }
     }
 }
 
-fn strong() -> SipHasher13 {
-    let [key0, key1] = keys().strong;
+fn keyed_sip_hasher() -> SipHasher13 {
+    let [key0, key1] = hash_keys().strong;
     SipHasher13::new_with_keys(key0, key1)
 }
 
 /// Creates hashers for maps whose keys clients choose.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Keyed;
+pub struct KeyedHashBuilder;
 
-impl BuildHasher for Keyed {
+impl BuildHasher for KeyedHashBuilder {
     type Hasher = SipHasher13;
 
     fn build_hasher(&self) -> SipHasher13 {
-        strong()
+        keyed_sip_hasher()
     }
 }
 
-/// A map whose keys clients choose.
-pub type KeyedMap<K, V> = hashbrown::HashMap<K, V, Keyed>;
+/// A hash map that uses keyed SipHash, so that clients who choose its keys cannot force collisions.
+pub type KeyedMap<K, V> = hashbrown::HashMap<K, V, KeyedHashBuilder>;
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
 
-    /// Generates `count` strings of eight bytes whose hashes under the current seed share all bits below `shift`.
-    pub(in crate::types) fn colliding(count: u64, shift: u32) -> impl Iterator<Item = [u8; 8]> {
+    /// Generates `count` strings of eight bytes whose XXH3 hashes differ only in a counter that starts at bit `shift`.
+    pub(in crate::types) fn colliding_members(count: u64, shift: u32) -> impl Iterator<Item = [u8; 8]> {
         // For this length, XXH3 is a permutation of the input XOR a mask that follows from the seed.
-        let mask = unmix(MemberHash::Fast.of(&[0; 8]));
-        (0..count).map(move |number| (unmix(0x5a5a << 48 | number << shift) ^ mask).rotate_left(32).to_le_bytes())
+        let mask = invert_xxh3_mix(MemberHash::Fast.hash_member(&[0; 8]));
+        (0..count)
+            .map(move |number| (invert_xxh3_mix(0x5a5a << 48 | number << shift) ^ mask).rotate_left(32).to_le_bytes())
     }
 
     /// Undoes the last steps of XXH3 for strings of eight bytes.
-    fn unmix(hash: u64) -> u64 {
-        const FACTOR: u64 = 0x9fb2_1c65_1e98_df25;
+    fn invert_xxh3_mix(hash: u64) -> u64 {
+        const XXH3_MULTIPLIER: u64 = 0x9fb2_1c65_1e98_df25;
         // Newton's method: each round doubles the number of bits that are right.
-        let inverse =
-            (0..6).fold(FACTOR, |known, _| known.wrapping_mul(2_u64.wrapping_sub(FACTOR.wrapping_mul(known))));
+        let inverse = (0..6).fold(XXH3_MULTIPLIER, |known, _| {
+            known.wrapping_mul(2_u64.wrapping_sub(XXH3_MULTIPLIER.wrapping_mul(known)))
+        });
         let mut mixed = hash ^ hash >> 28 ^ hash >> 56;
         mixed = mixed.wrapping_mul(inverse);
         mixed ^= (mixed >> 35).wrapping_add(8);
@@ -98,15 +100,15 @@ pub(super) mod tests {
 
     #[test]
     fn chosen_members_collide() {
-        for (number, member) in (0..1000).zip(colliding(1000, 8)) {
-            assert_eq!(MemberHash::Fast.of(&member), 0x5a5a << 48 | number << 8);
+        for (number, member) in (0..1000).zip(colliding_members(1000, 8)) {
+            assert_eq!(MemberHash::Fast.hash_member(&member), 0x5a5a << 48 | number << 8);
         }
     }
 
     #[test]
-    fn the_strong_hash_of_them_differs() {
+    fn members_that_collide_in_xxh3_differ_in_siphash() {
         let hashes: std::collections::HashSet<u64> =
-            colliding(1000, 8).map(|member| MemberHash::Strong.of(&member) >> 32).collect();
+            colliding_members(1000, 8).map(|member| MemberHash::Strong.hash_member(&member) >> 32).collect();
         assert!(hashes.len() > 990);
     }
 }

@@ -49,10 +49,10 @@ impl EncodingLimits {
     ///
     /// Zero counts as one element, and classes below -5 count as -5.
     #[must_use]
-    pub fn list_chunk(&self) -> ChunkLimit {
+    pub fn list_chunk_limit(&self) -> ChunkLimit {
         match self.list_max_listpack_size {
             size if size >= 0 => ChunkLimit {
-                max_bytes: COUNTED_CHUNK_MAX_BYTES,
+                max_bytes: COUNT_LIMITED_CHUNK_MAX_BYTES,
                 max_count: usize::try_from(size).unwrap_or(usize::MAX).max(1),
             },
             class => {
@@ -64,7 +64,7 @@ impl EncodingLimits {
 
     /// The limit of one node of a stream. A single entry may be larger.
     #[must_use]
-    pub fn stream_node(&self) -> ChunkLimit {
+    pub fn stream_node_limit(&self) -> ChunkLimit {
         let or_any = |limit| if limit == 0 { usize::MAX } else { limit };
         ChunkLimit {
             max_bytes: or_any(self.stream_node_max_bytes).min(STREAM_NODE_MAX_BYTES),
@@ -77,7 +77,7 @@ impl EncodingLimits {
 const STREAM_NODE_MAX_BYTES: usize = 64 * 1024;
 
 /// Chunks that are limited by their number of elements still stay below this size, so that an edit moves few bytes.
-const COUNTED_CHUNK_MAX_BYTES: usize = 8192;
+const COUNT_LIMITED_CHUNK_MAX_BYTES: usize = 8192;
 
 /// The limit of one chunk of a list, or of one node of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,21 +107,21 @@ impl ChunkLimit {
 mod tests {
     use super::*;
 
-    fn chunk_of(list_max_listpack_size: i32) -> ChunkLimit {
-        EncodingLimits { list_max_listpack_size, ..EncodingLimits::default() }.list_chunk()
+    fn chunk_limit_for(list_max_listpack_size: i32) -> ChunkLimit {
+        EncodingLimits { list_max_listpack_size, ..EncodingLimits::default() }.list_chunk_limit()
     }
 
     #[test]
     fn negative_list_sizes_are_classes_of_bytes() {
-        assert_eq!(chunk_of(-1).max_bytes, 4096);
-        assert_eq!(chunk_of(-2).max_bytes, 8192);
-        assert_eq!(chunk_of(-5).max_bytes, 65536);
-        assert_eq!(chunk_of(i32::MIN).max_bytes, 65536);
+        assert_eq!(chunk_limit_for(-1).max_bytes, 4096);
+        assert_eq!(chunk_limit_for(-2).max_bytes, 8192);
+        assert_eq!(chunk_limit_for(-5).max_bytes, 65536);
+        assert_eq!(chunk_limit_for(i32::MIN).max_bytes, 65536);
     }
 
     #[test]
     fn a_list_size_of_zero_counts_as_one_element() {
-        assert_eq!(chunk_of(0).max_count, 1);
-        assert_eq!(chunk_of(3).max_count, 3);
+        assert_eq!(chunk_limit_for(0).max_count, 1);
+        assert_eq!(chunk_limit_for(3).max_count, 3);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 /// least `len`.
 ///
 /// Floyd's algorithm: as many random numbers as results, however large `len` is.
-pub(crate) fn distinct_indexes(rng: &mut fastrand::Rng, len: usize, count: usize) -> Vec<usize> {
+pub(crate) fn random_distinct_indexes(rng: &mut fastrand::Rng, len: usize, count: usize) -> Vec<usize> {
     if count >= len {
         return (0..len).collect();
     }
@@ -31,7 +31,7 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(7);
         let mut hits = [0_u32; 10];
         for _ in 0..10_000 {
-            for index in distinct_indexes(&mut rng, 10, 3) {
+            for index in random_distinct_indexes(&mut rng, 10, 3) {
                 hits[index] += 1;
             }
         }
@@ -40,6 +40,6 @@ mod tests {
 
     #[test]
     fn asking_for_more_than_there_is_gives_all() {
-        assert_eq!(distinct_indexes(&mut fastrand::Rng::with_seed(1), 3, 9), [0, 1, 2]);
+        assert_eq!(random_distinct_indexes(&mut fastrand::Rng::with_seed(1), 3, 9), [0, 1, 2]);
     }
 }

@@ -12,6 +12,6 @@ pub fn checksum(data: &[u8]) -> u64 {
 /// A checksum of bytes that come in parts.
 pub(crate) type Digest = crc::Digest<'static, u64, Table<16>>;
 
-pub(crate) fn digest() -> Digest {
+pub(crate) fn new_digest() -> Digest {
     CRC.digest()
 }

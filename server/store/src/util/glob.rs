@@ -58,8 +58,8 @@ fn match_one(pattern: &[u8], byte: u8, nocase: bool) -> Option<usize> {
             let (inside, length) = match_set(rest, byte, nocase);
             inside.then_some(length + 1)
         }
-        [b'\\', literal, ..] => same(*literal, byte, nocase).then_some(2),
-        [literal, ..] => same(*literal, byte, nocase).then_some(1),
+        [b'\\', literal, ..] => bytes_match(*literal, byte, nocase).then_some(2),
+        [literal, ..] => bytes_match(*literal, byte, nocase).then_some(1),
         [] => None,
     }
 }
@@ -87,7 +87,7 @@ fn match_set(set: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
                 at += 3;
             }
             [literal, ..] => {
-                found |= same(*literal, byte, nocase);
+                found |= bytes_match(*literal, byte, nocase);
                 at += 1;
             }
         }
@@ -105,7 +105,7 @@ fn in_range(from: u8, to: u8, byte: u8, nocase: bool) -> bool {
     }
 }
 
-fn same(a: u8, b: u8, nocase: bool) -> bool {
+fn bytes_match(a: u8, b: u8, nocase: bool) -> bool {
     a == b || (nocase && a.eq_ignore_ascii_case(&b))
 }
 
@@ -115,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    fn glob(pattern: &str, text: &str) -> bool {
+    fn matches_case_sensitive(pattern: &str, text: &str) -> bool {
         matches(pattern.as_bytes(), text.as_bytes(), false)
     }
 
@@ -143,7 +143,7 @@ mod tests {
             ("[a-]", "a"),
         ];
         for (pattern, text) in table {
-            assert!(glob(pattern, text), "{pattern} should match {text}");
+            assert!(matches_case_sensitive(pattern, text), "{pattern} should match {text}");
         }
     }
 
@@ -164,7 +164,7 @@ mod tests {
             ("a*b", "a"),
         ];
         for (pattern, text) in table {
-            assert!(!glob(pattern, text), "{pattern} should not match {text}");
+            assert!(!matches_case_sensitive(pattern, text), "{pattern} should not match {text}");
         }
     }
 
@@ -190,13 +190,15 @@ mod tests {
     }
 
     /// The obvious definition, which takes exponential time, for comparison.
-    fn naive(pattern: &[u8], text: &[u8]) -> bool {
+    fn naive_matches(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], []) => true,
-            ([b'*', rest @ ..], _) => naive(rest, text) || (!text.is_empty() && naive(pattern, &text[1..])),
+            ([b'*', rest @ ..], _) => {
+                naive_matches(rest, text) || (!text.is_empty() && naive_matches(pattern, &text[1..]))
+            }
             ([], _) | (_, []) => false,
             (_, [byte, after @ ..]) => {
-                match_one(pattern, *byte, false).is_some_and(|length| naive(&pattern[length..], after))
+                match_one(pattern, *byte, false).is_some_and(|length| naive_matches(&pattern[length..], after))
             }
         }
     }
@@ -204,7 +206,7 @@ mod tests {
     proptest! {
         #[test]
         fn retrying_only_the_last_star_loses_nothing(pattern in "[ab*?\\[\\]^\\\\-]{0,10}", text in "[ab]{0,10}") {
-            prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes(), false), naive(pattern.as_bytes(), text.as_bytes()));
+            prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes(), false), naive_matches(pattern.as_bytes(), text.as_bytes()));
         }
     }
 }

@@ -41,7 +41,7 @@ pub struct Lcs {
 /// The length of a longest common subsequence. Needs memory for two rows of the table only.
 ///
 /// # Errors
-/// As [`solve`], so that a client has the same limit with all options.
+/// As [`longest_common_subsequence`], so that a client has the same limit with all options.
 pub fn length(a: &[u8], b: &[u8], max_table_bytes: u64) -> Result<usize, LcsError> {
     check_size(a, b, max_table_bytes)?;
     let mut above = vec![0u32; b.len() + 1];
@@ -53,11 +53,11 @@ pub fn length(a: &[u8], b: &[u8], max_table_bytes: u64) -> Result<usize, LcsErro
     Ok(above[b.len()] as usize)
 }
 
-/// A longest common subsequence with its runs. Of several, the one that Redis returns.
+/// Computes a longest common subsequence with its matching runs. If there are several, picks the same one as Redis.
 ///
 /// # Errors
 /// A string is too long, or the table of `(a.len() + 1) × (b.len() + 1)` 32-bit cells exceeds `max_table_bytes`.
-pub fn solve(a: &[u8], b: &[u8], max_table_bytes: u64) -> Result<Lcs, LcsError> {
+pub fn longest_common_subsequence(a: &[u8], b: &[u8], max_table_bytes: u64) -> Result<Lcs, LcsError> {
     check_size(a, b, max_table_bytes)?;
     let width = b.len() + 1;
     let mut table = vec![0u32; width * (a.len() + 1)];
@@ -69,8 +69,8 @@ pub fn solve(a: &[u8], b: &[u8], max_table_bytes: u64) -> Result<Lcs, LcsError> 
 }
 
 fn check_size(a: &[u8], b: &[u8], max_table_bytes: u64) -> Result<(), LcsError> {
-    const LONGEST: usize = u32::MAX as usize - 1;
-    if a.len() >= LONGEST || b.len() >= LONGEST {
+    const STRING_LEN_LIMIT: usize = u32::MAX as usize - 1;
+    if a.len() >= STRING_LEN_LIMIT || b.len() >= STRING_LEN_LIMIT {
         return Err(LcsError::TooLong);
     }
     let cells = (a.len() as u128 + 1) * (b.len() as u128 + 1);
@@ -124,27 +124,27 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: u64 = 1 << 20;
+    const MAX_TABLE_BYTES: u64 = 1 << 20;
 
     #[test]
     fn the_documented_example_gives_its_documented_matches() {
-        let lcs = solve(b"ohmytext", b"mynewtext", LIMIT).expect("small");
+        let lcs = longest_common_subsequence(b"ohmytext", b"mynewtext", MAX_TABLE_BYTES).expect("small");
         assert_eq!(lcs.bytes, b"mytext");
         assert_eq!(lcs.matches, [Match { a: (4, 7), b: (5, 8) }, Match { a: (2, 3), b: (0, 1) }]);
         assert_eq!(lcs.matches[0].length(), 4);
-        assert_eq!(length(b"ohmytext", b"mynewtext", LIMIT), Ok(6));
+        assert_eq!(length(b"ohmytext", b"mynewtext", MAX_TABLE_BYTES), Ok(6));
     }
 
     #[test]
     fn an_empty_string_has_nothing_in_common() {
-        assert_eq!(solve(b"", b"abc", LIMIT), Ok(Lcs::default()));
-        assert_eq!(length(b"abc", b"", LIMIT), Ok(0));
+        assert_eq!(longest_common_subsequence(b"", b"abc", MAX_TABLE_BYTES), Ok(Lcs::default()));
+        assert_eq!(length(b"abc", b"", MAX_TABLE_BYTES), Ok(0));
     }
 
     #[test]
     fn a_table_beyond_the_limit_is_refused_before_it_is_built() {
         let long = vec![b'a'; 1 << 20];
-        assert_eq!(solve(&long, &long, 512 << 20), Err(LcsError::TooMuchMemory));
+        assert_eq!(longest_common_subsequence(&long, &long, 512 << 20), Err(LcsError::TooMuchMemory));
         assert_eq!(length(&long, &long, 512 << 20), Err(LcsError::TooMuchMemory));
     }
 
@@ -152,13 +152,13 @@ mod tests {
         #[test]
         fn the_runs_spell_the_subsequence_in_both_strings(a in "[abc]{0,30}", b in "[abc]{0,30}") {
             let (a, b) = (a.as_bytes(), b.as_bytes());
-            let lcs = solve(a, b, LIMIT).expect("small");
+            let lcs = longest_common_subsequence(a, b, MAX_TABLE_BYTES).expect("small");
             let spell = |text: &[u8], range: fn(&Match) -> (usize, usize)| -> Vec<u8> {
                 lcs.matches.iter().rev().flat_map(|run| text[range(run).0..=range(run).1].to_vec()).collect()
             };
             prop_assert_eq!(&spell(a, |run| run.a), &lcs.bytes);
             prop_assert_eq!(&spell(b, |run| run.b), &lcs.bytes);
-            prop_assert_eq!(length(a, b, LIMIT), Ok(lcs.bytes.len()));
+            prop_assert_eq!(length(a, b, MAX_TABLE_BYTES), Ok(lcs.bytes.len()));
         }
     }
 }

@@ -15,17 +15,17 @@ use std::{
 };
 
 /// Only the node's own user may read its files. They hold keys, and hashes of passwords.
-const MODE: u32 = 0o600;
+const OWNER_ONLY_MODE: u32 = 0o600;
 
 /// A file that is being written.
-pub trait NewFile {
+pub trait WritableFile {
     /// Adds bytes at the end.
     fn append(&self, bytes: &[u8]) -> io::Result<()>;
     /// Makes the content durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-impl Write for &dyn NewFile {
+impl Write for &dyn WritableFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.append(bytes).map(|()| bytes.len())
     }
@@ -35,7 +35,7 @@ impl Write for &dyn NewFile {
     }
 }
 
-/// The size and the age of a file.
+/// The size and the modification time of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Metadata {
     /// The file's size in bytes.
@@ -44,27 +44,27 @@ pub struct Metadata {
     pub modified_us: u64,
 }
 
-/// The system calls. Only `sync_folder` makes the names of files durable.
+/// The file system calls, real or simulated. A creation, rename or removal is durable only after `sync_folder`.
 trait Disk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read>>;
-    fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
+    fn create(&self, path: &Path) -> io::Result<Box<dyn WritableFile>>;
     fn metadata(&self, path: &Path) -> io::Result<Metadata>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
     fn sync_folder(&self, path: &Path) -> io::Result<()>;
 }
 
-fn disk() -> Box<dyn Disk> {
+fn current_disk() -> Box<dyn Disk> {
     #[cfg(feature = "testing")]
     if let Some(disk) = simulated::mounted() {
         return Box::new(disk);
     }
-    Box::new(Machine)
+    Box::new(RealDisk)
 }
 
 /// Opens a file for reading.
 pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
-    disk().open(path)
+    current_disk().open(path)
 }
 
 /// Reads a file of UTF-8.
@@ -72,9 +72,9 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     io::read_to_string(open(path)?)
 }
 
-/// Returns the size and the age of a file.
+/// Returns the size and the modification time of a file.
 pub fn metadata(path: &Path) -> io::Result<Metadata> {
-    disk().metadata(path)
+    current_disk().metadata(path)
 }
 
 /// Whether there is such a file.
@@ -84,57 +84,65 @@ pub fn exists(path: &Path) -> bool {
 
 /// Renames a file within its folder, and replaces a file that has the new name.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    disk().rename(from, to).and_then(|()| disk().sync_folder(to))
+    current_disk().rename(from, to).and_then(|()| current_disk().sync_folder(to))
 }
 
 /// Deletes a file, if it exists.
 pub fn remove(path: &Path) -> io::Result<()> {
-    if exists(path) { disk().remove(path).and_then(|()| disk().sync_folder(path)) } else { Ok(()) }
+    if exists(path) { current_disk().remove(path).and_then(|()| current_disk().sync_folder(path)) } else { Ok(()) }
 }
 
 /// Replaces a file by what `write` puts into `temporary`. After a crash the file has either its old or its new content.
-pub fn replace<T>(path: &Path, temporary: &Path, write: impl FnOnce(&dyn NewFile) -> io::Result<T>) -> io::Result<T> {
-    let replaced = disk().create(temporary).and_then(|file| {
+pub fn replace_atomically<T>(
+    path: &Path,
+    temporary: &Path,
+    write: impl FnOnce(&dyn WritableFile) -> io::Result<T>,
+) -> io::Result<T> {
+    let replaced = current_disk().create(temporary).and_then(|file| {
         let written = write(&*file)?;
         file.sync()?;
         rename(temporary, path).map(|()| written)
     });
-    replaced.inspect_err(|_| drop(disk().remove(temporary)))
+    replaced.inspect_err(|_| drop(current_disk().remove(temporary)))
 }
 
-/// As [`replace`], with a text.
-pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
-    replace(path, &path.with_added_extension(std::process::id().to_string()), |file| file.append(text.as_bytes()))
+/// Replaces a file's content with `text`. After a crash the file has either its old or its new content.
+pub fn replace_text_atomically(path: &Path, text: &str) -> io::Result<()> {
+    replace_atomically(path, &path.with_added_extension(std::process::id().to_string()), |file| {
+        file.append(text.as_bytes())
+    })
 }
 
-/// When each of the running writes to the machine's disks began. Bound: one for each thread.
-fn running() -> MutexGuard<'static, Vec<Instant>> {
-    static RUNNING: Mutex<Vec<Instant>> = Mutex::new(Vec::new());
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+/// Start times of the disk writes in progress. Bound: one for each thread.
+fn active_write_starts() -> MutexGuard<'static, Vec<Instant>> {
+    static ACTIVE_WRITE_STARTS: Mutex<Vec<Instant>> = Mutex::new(Vec::new());
+    ACTIVE_WRITE_STARTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// For how long the oldest of this process's running writes has waited for a disk.
-pub fn longest_wait() -> Duration {
-    running().first().map(Instant::elapsed).unwrap_or_default()
+pub fn oldest_active_write_age() -> Duration {
+    active_write_starts().first().map(Instant::elapsed).unwrap_or_default()
 }
 
-fn watched<T>(call: impl FnOnce() -> T) -> T {
+fn track_disk_write<T>(call: impl FnOnce() -> T) -> T {
     let began = Instant::now();
-    running().push(began);
+    active_write_starts().push(began);
     let result = call();
-    running().retain(|other| *other != began);
+    active_write_starts().retain(|other| *other != began);
     result
 }
 
-struct Machine;
+struct RealDisk;
 
-impl Disk for Machine {
+impl Disk for RealDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read>> {
         Ok(Box::new(fs::File::open(path)?))
     }
 
-    fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
-        Ok(Box::new(watched(|| fs::File::options().write(true).create(true).truncate(true).mode(MODE).open(path))?))
+    fn create(&self, path: &Path) -> io::Result<Box<dyn WritableFile>> {
+        Ok(Box::new(track_disk_write(|| {
+            fs::File::options().write(true).create(true).truncate(true).mode(OWNER_ONLY_MODE).open(path)
+        })?))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
@@ -144,7 +152,7 @@ impl Disk for Machine {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        watched(|| fs::rename(from, to))
+        track_disk_write(|| fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -156,12 +164,12 @@ impl Disk for Machine {
     }
 }
 
-impl NewFile for fs::File {
+impl WritableFile for fs::File {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        watched(|| (&*self).write_all(bytes))
+        track_disk_write(|| (&*self).write_all(bytes))
     }
 
     fn sync(&self) -> io::Result<()> {
-        watched(|| self.sync_all())
+        track_disk_write(|| self.sync_all())
     }
 }

@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
 };
 
-use super::{Disk, Metadata, NewFile};
+use super::{Disk, Metadata, WritableFile};
 use crate::clock;
 
 /// A disk. Its clones share the files.
@@ -24,10 +24,10 @@ struct Folder {
     is_full: bool,
 }
 
-type File = Rc<RefCell<Content>>;
+type File = Rc<RefCell<FileContent>>;
 
 #[derive(Debug, Default)]
-struct Content {
+struct FileContent {
     bytes: Vec<u8>,
     synced_len: usize,
     modified_us: u64,
@@ -46,7 +46,7 @@ pub(super) fn mounted() -> Option<MemoryDisk> {
     MOUNTED.with_borrow(Clone::clone)
 }
 
-fn name(path: &Path) -> OsString {
+fn file_name(path: &Path) -> OsString {
     path.file_name().unwrap_or_default().to_owned()
 }
 
@@ -61,13 +61,13 @@ impl MemoryDisk {
         }
     }
 
-    /// No file can be created on a full disk.
+    /// Sets whether the disk is full. While it is, creating a file fails.
     pub fn set_full(&self, is_full: bool) {
         self.0.borrow_mut().is_full = is_full;
     }
 
     fn file(&self, path: &Path) -> io::Result<File> {
-        Ok(self.0.borrow().files.get(&name(path)).ok_or(ErrorKind::NotFound)?.clone())
+        Ok(self.0.borrow().files.get(&file_name(path)).ok_or(ErrorKind::NotFound)?.clone())
     }
 }
 
@@ -76,12 +76,12 @@ impl Disk for MemoryDisk {
         Ok(Box::new(Cursor::new(self.file(path)?.borrow().bytes.clone())))
     }
 
-    fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
+    fn create(&self, path: &Path) -> io::Result<Box<dyn WritableFile>> {
         let (folder, file) = (&mut *self.0.borrow_mut(), File::default());
         if folder.is_full {
             return Err(ErrorKind::StorageFull.into());
         }
-        folder.files.insert(name(path), file.clone());
+        folder.files.insert(file_name(path), file.clone());
         Ok(Box::new(file))
     }
 
@@ -93,12 +93,12 @@ impl Disk for MemoryDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let file = self.file(from)?;
-        self.0.borrow_mut().files.insert(name(to), file);
+        self.0.borrow_mut().files.insert(file_name(to), file);
         self.remove(from)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        Ok(self.0.borrow_mut().files.remove(&name(path)).map(drop).ok_or(ErrorKind::NotFound)?)
+        Ok(self.0.borrow_mut().files.remove(&file_name(path)).map(drop).ok_or(ErrorKind::NotFound)?)
     }
 
     fn sync_folder(&self, _: &Path) -> io::Result<()> {
@@ -108,7 +108,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-impl NewFile for File {
+impl WritableFile for File {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         let content = &mut *self.borrow_mut();
         content.bytes.extend_from_slice(bytes);

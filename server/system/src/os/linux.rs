@@ -9,7 +9,7 @@ use socket2::Socket;
 pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
 
 /// Sends without waiting, and without SIGPIPE.
-pub const SEND_AT_ONCE: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
+pub const NONBLOCKING_SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
 /// The options of jemalloc:
 /// - `thp`: huge pages, because random access to a large heap spends most of its time on page table walks.
@@ -24,9 +24,9 @@ pub const ALLOCATOR_OPTIONS: &CStr =
                                        cache_oblivious:false,oversize_threshold:0";
 
 /// The unit of times in /proc, in ms.
-const TICK_MS: u64 = 10;
+const PROC_CLOCK_TICK_MS: u64 = 10;
 /// Version 1 of cgroups shows a number near 2⁶³ if there is no limit.
-const MEMORY_BYTES_MAX: u64 = 1 << 60;
+const CGROUP_UNLIMITED_BYTES_MIN: u64 = 1 << 60;
 
 /// Allows or forbids huge pages for this process. Returns whether that has worked.
 pub fn allow_huge_pages(are_allowed: bool) -> bool {
@@ -55,22 +55,22 @@ pub fn processor_time() -> [Duration; 2] {
     // The process's name may contain any character, so the fields are counted from its closing bracket.
     let mut fields = stat.rsplit_once(')').unwrap_or_default().1.split_ascii_whitespace().skip(11);
     let ticks = |_| fields.next().and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-    std::array::from_fn(ticks).map(|ticks| Duration::from_millis(ticks * TICK_MS))
+    std::array::from_fn(ticks).map(|ticks| Duration::from_millis(ticks * PROC_CLOCK_TICK_MS))
 }
 
 /// The resident memory of this process.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
-    resident().map(|[all, _]| all)
+    resident_and_file_backed_bytes().map(|[all, _]| all)
 }
 
 /// The part of [`resident_bytes`] that is not backed by a file, so that the kernel cannot drop it.
 #[must_use]
 pub fn private_bytes() -> Option<u64> {
-    resident().map(|[all, in_files]| all.saturating_sub(in_files))
+    resident_and_file_backed_bytes().map(|[all, in_files]| all.saturating_sub(in_files))
 }
 
-fn resident() -> Option<[u64; 2]> {
+fn resident_and_file_backed_bytes() -> Option<[u64; 2]> {
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let mut bytes = statm.split(' ').skip(1).map(|pages| Some(pages.parse::<u64>().ok()? * page_size() as u64));
     Some([bytes.next()??, bytes.next()??])
@@ -78,7 +78,7 @@ fn resident() -> Option<[u64; 2]> {
 
 /// The memory of the machine.
 #[must_use]
-pub fn machine_bytes() -> Option<u64> {
+pub fn machine_memory_bytes() -> Option<u64> {
     let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find(|line| line.starts_with("MemTotal:"))?;
     line.split_ascii_whitespace().nth(1)?.parse::<u64>().ok()?.checked_mul(1024)
@@ -86,14 +86,16 @@ pub fn machine_bytes() -> Option<u64> {
 
 /// The lowest memory limit of the process's cgroup and its ancestors. Read once and cached.
 #[must_use]
-pub fn container_bytes() -> Option<u64> {
-    static BYTES: OnceLock<Option<u64>> = OnceLock::new();
-    *BYTES.get_or_init(|| memory_bytes_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?))
+pub fn container_memory_limit_bytes() -> Option<u64> {
+    static CACHED_LIMIT_BYTES: OnceLock<Option<u64>> = OnceLock::new();
+    *CACHED_LIMIT_BYTES.get_or_init(|| {
+        read_cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
+    })
 }
 
 /// Reads the lowest cgroup memory limit under `root`. `cgroups` has lines as in `/proc/self/cgroup`. A container may
 /// see its own cgroup as the root.
-fn memory_bytes_in(root: &Path, cgroups: &str) -> Option<u64> {
+fn read_cgroup_memory_limit(root: &Path, cgroups: &str) -> Option<u64> {
     let files = cgroups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(':')? {
         ("", path) => Some((root.to_owned(), path, ["memory.max", "memory.high"].as_slice())),
         (names, path) if names.split(',').any(|name| name == "memory") => {
@@ -108,7 +110,7 @@ fn memory_bytes_in(root: &Path, cgroups: &str) -> Option<u64> {
             limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
         }
     }
-    limits.into_iter().min().filter(|bytes| *bytes < MEMORY_BYTES_MAX)
+    limits.into_iter().min().filter(|bytes| *bytes < CGROUP_UNLIMITED_BYTES_MIN)
 }
 
 #[cfg(test)]
@@ -125,10 +127,10 @@ mod tests {
         };
         put("pod/container/memory.max", "max\n");
         put("memory/memory.limit_in_bytes", "9223372036854771712\n");
-        assert_eq!(memory_bytes_in(root.path(), "4:memory:/docker/1\n0::/pod/container\n"), None);
+        assert_eq!(read_cgroup_memory_limit(root.path(), "4:memory:/docker/1\n0::/pod/container\n"), None);
         put("pod/memory.max", "1000\n");
-        assert_eq!(memory_bytes_in(root.path(), "0::/pod/container\n"), Some(1000));
+        assert_eq!(read_cgroup_memory_limit(root.path(), "0::/pod/container\n"), Some(1000));
         put("memory/memory.limit_in_bytes", "500\n");
-        assert_eq!(memory_bytes_in(root.path(), "5:cpu:/\n4:memory:/docker/1\n"), Some(500));
+        assert_eq!(read_cgroup_memory_limit(root.path(), "5:cpu:/\n4:memory:/docker/1\n"), Some(500));
     }
 }

@@ -12,7 +12,7 @@ use socket2::Socket;
 pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// Sends without waiting. Rust's programs ignore SIGPIPE.
-pub const SEND_AT_ONCE: SendFlags = SendFlags::DONTWAIT;
+pub const NONBLOCKING_SEND_FLAGS: SendFlags = SendFlags::DONTWAIT;
 
 /// The options of jemalloc, without huge pages and without a background thread.
 pub const ALLOCATOR_OPTIONS: &CStr =
@@ -53,14 +53,14 @@ pub fn private_bytes() -> Option<u64> {
     resident_bytes()
 }
 
-/// The memory of the machine is not known.
+/// Always `None`: there is no portable way to read the machine's memory size.
 #[must_use]
-pub fn machine_bytes() -> Option<u64> {
+pub fn machine_memory_bytes() -> Option<u64> {
     None
 }
 
-/// No limit of a container is known.
+/// Always `None`: only Linux has cgroups, from which a container's memory limit is read.
 #[must_use]
-pub fn container_bytes() -> Option<u64> {
+pub fn container_memory_limit_bytes() -> Option<u64> {
     None
 }

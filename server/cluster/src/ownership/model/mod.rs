@@ -15,20 +15,20 @@ mod world;
 
 use stateright::{Checker, Model, Property};
 
-use self::world::{Link, Move, Nodes, World, Write, has};
+use self::world::{Link, Move, NodeSet, World, Write, contains_node};
 use super::{
     Input,
     PartitionPolicy::{self, Available, Majority},
 };
 
-const ONE_WRITER: &str = "one writer";
-const NO_LIE: &str = "no lie";
-const NO_NEEDLESS_LOSS: &str = "no needless loss";
-const PROGRESS: &str = "progress";
+const ONE_WRITER_PROPERTY: &str = "one writer";
+const NO_STALE_VALUE_PROPERTY: &str = "no lie";
+const NO_NEEDLESS_LOSS_PROPERTY: &str = "no needless loss";
+const PROGRESS_PROPERTY: &str = "progress";
 
 /// A bug that is planted on purpose, to show that the checker finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Planted {
+enum InjectedBug {
     /// The winner ignores the loser's changes.
     NoMerge,
     /// A node drops its data as soon as a row does not name it as a replica.
@@ -41,13 +41,13 @@ enum Planted {
     WholeSlotStays,
 }
 
-impl Planted {
-    fn breaks(self) -> &'static str {
+impl InjectedBug {
+    fn violated_property(self) -> &'static str {
         match self {
-            Self::NoMerge | Self::WholeSlotStays => NO_LIE,
-            Self::LoserDropsAll => NO_NEEDLESS_LOSS,
-            Self::NoTimers => PROGRESS,
-            Self::OwnersAreDeaf => ONE_WRITER,
+            Self::NoMerge | Self::WholeSlotStays => NO_STALE_VALUE_PROPERTY,
+            Self::LoserDropsAll => NO_NEEDLESS_LOSS_PROPERTY,
+            Self::NoTimers => PROGRESS_PROPERTY,
+            Self::OwnersAreDeaf => ONE_WRITER_PROPERTY,
         }
     }
 }
@@ -59,18 +59,18 @@ struct Config {
     policy: PartitionPolicy,
     write_acks: usize,
     is_whole_database: bool,
-    bounds: Bounds,
-    planted: Option<Planted>,
+    bounds: ExplorationBudget,
+    planted: Option<InjectedBug>,
 }
 
 /// How many faults, writes and deviations a run may still have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Bounds(u8, u8, u8);
+struct ExplorationBudget(u8, u8, u8);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct State {
     world: World,
-    left: Bounds,
+    left: ExplorationBudget,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ enum Action {
     Crash(usize),
     Freeze(usize),
     Leave(usize),
-    Cut(Nodes),
+    Cut(NodeSet),
     Heal,
 }
 
@@ -95,8 +95,12 @@ impl Model for Config {
         vec![State { world: World::new(self), left: self.bounds }]
     }
 
-    fn actions(&self, State { world, left: Bounds(faults, writes, deviations) }: &State, actions: &mut Vec<Action>) {
-        let (mut prompt, timed) = (world.prompt_moves(self), world.timed_moves(self));
+    fn actions(
+        &self,
+        State { world, left: ExplorationBudget(faults, writes, deviations) }: &State,
+        actions: &mut Vec<Action>,
+    ) {
+        let (mut prompt, timed) = (world.immediate_moves(self), world.timed_moves(self));
         if *deviations > 0 {
             let lost = prompt.iter().filter_map(|next| if let Move::Deliver(link) = next { Some(*link) } else { None });
             actions.extend(lost.filter(|(is_control, ..)| *is_control).map(Action::Lose));
@@ -116,16 +120,16 @@ impl Model for Config {
             actions.extend(world.running().map(Action::Crash));
             actions.extend(world.running().filter(|_| is_whole).map(Action::Freeze));
             actions.extend(world.running().filter(|_| world.leaving == 0).map(Action::Leave));
-            let is_side = |side: &Nodes| side & world.crashed == 0 && side.count_ones() as usize * 2 <= self.nodes;
+            let is_side = |side: &NodeSet| side & world.crashed == 0 && side.count_ones() as usize * 2 <= self.nodes;
             actions.extend((1..1 << self.nodes).filter(|side| is_whole && is_side(side)).map(Action::Cut));
         }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let State { mut world, left: Bounds(mut faults, mut writes, mut deviations) } = state.clone();
+        let State { mut world, left: ExplorationBudget(mut faults, mut writes, mut deviations) } = state.clone();
         match &action {
-            Action::Usual(next) | Action::Deviate(next) => world.make(self, next),
-            Action::Lose(link) => world.lose(*link),
+            Action::Usual(next) | Action::Deviate(next) => world.make_move(self, next),
+            Action::Lose(link) => world.drop_next_packet(*link),
             Action::Set(at) | Action::Delete(at) => world.write(self, *at, matches!(action, Action::Set(_))),
             Action::Crash(node) => {
                 world.faulty |= 1 << node;
@@ -140,12 +144,12 @@ impl Model for Config {
         deviations -= u8::from(matches!(action, Action::Deviate(_) | Action::Lose(_)));
         writes -= u8::from(matches!(action, Action::Set(_) | Action::Delete(_)));
         faults -= u8::from(matches!(action, Action::Crash(_) | Action::Freeze(_) | Action::Leave(_) | Action::Cut(_)));
-        Some(State { world, left: Bounds(faults, writes, deviations) })
+        Some(State { world, left: ExplorationBudget(faults, writes, deviations) })
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         let holds = |config: &Self, state: &State| {
-            let is_sought = |property| config.planted.is_none_or(|planted| planted.breaks() == property);
+            let is_sought = |property| config.planted.is_none_or(|planted| planted.violated_property() == property);
             !config.violation(&state.world).is_some_and(is_sought)
         };
         vec![Property::always("all four properties", holds)]
@@ -158,36 +162,37 @@ impl Config {
     fn violation(&self, world: &World) -> Option<&'static str> {
         // Checked in every state: a node that was frozen must not return a value that was replaced meanwhile.
         let reads_old = |at: usize| {
-            let has_slept = |number| later_writes(world, number).any(|write| has(write.sleepers, at));
-            world.executes(at) && world.nodes[at].storage.value.is_some_and(has_slept)
+            let has_slept =
+                |number| acknowledged_writes_after(world, number).any(|write| contains_node(write.sleepers, at));
+            world.executes_commands(at) && world.nodes[at].storage.value.is_some_and(has_slept)
         };
         if (world.faulty & !world.crashed).count_ones() == 1 && world.running().any(reads_old) {
-            return Some(NO_LIE);
+            return Some(NO_STALE_VALUE_PROPERTY);
         }
-        if !world.prompt_moves(self).is_empty() {
+        if !world.immediate_moves(self).is_empty() {
             return None;
         }
         let mut world = world.clone();
-        world.run_out(self);
+        world.run_until_stable(self);
         if world.running().filter(|at| world.has_quorum(*at) && world.nodes[*at].storage.is_serving()).count() > 1 {
-            return Some(ONE_WRITER);
+            return Some(ONE_WRITER_PROPERTY);
         }
         world.heal(self);
-        world.run_out(self);
+        world.run_until_stable(self);
         if world.crashed != 0 {
             world.forgotten = world.crashed;
-            world.running().for_each(|at| world.input(self, at, Input::Members));
-            world.run_out(self);
+            world.running().for_each(|at| world.step_node(self, at, Input::Members));
+            world.run_until_stable(self);
         }
         if !world.is_settled(self) {
-            return Some(PROGRESS);
+            return Some(PROGRESS_PROPERTY);
         }
         let data = &world.nodes[world.running().next()?].storage;
-        let is_outdated = |number| later_writes(&world, number).next().is_some();
+        let is_outdated = |number| acknowledged_writes_after(&world, number).next().is_some();
         if data.value.is_some_and(is_outdated) {
-            return Some(NO_LIE);
+            return Some(NO_STALE_VALUE_PROPERTY);
         }
-        let faulty = (0..self.nodes).filter(|node| has(world.faulty, *node)).count();
+        let faulty = (0..self.nodes).filter(|node| contains_node(world.faulty, *node)).count();
         let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
         // A readmitted node drops the keys that differ, and a second fault may keep it from getting them again.
         let may_differ = self.bounds.0 > 1 && world.writes.iter().any(|write| write.acknowledged.is_none());
@@ -198,11 +203,11 @@ impl Config {
             && !may_differ;
         // Only the nodes that stay can hold replicas.
         let replicas = self.replicas.min(self.nodes - 1 - world.leaving.count_ones() as usize);
-        (faulty <= replicas && !data.has_old || lacks_write).then_some(NO_NEEDLESS_LOSS)
+        (faulty <= replicas && !data.has_old || lacks_write).then_some(NO_NEEDLESS_LOSS_PROPERTY)
     }
 
     /// Returns the violated property with the actions that lead to the violation.
-    fn check(self) -> Option<(&'static str, Vec<Action>, World)> {
+    fn find_counterexample(self) -> Option<(&'static str, Vec<Action>, World)> {
         let checker = self.checker().threads(2).spawn_bfs().join();
         eprintln!("{self:?}: {} states, {} steps deep", checker.unique_state_count(), checker.max_depth());
         let path = checker.discoveries().into_values().next()?;
@@ -212,18 +217,18 @@ impl Config {
 }
 
 /// The acknowledged writes that began after the one with this number had ended. 0 is the first value.
-fn later_writes(world: &World, number: u8) -> impl Iterator<Item = &Write> {
+fn acknowledged_writes_after(world: &World, number: u8) -> impl Iterator<Item = &Write> {
     let ended = if number == 0 { Some(0) } else { world.writes[usize::from(number) - 1].acknowledged };
     let later = ended.map_or(&[][..], |ended| &world.writes[ended.into()..]);
     later.iter().filter(|write| write.acknowledged.is_some() && !write.is_excused)
 }
 
-fn check_all(nodes: usize, replicas: usize, bounds: Bounds) {
+fn check_all_configurations(nodes: usize, replicas: usize, bounds: ExplorationBudget) {
     for (policy, write_acks, is_whole_database) in
         [(Available, 0, false), (Available, 0, true), (Available, 1, false), (Majority, 0, false), (Majority, 1, true)]
     {
-        if let Some(found) =
-            (Config { nodes, replicas, policy, write_acks, is_whole_database, bounds, planted: None }).check()
+        if let Some(found) = (Config { nodes, replicas, policy, write_acks, is_whole_database, bounds, planted: None })
+            .find_counterexample()
         {
             let (property, actions, world) = found;
             panic!("{property} does not hold after {actions:?}: {world:?}");
@@ -233,49 +238,49 @@ fn check_all(nodes: usize, replicas: usize, bounds: Bounds) {
 
 #[test]
 fn properties_hold_for_two_nodes() {
-    check_all(2, 1, Bounds(2, 1, 0));
-    check_all(2, 1, Bounds(1, 2, 1));
+    check_all_configurations(2, 1, ExplorationBudget(2, 1, 0));
+    check_all_configurations(2, 1, ExplorationBudget(1, 2, 1));
 }
 
 #[test]
 fn properties_hold_for_three_nodes() {
-    check_all(3, 1, Bounds(1, 1, 1));
-    check_all(3, 2, Bounds(1, 1, 1));
+    check_all_configurations(3, 1, ExplorationBudget(1, 1, 1));
+    check_all_configurations(3, 2, ExplorationBudget(1, 1, 1));
 }
 
 #[test]
 fn properties_hold_for_four_nodes() {
-    check_all(4, 1, Bounds(1, 1, 0));
+    check_all_configurations(4, 1, ExplorationBudget(1, 1, 0));
 }
 
 #[test]
 #[ignore = ".ci/ignored large"]
 fn properties_hold_within_larger_bounds() {
-    check_all(3, 2, Bounds(2, 1, 0));
-    check_all(3, 1, Bounds(2, 1, 0));
-    check_all(4, 1, Bounds(1, 2, 0));
-    check_all(3, 1, Bounds(1, 2, 1));
-    check_all(2, 1, Bounds(2, 1, 1));
+    check_all_configurations(3, 2, ExplorationBudget(2, 1, 0));
+    check_all_configurations(3, 1, ExplorationBudget(2, 1, 0));
+    check_all_configurations(4, 1, ExplorationBudget(1, 2, 0));
+    check_all_configurations(3, 1, ExplorationBudget(1, 2, 1));
+    check_all_configurations(2, 1, ExplorationBudget(2, 1, 1));
 }
 
 #[test]
 fn planted_errors_are_found() {
     for (planted, nodes, write_acks, bounds) in [
-        (Planted::NoMerge, 3, 0, Bounds(1, 1, 0)),
-        (Planted::LoserDropsAll, 2, 0, Bounds(2, 0, 0)),
-        (Planted::WholeSlotStays, 2, 0, Bounds(2, 1, 0)),
-        (Planted::NoTimers, 2, 0, Bounds(1, 0, 1)),
-        (Planted::OwnersAreDeaf, 3, 0, Bounds(1, 0, 0)),
+        (InjectedBug::NoMerge, 3, 0, ExplorationBudget(1, 1, 0)),
+        (InjectedBug::LoserDropsAll, 2, 0, ExplorationBudget(2, 0, 0)),
+        (InjectedBug::WholeSlotStays, 2, 0, ExplorationBudget(2, 1, 0)),
+        (InjectedBug::NoTimers, 2, 0, ExplorationBudget(1, 0, 1)),
+        (InjectedBug::OwnersAreDeaf, 3, 0, ExplorationBudget(1, 0, 0)),
     ] {
         let config = Config {
             nodes,
             replicas: 1,
             policy: Available,
             write_acks,
-            is_whole_database: planted == Planted::WholeSlotStays,
+            is_whole_database: planted == InjectedBug::WholeSlotStays,
             bounds,
             planted: Some(planted),
         };
-        assert_eq!(config.check().map(|found| found.0), Some(planted.breaks()), "{planted:?}");
+        assert_eq!(config.find_counterexample().map(|found| found.0), Some(planted.violated_property()), "{planted:?}");
     }
 }

@@ -2,13 +2,13 @@
 //! replace and delete, and an old one that no client touches. If the slot has a whole database, the old key is in it.
 
 use rondache_protocol::bus::{
-    changes::{Change, ChangeList, History, Kind},
+    changes::{Change, ChangeList, EpochHistory, Kind},
     identity::Identity,
     replicate::SlotPosition,
 };
 
 use crate::{
-    storage::{Data, Event, Held, Order, Start, Storage},
+    storage::{Data, EpochStartData, Event, HeldData, Order, Storage},
     table::Row,
 };
 
@@ -30,7 +30,7 @@ pub(super) enum Record {
     /// `rejoin`: the position that the receiver must have, whether it drops the key, and the row.
     FillBegin {
         at: SlotPosition,
-        history: History,
+        history: EpochHistory,
         rejoin: Option<(SlotPosition, bool, Row)>,
     },
     /// The keys that the receiver lacks.
@@ -79,22 +79,22 @@ pub(super) struct ModelStorage {
 }
 
 /// A storage together with the current time.
-pub(super) struct At<'a>(pub(super) &'a ModelStorage, pub(super) u32);
+pub(super) struct StorageAtTime<'a>(pub(super) &'a ModelStorage, pub(super) u32);
 
-impl Storage for At<'_> {
-    fn order(&mut self, _: u16, _: Order) {
+impl Storage for StorageAtTime<'_> {
+    fn execute_order(&mut self, _: u16, _: Order) {
         unreachable!("orders go to ModelStorage::order");
     }
 
-    fn held(&self, _: u16) -> Option<Held> {
+    fn local_data_state(&self, _: u16) -> Option<HeldData> {
         Some(if self.0.data == Data::Nothing {
-            Held::default()
+            HeldData::default()
         } else {
-            Held { data: self.0.data, at: self.0.list.at }
+            HeldData { data: self.0.data, at: self.0.list.at }
         })
     }
 
-    fn changes(&self, _: u16, _: usize) -> Option<ChangeList> {
+    fn change_list(&self, _: u16, _: usize) -> Option<ChangeList> {
         let (Self(storage, now), mut list) = (self, self.0.list.clone());
         let is_open = |change: &Change| storage.is_sealed && storage.confirmed.is_some_and(|seq| change.seq > seq);
         list.changes.retain(|change| !is_open(change) || change.kind != Kind::Absent);
@@ -105,20 +105,20 @@ impl Storage for At<'_> {
         Some(list)
     }
 
-    fn unreachable(&self) -> Vec<Identity> {
+    fn unreachable_members(&self) -> Vec<Identity> {
         Vec::new()
     }
 }
 
 /// Records to be sent.
-pub(super) type Sent = Vec<(Identity, Record)>;
+pub(super) type OutgoingRecords = Vec<(Identity, Record)>;
 
 impl ModelStorage {
     pub(super) fn new(write_acks: usize) -> Self {
         Self { confirmed: (write_acks > 0).then_some(0), ..Self::default() }
     }
 
-    pub(super) fn at(&self) -> SlotPosition {
+    pub(super) fn position(&self) -> SlotPosition {
         self.list.at
     }
 
@@ -126,27 +126,27 @@ impl ModelStorage {
         self.data == Data::Own && !self.is_parked
     }
 
-    fn note(&mut self, seq: u64, time: u32, kind: Kind) {
+    fn record_change(&mut self, seq: u64, time: u32, kind: Kind) {
         self.list.changes.push(Change { hash: 0, seq, age_ms: time, db: 0, kind });
     }
 
     /// Executes a client's SET or DEL.
-    pub(super) fn write(&mut self, value: Value, now: u32, sent: &mut Sent) {
+    pub(super) fn write(&mut self, value: Value, now: u32, sent: &mut OutgoingRecords) {
         let kind = if value.or(self.value).is_some() { Kind::Replace } else { Kind::Absent };
-        self.note(self.list.at.seq + 1, now, kind);
+        self.record_change(self.list.at.seq + 1, now, kind);
         if kind == Kind::Replace || self.confirmed.is_some() {
-            self.append(value, kind, sent);
+            self.apply_and_replicate(value, kind, sent);
         }
     }
 
-    fn append(&mut self, value: Value, kind: Kind, sent: &mut Sent) {
+    fn apply_and_replicate(&mut self, value: Value, kind: Kind, sent: &mut OutgoingRecords) {
         (self.value, self.list.at.seq) = (value, self.list.at.seq + 1);
         sent.extend(self.links.iter().map(|(to, _)| (*to, Record::Effect { at: self.list.at, value, kind })));
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
         self.list.at.epoch = epoch;
-        self.list.history.begin(self.list.at);
+        self.list.history.begin_epoch(self.list.at);
     }
 
     fn discard(&mut self) {
@@ -156,7 +156,7 @@ impl ModelStorage {
         }
     }
 
-    fn abandon(&mut self) {
+    fn mark_out_of_sync(&mut self) {
         match self.data {
             Data::Whole => self.data = Data::Behind,
             Data::Part => self.discard(),
@@ -164,32 +164,33 @@ impl ModelStorage {
         }
     }
 
-    fn fill(&mut self, to: Identity, rejoin: Option<(SlotPosition, bool, Row)>, sent: &mut Sent) {
+    fn copy_slot_to(&mut self, to: Identity, rejoin: Option<(SlotPosition, bool, Row)>, sent: &mut OutgoingRecords) {
         self.links.retain(|(known, _)| *known != to);
         self.links.push((to, false));
         let (at, lacks) = (self.list.at, rejoin.as_ref().map(|rejoin| rejoin.1));
         sent.push((to, Record::FillBegin { at, history: self.list.history.clone(), rejoin }));
         let (value, has_old) = (lacks.unwrap_or(true).then_some(self.value), lacks.is_none().then_some(self.has_old));
-        sent.extend(self.listed().map(|record| (to, record)));
+        sent.extend(self.outdating_changes_record().map(|record| (to, record)));
         sent.push((to, Record::FillEnd { at, value, has_old }));
     }
 
-    fn listed(&self) -> Option<Record> {
-        let changes: Vec<Change> = self.list.changes.iter().copied().filter(|change| change.kind.outdates()).collect();
+    fn outdating_changes_record(&self) -> Option<Record> {
+        let changes: Vec<Change> =
+            self.list.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()).collect();
         (!changes.is_empty()).then_some(Record::Changes { epoch: self.list.at.epoch, changes })
     }
 
-    fn stop(&mut self, is_stopped: impl Fn(&(Identity, bool)) -> bool, sent: &mut Sent) {
+    fn stop_replicating_where(&mut self, is_stopped: impl Fn(&(Identity, bool)) -> bool, sent: &mut OutgoingRecords) {
         let epoch = self.list.at.epoch;
         sent.extend(self.links.extract_if(.., |link| is_stopped(link)).map(|(to, _)| (to, Record::Drop { epoch })));
     }
 
-    fn own(&mut self, epoch: u64, start: Start, replicas: &[Identity], sent: &mut Sent) {
+    fn become_owner(&mut self, epoch: u64, start: EpochStartData, replicas: &[Identity], sent: &mut OutgoingRecords) {
         let (before, data) = (self.list.at, self.data);
-        self.stop(|(to, _)| !replicas.contains(to), sent);
-        let is_flushed = matches!(start, Start::Empty | Start::WholeDatabase);
+        self.stop_replicating_where(|(to, _)| !replicas.contains(to), sent);
+        let is_flushed = matches!(start, EpochStartData::Empty | EpochStartData::WholeDatabase);
         if is_flushed {
-            (self.value, self.has_old) = (None, self.has_old && start == Start::WholeDatabase);
+            (self.value, self.has_old) = (None, self.has_old && start == EpochStartData::WholeDatabase);
         }
         if data != Data::Own {
             self.confirmed = self.confirmed.map(|_| before.seq);
@@ -204,49 +205,52 @@ impl ModelStorage {
         sent.extend(replicas.iter().map(|to| (*to, Record::Lead { epoch, before })));
     }
 
-    fn follow(&mut self, epoch: u64, is_replica: bool, sent: &mut Sent) {
-        self.stop(|(_, is_listed)| !is_listed, sent);
+    fn become_follower(&mut self, epoch: u64, is_replica: bool, sent: &mut OutgoingRecords) {
+        self.stop_replicating_where(|(_, is_listed)| !is_listed, sent);
         self.links.clear();
         let is_coming = !self.is_listed && self.list.at.epoch >= epoch;
         (self.epoch_min, self.is_listed) = (epoch, self.is_listed || is_replica);
         match self.data {
             Data::Own => self.data = if is_replica && self.is_parked { Data::Whole } else { Data::Behind },
-            _ if !is_replica && !is_coming => self.abandon(),
+            _ if !is_replica && !is_coming => self.mark_out_of_sync(),
             _ => {}
         }
         (self.is_parked, self.is_sealed) = (false, self.is_sealed && self.data == Data::Behind);
     }
 
-    pub(super) fn order(&mut self, order: Order, now: u32, sent: &mut Sent) {
-        let mine = At(self, now).changes(0, 0).expect("no lock");
+    pub(super) fn execute_order(&mut self, order: Order, now: u32, sent: &mut OutgoingRecords) {
+        let mine = StorageAtTime(self, now).change_list(0, 0).expect("no lock");
         let is_own = self.data == Data::Own;
         match order {
-            Order::Own { epoch, start, replicas } => self.own(epoch, start, &replicas, sent),
+            Order::Own { epoch, start, replicas } => self.become_owner(epoch, start, &replicas, sent),
             Order::Doubt(is_in_doubt) => self.is_in_doubt = is_in_doubt,
-            Order::Follow { epoch, is_replica, .. } => self.follow(epoch, is_replica, sent),
+            Order::Follow { epoch, is_replica, .. } => self.become_follower(epoch, is_replica, sent),
             Order::Discard => self.discard(),
-            Order::Fill(to) if is_own => self.fill(to, None, sent),
+            Order::Fill(to) if is_own => self.copy_slot_to(to, None, sent),
             Order::Merge(theirs) if self.is_serving() => {
                 let seq = mine.at.seq + 1;
                 let is_outdated = mine.outdated_by(&theirs).contains(0, 0);
-                for change in theirs.beyond(&mine).filter(|change| change.kind.outdates() && is_outdated) {
-                    self.note(seq, now - change.age_ms, Kind::Absent);
+                for change in theirs
+                    .changes_missing_from(&mine)
+                    .filter(|change| change.kind.outdates_earlier_value() && is_outdated)
+                {
+                    self.record_change(seq, now - change.age_ms, Kind::Absent);
                 }
                 self.confirmed = self.confirmed.map(|_| seq);
                 if self.value.is_some() && is_outdated {
-                    self.note(seq, now, Kind::Lapse);
-                    self.append(None, Kind::Replace, sent);
+                    self.record_change(seq, now, Kind::Lapse);
+                    self.apply_and_replicate(None, Kind::Replace, sent);
                 }
             }
             Order::Admit { to, theirs, row } if is_own => {
-                let differs = mine.differences(&theirs).expect("the step has checked it").next().is_some();
-                self.fill(to, Some((theirs.at, differs, row)), sent);
+                let differs = mine.differing_keys(&theirs).expect("the step has checked it").next().is_some();
+                self.copy_slot_to(to, Some((theirs.at, differs, row)), sent);
             }
             Order::List(to) => self.links.iter_mut().filter(|link| link.0 == to).for_each(|link| link.1 = true),
-            Order::Stop(to) => self.stop(|link| link.0 == to, sent),
+            Order::Stop(to) => self.stop_replicating_where(|link| link.0 == to, sent),
             Order::Park if is_own => {
                 self.is_parked = true;
-                sent.extend(self.links.iter().filter_map(|(to, _)| Some((*to, self.listed()?))));
+                sent.extend(self.links.iter().filter_map(|(to, _)| Some((*to, self.outdating_changes_record()?))));
                 sent.extend(self.links.iter().map(|(to, _)| (*to, Record::Marker { epoch: mine.at.epoch })));
             }
             Order::Unpark => self.is_parked = false,
@@ -263,7 +267,7 @@ impl ModelStorage {
             Record::Effect { at, value, kind } if is_whole && follows(at.epoch) && at.seq == mine.seq + 1 => {
                 (self.value, self.list.at) = (value, at);
                 if kind != Kind::Absent {
-                    self.note(at.seq, now, kind);
+                    self.record_change(at.seq, now, kind);
                 }
                 return Some(Record::Applied { at, event: None });
             }
@@ -274,7 +278,7 @@ impl ModelStorage {
                 return None;
             }
             Record::FillBegin { at, history, rejoin }
-                if self.may_begin(at, rejoin.as_ref().map(|r| r.0), is_owners) =>
+                if self.accepts_fill_begin(at, rejoin.as_ref().map(|r| r.0), is_owners) =>
             {
                 self.value = self.value.filter(|_| rejoin.as_ref().is_some_and(|rejoin| !rejoin.1));
                 self.has_old &= rejoin.is_some();
@@ -302,7 +306,7 @@ impl ModelStorage {
             }
             Record::Drop { epoch } => {
                 if epoch == mine.epoch && (is_owners || !self.is_listed) {
-                    self.abandon();
+                    self.mark_out_of_sync();
                 }
                 return None;
             }
@@ -311,12 +315,12 @@ impl ModelStorage {
             Record::Applied { .. } | Record::Refused { .. } => unreachable!("these are replies"),
         };
         if is_owners || follows(epoch) {
-            self.abandon();
+            self.mark_out_of_sync();
         }
         Some(Record::Refused { epoch })
     }
 
-    fn may_begin(&self, at: SlotPosition, from: Option<SlotPosition>, is_owners: bool) -> bool {
+    fn accepts_fill_begin(&self, at: SlotPosition, from: Option<SlotPosition>, is_owners: bool) -> bool {
         match (from, self.data) {
             (Some(from), Data::Whole | Data::Behind) => from == self.list.at,
             (Some(from), Data::Own) => from == self.list.at && self.is_parked,

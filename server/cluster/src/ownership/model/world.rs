@@ -8,19 +8,19 @@ use rondache_protocol::bus::{
 };
 
 use super::{
-    Config, Planted,
-    storage::{At, ModelStorage, Record, Sent, Value},
+    Config, InjectedBug,
+    storage::{ModelStorage, OutgoingRecords, Record, StorageAtTime, Value},
 };
 use crate::{
     member::Standing,
     ownership::{Context, Input, Message, Output, PartitionPolicy, Slot, step},
     proof::Witnesses,
-    storage::{Data, Event, Order, Start, Storage},
+    storage::{Data, EpochStartData, Event, Order, Storage},
     table::{Claim, Row, supersedes},
 };
 
 /// A set of nodes, one bit each.
-pub(super) type Nodes = u8;
+pub(super) type NodeSet = u8;
 
 /// The elapsed time that a timer reports: long enough to exceed every timeout.
 const FOR_EVER_MS: u32 = u32::MAX;
@@ -33,7 +33,7 @@ fn index(identity: Identity) -> usize {
     (identity.id.0 / 2) as usize
 }
 
-pub(super) const fn has(nodes: Nodes, node: usize) -> bool {
+pub(super) const fn contains_node(nodes: NodeSet, node: usize) -> bool {
     nodes >> node & 1 == 1
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Node {
     pub(super) row: Row,
     pub(super) storage: ModelStorage,
     /// The nodes that this node considers alive.
-    sees: Nodes,
+    sees: NodeSet,
     witnesses: Witnesses,
 }
 
@@ -54,7 +54,7 @@ enum Packet {
     Record(Record),
 }
 
-/// A connection: sender, receiver, and whether it is for control messages, which may be lost.
+/// A connection: whether it carries control messages (which may be lost), its sender, and its receiver.
 pub(super) type Link = (bool, usize, usize);
 
 /// A client's SET or DEL.
@@ -67,11 +67,11 @@ pub(super) struct Write {
     firm: u64,
     /// The nodes that may serve the slot without this write if all nodes with the write crash: the other holders, and
     /// nodes that no quorum has declared to be behind.
-    heirs: Nodes,
+    heirs: NodeSet,
     /// The nodes that were frozen during the write: they still saw the executor alive, while it considered them dead.
-    pub(super) sleepers: Nodes,
+    pub(super) sleepers: NodeSet,
     /// The nodes that have the write: the executor, and the replica that has acknowledged it.
-    witnesses: Nodes,
+    witnesses: NodeSet,
     /// How many writes had been executed when this write's client got the reply.
     pub(super) acknowledged: Option<u8>,
     /// Whether the exceptions of *no lie* apply to the write.
@@ -98,15 +98,15 @@ pub(super) enum Move {
 pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     links: BTreeMap<Link, VecDeque<Packet>>,
-    pub(super) crashed: Nodes,
+    pub(super) crashed: NodeSet,
     /// The crashed nodes that an operator has forgotten.
-    pub(super) forgotten: Nodes,
-    pub(super) frozen: Nodes,
-    pub(super) leaving: Nodes,
+    pub(super) forgotten: NodeSet,
+    pub(super) frozen: NodeSet,
+    pub(super) leaving: NodeSet,
     /// One side of a partition.
-    pub(super) cut: Nodes,
+    pub(super) cut: NodeSet,
     /// The nodes that have had a fault, or were too slow for a timer.
-    pub(super) faulty: Nodes,
+    pub(super) faulty: NodeSet,
     pub(super) writes: Vec<Write>,
 }
 
@@ -135,9 +135,9 @@ impl World {
             writes: Vec::new(),
         };
         let first = &mut world.nodes[0];
-        first.storage.order(first.slot.found(&row), 0, &mut Vec::new());
+        first.storage.execute_order(first.slot.become_first_owner(&row), 0, &mut Vec::new());
         (first.storage.value, first.storage.has_old) = (Some(0), true);
-        world.run_out(&Config { planted: None, ..*config });
+        world.run_until_stable(&Config { planted: None, ..*config });
         world
     }
 
@@ -147,11 +147,11 @@ impl World {
 
     pub(super) fn running(&self) -> impl Iterator<Item = usize> + use<> {
         let stopped = self.crashed | self.frozen;
-        (0..self.nodes.len()).filter(move |node| !has(stopped, *node))
+        (0..self.nodes.len()).filter(move |node| !contains_node(stopped, *node))
     }
 
-    fn reaches(&self, from: usize, to: usize) -> bool {
-        !has(self.crashed | self.frozen, to) && has(self.cut, from) == has(self.cut, to)
+    fn can_reach(&self, from: usize, to: usize) -> bool {
+        !contains_node(self.crashed | self.frozen, to) && contains_node(self.cut, from) == contains_node(self.cut, to)
     }
 
     fn quorum(&self) -> usize {
@@ -163,16 +163,20 @@ impl World {
     }
 
     /// The placement: the first live nodes. Leaving nodes are skipped, unless all nodes are leaving.
-    fn planned(&self, config: &Config, node: usize) -> Vec<Identity> {
+    fn planned_holders(&self, config: &Config, node: usize) -> Vec<Identity> {
         let sees = self.nodes[node].sees;
         let sees = if sees & !self.leaving == 0 { sees } else { sees & !self.leaving };
-        (0..self.nodes.len()).filter(|other| has(sees, *other)).take(config.replicas + 1).map(identity).collect()
+        (0..self.nodes.len())
+            .filter(|other| contains_node(sees, *other))
+            .take(config.replicas + 1)
+            .map(identity)
+            .collect()
     }
 
     fn send(&mut self, from: usize, to: Identity, packet: Packet) {
         let (to, is_control) = (index(to), !matches!(packet, Packet::Record(_)));
-        let is_lost = is_control && has(self.cut, from) != has(self.cut, to);
-        if has(self.nodes[from].sees, to) && !has(self.crashed, to) && !is_lost {
+        let is_lost = is_control && contains_node(self.cut, from) != contains_node(self.cut, to);
+        if contains_node(self.nodes[from].sees, to) && !contains_node(self.crashed, to) && !is_lost {
             let queue = self.links.entry((is_control, from, to)).or_default();
             if !is_control || queue.back() != Some(&packet) {
                 queue.push_back(packet);
@@ -180,38 +184,38 @@ impl World {
         }
     }
 
-    fn send_records(&mut self, from: usize, sent: Sent) {
+    fn send_records(&mut self, from: usize, sent: OutgoingRecords) {
         sent.into_iter().for_each(|(to, record)| self.send(from, to, Packet::Record(record)));
     }
 
     /// Runs the real [`step`] on a node, and carries out its outputs.
-    pub(super) fn input(&mut self, config: &Config, at: usize, input: Input) {
+    pub(super) fn step_node(&mut self, config: &Config, at: usize, input: Input) {
         let (now, sees, forgotten, me) = (self.now(), self.nodes[at].sees, self.forgotten, identity(at));
         let all = 0..self.nodes.len();
-        let others = self.others(at);
+        let others = self.peers_seen_alive(at);
         let context = Context {
             me,
             standing: &|node| match index(*node) {
-                known if node.generation == 0 || has(forgotten, known) => Standing::Gone,
-                known if has(sees, known) => Standing::Alive,
+                known if node.generation == 0 || contains_node(forgotten, known) => Standing::Gone,
+                known if contains_node(sees, known) => Standing::Alive,
                 _ => Standing::Missing,
             },
             others: &others,
             quorum: self.quorum(),
-            misses_members: all.clone().any(|node| !has(sees | forgotten, node)),
+            misses_members: all.clone().any(|node| !contains_node(sees | forgotten, node)),
             policy: config.policy,
             has_departed: false,
             witnesses: &self.nodes[at].witnesses.clone(),
-            is_planned_owner: self.planned(config, at)[0] == me,
+            is_planned_owner: self.planned_holders(config, at)[0] == me,
             is_whole_database: config.is_whole_database,
-            held: At(&self.nodes[at].storage, now).held(0),
+            held: StorageAtTime(&self.nodes[at].storage, now).local_data_state(0),
         };
         let (node, is_timer) = (&mut self.nodes[at], matches!(input, Input::Timer(_)));
         let before = node.row.clone();
         let mut outputs = step(&mut node.slot, &mut node.row, input, &context);
-        // As in `Coordinator::flush`.
+        // Send broadcasts last, as `Coordinator::flush` does.
         outputs.sort_by_key(|output| *output == Output::Broadcast);
-        if !node.slot.lacks_proof() {
+        if !node.slot.is_unproven_after_freeze() {
             node.witnesses = Witnesses::default();
         }
         assert!(
@@ -224,7 +228,10 @@ impl World {
         }
         for output in outputs {
             let Node { slot, row, storage, .. } = &mut self.nodes[at];
-            let report = |to| slot.report(row, to, &At(storage, now), |node| has(sees, index(*node))).expect("no lock");
+            let report = |to| {
+                slot.report(row, to, &StorageAtTime(storage, now), |node| contains_node(sees, index(*node)))
+                    .expect("no lock")
+            };
             let (to, message) = match output {
                 Output::Ask(to) => (to, Message::Ask(report(to))),
                 Output::Answer(to) => (to, Message::Answer(report(to))),
@@ -233,9 +240,9 @@ impl World {
                     let mut sent = Vec::new();
                     config
                         .planted
-                        .map_or(vec![order.clone()], |planted| planted.spoil(order))
+                        .map_or(vec![order.clone()], |planted| planted.corrupt_order(order))
                         .into_iter()
-                        .for_each(|order| storage.order(order, now, &mut sent));
+                        .for_each(|order| storage.execute_order(order, now, &mut sent));
                     self.send_records(at, sent);
                     continue;
                 }
@@ -245,7 +252,7 @@ impl World {
                     continue;
                 }
                 Output::Avoid(slow) => {
-                    self.faulty |= Nodes::from(is_timer) << index(slow);
+                    self.faulty |= NodeSet::from(is_timer) << index(slow);
                     continue;
                 }
                 Output::Wake(_) => continue,
@@ -255,41 +262,43 @@ impl World {
     }
 
     /// The next input by which an owner works towards the placement, as `coordinator::reconcile` does.
-    fn reconciling(&self, config: &Config, at: usize) -> Option<Input> {
-        let (Node { slot, row, .. }, planned) = (&self.nodes[at], self.planned(config, at));
+    fn next_reconcile_input(&self, config: &Config, at: usize) -> Option<Input> {
+        let (Node { slot, row, .. }, planned) = (&self.nodes[at], self.planned_holders(config, at));
         let may_move = self.has_quorum(at) && slot.is_settled(row);
         let is_survivor = !self.has_quorum(at) && config.policy == PartitionPolicy::Available;
         let is_here = planned[0] == row.owner;
         let wanted = if is_here || is_survivor { &planned[..] } else { &planned[..1] };
         let missing = wanted.iter().find(|node| **node != row.owner && !row.replicas.contains(node));
         match missing {
-            _ if !slot.is_serving() || slot.lacks_proof() || !may_move && !is_survivor => None,
-            Some(to) => (!row.names(to) && !slot.filling().contains(to)).then_some(Input::Replicate(*to)),
+            _ if !slot.is_serving() || slot.is_unproven_after_freeze() || !may_move && !is_survivor => None,
+            Some(to) => (!row.has_holder(to) && !slot.copy_targets().contains(to)).then_some(Input::Replicate(*to)),
             None if is_survivor => None,
-            None if is_here => {
-                (row.replicas != planned[1..] || !slot.filling().is_empty()).then(|| Input::Keep(planned[1..].to_vec()))
-            }
+            None if is_here => (row.replicas != planned[1..] || !slot.copy_targets().is_empty())
+                .then(|| Input::Keep(planned[1..].to_vec())),
             None => row.learners.is_empty().then_some(Input::HandOff(planned[0])),
         }
     }
 
     /// The moves that take no time, the most usual first.
-    pub(super) fn prompt_moves(&self, config: &Config) -> Vec<Move> {
+    pub(super) fn immediate_moves(&self, config: &Config) -> Vec<Move> {
         let mut moves: Vec<Move> =
             self.running().filter(|at| !self.nodes[*at].storage.events.is_empty()).map(Move::Event).collect();
-        moves.extend(self.links.keys().filter(|(_, from, to)| self.reaches(*from, *to)).copied().map(Move::Deliver));
+        moves.extend(self.links.keys().filter(|(_, from, to)| self.can_reach(*from, *to)).copied().map(Move::Deliver));
         for (at, other) in self.running().flat_map(|at| (0..self.nodes.len()).map(move |other| (at, other))) {
             moves.extend(
-                (has(self.nodes[at].sees, other) != self.reaches(at, other)).then_some(Move::Notice(at, other)),
+                (contains_node(self.nodes[at].sees, other) != self.can_reach(at, other))
+                    .then_some(Move::Notice(at, other)),
             );
-            let (Node { slot, witnesses, sees, .. }, sees_back) = (&self.nodes[at], has(self.nodes[other].sees, at));
-            let is_asked = slot.lacks_proof() && at != other && !witnesses.answered.contains(&identity(other));
+            let (Node { slot, witnesses, sees, .. }, sees_back) =
+                (&self.nodes[at], contains_node(self.nodes[other].sees, at));
+            let is_asked =
+                slot.is_unproven_after_freeze() && at != other && !witnesses.answered.contains(&identity(other));
             moves.extend(
-                (is_asked && has(*sees, other) && sees_back && self.reaches(at, other))
+                (is_asked && contains_node(*sees, other) && sees_back && self.can_reach(at, other))
                     .then_some(Move::Witness(at, other)),
             );
         }
-        moves.extend(self.running().filter(|at| self.reconciling(config, *at).is_some()).map(Move::Reconcile));
+        moves.extend(self.running().filter(|at| self.next_reconcile_input(config, *at).is_some()).map(Move::Reconcile));
         moves.extend(self.running().filter(|at| self.may_depart(*at)).map(Move::Depart));
         moves
     }
@@ -298,22 +307,23 @@ impl World {
     pub(super) fn timed_moves(&self, config: &Config) -> Vec<Move> {
         let has_timer = |at: &usize| {
             let Node { slot, row, storage, .. } = &self.nodes[*at];
-            let is_stray = storage.data != Data::Nothing && !row.names(&identity(*at));
-            config.planted != Some(Planted::NoTimers) && (slot.is_open() || is_stray || storage.data == Data::Behind)
+            let is_stray = storage.data != Data::Nothing && !row.has_holder(&identity(*at));
+            config.planted != Some(InjectedBug::NoTimers)
+                && (slot.awaits_other_nodes() || is_stray || storage.data == Data::Behind)
         };
         let mut moves: Vec<Move> = self.running().filter(has_timer).map(Move::Timer).collect();
         for (from, to) in self.running().flat_map(|from| self.running().map(move |to| (from, to))) {
             let is_news = supersedes(&self.nodes[from].row, &self.nodes[to].row);
-            moves.extend((is_news && self.reaches(from, to)).then_some(Move::Gossip(from, to)));
+            moves.extend((is_news && self.can_reach(from, to)).then_some(Move::Gossip(from, to)));
         }
         moves
     }
 
-    pub(super) fn make(&mut self, config: &Config, next: &Move) {
+    pub(super) fn make_move(&mut self, config: &Config, next: &Move) {
         match *next {
             Move::Event(at) => {
                 let event = self.nodes[at].storage.events.remove(0);
-                self.input(config, at, Input::Event(event));
+                self.step_node(config, at, Input::Event(event));
             }
             Move::Deliver(link) => self.deliver(config, link),
             Move::Notice(at, other) => {
@@ -321,38 +331,42 @@ impl World {
                 // The node's stream to a dead peer ends. Replies to the peer's stream stay, because a real node repeats
                 // them after a reconnect.
                 if let Some(queue) =
-                    self.links.get_mut(&(false, at, other)).filter(|_| !has(self.nodes[at].sees, other))
+                    self.links.get_mut(&(false, at, other)).filter(|_| !contains_node(self.nodes[at].sees, other))
                 {
                     queue
                         .retain(|sent| matches!(sent, Packet::Record(Record::Applied { .. } | Record::Refused { .. })));
                 }
                 self.links.retain(|_, queue| !queue.is_empty());
-                self.input(config, at, Input::Members);
+                self.step_node(config, at, Input::Members);
             }
             Move::Witness(at, other) => {
-                self.input(config, at, Input::Row(identity(other), self.nodes[other].row.clone()));
+                self.step_node(config, at, Input::Row(identity(other), self.nodes[other].row.clone()));
                 self.nodes[at].witnesses.answered.push(identity(other));
-                self.input(config, at, Input::Timer(0));
+                self.step_node(config, at, Input::Timer(0));
             }
             Move::Depart(at) => {
                 self.crash(at);
                 self.forgotten |= 1 << at;
                 self.running().for_each(|other| self.nodes[other].sees &= !(1 << at));
-                self.running().for_each(|other| self.input(config, other, Input::Members));
+                self.running().for_each(|other| self.step_node(config, other, Input::Members));
             }
-            Move::Reconcile(at) => self.input(config, at, self.reconciling(config, at).expect("it was possible")),
-            Move::Timer(at) if self.nodes[at].slot.is_open() => self.input(config, at, Input::Timer(FOR_EVER_MS)),
-            Move::Timer(at) => self.input(config, at, Input::Timer(0)),
+            Move::Reconcile(at) => {
+                self.step_node(config, at, self.next_reconcile_input(config, at).expect("it was possible"))
+            }
+            Move::Timer(at) if self.nodes[at].slot.awaits_other_nodes() => {
+                self.step_node(config, at, Input::Timer(FOR_EVER_MS))
+            }
+            Move::Timer(at) => self.step_node(config, at, Input::Timer(0)),
             Move::Gossip(from, to) => self.send(from, identity(to), Packet::Row(self.nodes[from].row.clone())),
         }
     }
 
     /// Removes the next packet of a link.
-    pub(super) fn lose(&mut self, link: Link) {
-        self.take(link);
+    pub(super) fn drop_next_packet(&mut self, link: Link) {
+        self.pop_packet(link);
     }
 
-    fn take(&mut self, link: Link) -> Packet {
+    fn pop_packet(&mut self, link: Link) -> Packet {
         let queue = self.links.get_mut(&link).expect("it has a packet");
         let packet = queue.pop_front().expect("empty queues are removed");
         self.links.retain(|_, queue| !queue.is_empty());
@@ -361,16 +375,16 @@ impl World {
 
     fn deliver(&mut self, config: &Config, link: Link) {
         let ((_, from, to), now) = (link, self.now());
-        let (sender, packet) = (identity(from), self.take(link));
+        let (sender, packet) = (identity(from), self.pop_packet(link));
         let Node { slot, row, storage, sees, .. } = &mut self.nodes[to];
-        let is_fed = |epoch| storage.at().epoch == epoch && storage.links.iter().any(|link| link.0 == sender);
+        let is_fed = |epoch| storage.position().epoch == epoch && storage.links.iter().any(|link| link.0 == sender);
         match packet {
             Packet::Row(_) | Packet::Message(_)
-                if config.planted == Some(Planted::OwnersAreDeaf) && slot.is_owner() && self.faulty != 0 => {}
-            Packet::Row(row) => self.input(config, to, Input::Row(sender, row)),
+                if config.planted == Some(InjectedBug::OwnersAreDeaf) && slot.is_owner() && self.faulty != 0 => {}
+            Packet::Row(row) => self.step_node(config, to, Input::Row(sender, row)),
             Packet::Message(message) => {
-                let mine = message.changes().and_then(|_| At(storage, now).changes(0, usize::MAX));
-                self.input(config, to, Input::Message(sender, message, mine));
+                let mine = message.changes().and_then(|_| StorageAtTime(storage, now).change_list(0, usize::MAX));
+                self.step_node(config, to, Input::Message(sender, message, mine));
             }
             Packet::Record(Record::Applied { at, event }) if is_fed(at.epoch) => {
                 let counts = storage.links.contains(&(sender, true)) && !storage.is_in_doubt && !storage.is_sealed;
@@ -389,7 +403,7 @@ impl World {
             }
             Packet::Record(Record::Applied { .. } | Record::Refused { .. }) => {}
             Packet::Record(record) => {
-                let is_owners = row.owner == sender && has(*sees, from);
+                let is_owners = row.owner == sender && contains_node(*sees, from);
                 if let Some(reply) = storage.apply(record, identity(to), is_owners, now) {
                     self.links.entry((false, to, from)).or_default().push_back(Packet::Record(reply));
                 }
@@ -401,7 +415,7 @@ impl World {
         let storage = &self.nodes[at].storage;
         let has_replica = !storage.is_in_doubt && storage.links.iter().any(|link| link.1);
         let is_allowed = config.policy == PartitionPolicy::Available || self.has_quorum(at);
-        self.executes(at) && is_allowed && (config.write_acks == 0 || has_replica)
+        self.executes_commands(at) && is_allowed && (config.write_acks == 0 || has_replica)
     }
 
     pub(super) fn write(&mut self, config: &Config, executor: usize, is_set: bool) {
@@ -409,12 +423,12 @@ impl World {
         let (value, row) = (is_set.then_some(number), self.nodes[executor].row.clone());
         self.nodes[executor].storage.write(value, number.into(), &mut sent);
         let is_planned_owner =
-            |node: &usize| row.names(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
-        let knowing = (0..self.nodes.len()).filter(|node| has(self.nodes[*node].sees, executor));
+            |node: &usize| row.has_holder(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
+        let knowing = (0..self.nodes.len()).filter(|node| contains_node(self.nodes[*node].sees, executor));
         self.writes.push(Write {
             value,
             executor,
-            at: self.nodes[executor].storage.at(),
+            at: self.nodes[executor].storage.position(),
             firm: row.claim.firm,
             heirs: (0..self.nodes.len()).filter(is_planned_owner).fold(0, |nodes, node| nodes | 1 << node),
             sleepers: self.frozen & !self.nodes[executor].sees & knowing.fold(0, |nodes, node| nodes | 1 << node),
@@ -429,12 +443,14 @@ impl World {
     pub(super) fn crash(&mut self, node: usize) {
         self.crashed |= 1 << node;
         self.links.retain(|(_, _, to), _| *to != node);
-        let left = || (0..self.nodes.len()).filter(|node| !has(self.crashed, *node));
+        let left = || (0..self.nodes.len()).filter(|node| !contains_node(self.crashed, *node));
         for write in self.writes.iter_mut().filter(|write| write.witnesses & !self.crashed == 0) {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
-            let may_go_on = |node: usize| has(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
+            let may_go_on =
+                |node: usize| contains_node(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
             // No excuse if all survivors were frozen during the write: they know that their data may be outdated.
-            write.is_excused |= (!is_known || left().any(may_go_on)) && !left().all(|node| has(write.sleepers, node));
+            write.is_excused |=
+                (!is_known || left().any(may_go_on)) && !left().all(|node| contains_node(write.sleepers, node));
         }
     }
 
@@ -442,42 +458,47 @@ impl World {
     pub(super) fn heal(&mut self, config: &Config) {
         let frozen = std::mem::take(&mut self.frozen);
         self.cut = 0;
-        for at in (0..self.nodes.len()).filter(|at| has(frozen, *at)) {
-            if self.nodes.iter().any(|node| !has(node.sees, at)) {
-                let (others, node) = (self.others(at), &mut self.nodes[at]);
-                let known_before = if node.slot.lacks_proof() { node.witnesses.known_before.clone() } else { others };
+        for at in (0..self.nodes.len()).filter(|at| contains_node(frozen, *at)) {
+            if self.nodes.iter().any(|node| !contains_node(node.sees, at)) {
+                let (others, node) = (self.peers_seen_alive(at), &mut self.nodes[at]);
+                let known_before =
+                    if node.slot.is_unproven_after_freeze() { node.witnesses.known_before.clone() } else { others };
                 node.witnesses = Witnesses { known_before, ..Witnesses::default() };
-                self.input(config, at, Input::Thaw);
+                self.step_node(config, at, Input::Thaw);
             }
         }
     }
 
     /// The other nodes that a node takes for alive.
-    fn others(&self, at: usize) -> Vec<Identity> {
-        (0..self.nodes.len()).filter(|node| *node != at && has(self.nodes[at].sees, *node)).map(identity).collect()
+    fn peers_seen_alive(&self, at: usize) -> Vec<Identity> {
+        (0..self.nodes.len())
+            .filter(|node| *node != at && contains_node(self.nodes[at].sees, *node))
+            .map(identity)
+            .collect()
     }
 
     /// Whether a node executes the slot's commands.
-    pub(super) fn executes(&self, at: usize) -> bool {
+    pub(super) fn executes_commands(&self, at: usize) -> bool {
         let Node { slot, storage, witnesses, .. } = &self.nodes[at];
-        storage.is_serving() && !(slot.lacks_proof() && witnesses.are_awaited(&self.others(at)))
+        storage.is_serving()
+            && !(slot.is_unproven_after_freeze() && witnesses.has_pending_answers(&self.peers_seen_alive(at)))
     }
 
     /// Whether the slot no longer needs this leaving node.
     fn may_depart(&self, at: usize) -> bool {
         let Node { slot, row, .. } = &self.nodes[at];
-        has(self.leaving, at) && !slot.is_open() && !row.names(&identity(at))
+        contains_node(self.leaving, at) && !slot.awaits_other_nodes() && !row.has_holder(&identity(at))
     }
 
     /// Runs without further faults until nothing changes any more.
-    pub(super) fn run_out(&mut self, config: &Config) {
+    pub(super) fn run_until_stable(&mut self, config: &Config) {
         for _ in 0..20 {
             let before = self.clone();
             for timed in [None].into_iter().chain(self.timed_moves(config).into_iter().map(Some)) {
-                timed.iter().for_each(|timed| self.make(config, timed));
+                timed.iter().for_each(|timed| self.make_move(config, timed));
                 for _ in 0..200 {
-                    let Some(next) = self.prompt_moves(config).into_iter().next() else { break };
-                    self.make(config, &next);
+                    let Some(next) = self.immediate_moves(config).into_iter().next() else { break };
+                    self.make_move(config, &next);
                 }
             }
             if *self == before {
@@ -489,7 +510,7 @@ impl World {
     /// Whether the slot has one owner and its replicas, all with the same row and data.
     pub(super) fn is_settled(&self, config: &Config) -> bool {
         let Some(first) = self.running().next() else { return true };
-        let (owner, planned) = (&self.nodes[first], self.planned(config, first));
+        let (owner, planned) = (&self.nodes[first], self.planned_holders(config, first));
         let is_right = |at: usize| {
             let Node { slot, row, storage, .. } = &self.nodes[at];
             let has_same = (storage.value, storage.has_old) == (owner.storage.value, owner.storage.has_old);
@@ -497,19 +518,19 @@ impl World {
                 true => has_same && storage.data == if at == first { Data::Own } else { Data::Whole },
                 false => storage.data == Data::Nothing,
             };
-            *row == owner.row && !slot.is_open() && holds_right
+            *row == owner.row && !slot.awaits_other_nodes() && holds_right
         };
         owner.storage.is_serving() && owner.row.holders().eq(&planned) && self.running().all(is_right)
     }
 }
 
-impl Planted {
-    fn spoil(self, order: Order) -> Vec<Order> {
+impl InjectedBug {
+    fn corrupt_order(self, order: Order) -> Vec<Order> {
         match (self, &order) {
             (Self::NoMerge, Order::Merge(_)) => Vec::new(),
             (Self::LoserDropsAll, Order::Follow { is_replica: false, .. }) => vec![order, Order::Discard],
-            (Self::WholeSlotStays, &Order::Own { epoch, start: Start::WholeDatabase, .. }) => {
-                vec![Order::Own { epoch, start: Start::Failover, replicas: Vec::new() }]
+            (Self::WholeSlotStays, &Order::Own { epoch, start: EpochStartData::WholeDatabase, .. }) => {
+                vec![Order::Own { epoch, start: EpochStartData::Failover, replicas: Vec::new() }]
             }
             _ => vec![order],
         }

@@ -6,7 +6,7 @@ use rondache_request::{
 };
 use rondache_store::{observer::EventClass, util::number};
 
-use super::{grow_to, parse_field_offset};
+use super::{grow_string_to_bit, parse_field_offset};
 use crate::handlers::ctx::Ctx;
 
 /// One of a command's operations.
@@ -36,12 +36,14 @@ impl Operation {
 
     /// The reply of a write, and the value that it stores. `None` if the value overflows and the command asked for
     /// `OVERFLOW FAIL`.
-    fn outcome(&self, old: i64) -> Option<(i64, i64)> {
+    fn reply_and_new_value(&self, old: i64) -> Option<(i64, i64)> {
         match self.action {
             Action::Get => Some((old, old)),
-            Action::Set(value, overflow) => self.field.fit(self.field.widen(value), overflow).map(|new| (old, new)),
+            Action::Set(value, overflow) => {
+                self.field.apply_overflow(self.field.widen_set_argument(value), overflow).map(|new| (old, new))
+            }
             Action::Increment(by, overflow) => {
-                self.field.fit(i128::from(old) + i128::from(by), overflow).map(|new| (new, new))
+                self.field.apply_overflow(i128::from(old) + i128::from(by), overflow).map(|new| (new, new))
             }
         }
     }
@@ -51,8 +53,8 @@ impl Operation {
 pub(super) fn bitfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let operations = parse_operations(ctx, args)?;
     match operations.iter().filter(|operation| operation.is_write()).map(Operation::last_bit).max() {
-        Some(last_bit) => write(ctx, args, &operations, last_bit),
-        None => read(ctx, args, &operations),
+        Some(last_bit) => run_operations_with_writes(ctx, args, &operations, last_bit),
+        None => run_read_only_operations(ctx, args, &operations),
     }
 }
 
@@ -62,7 +64,7 @@ pub(super) fn bitfield_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
     if operations.iter().any(Operation::is_write) {
         return Err(CommandError::coded("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    read(ctx, args, &operations)
+    run_read_only_operations(ctx, args, &operations)
 }
 
 fn parse_operations(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<Vec<Operation>, CommandError> {
@@ -109,7 +111,7 @@ fn parse_overflow(args: &Args<'_>, index: usize) -> Result<Overflow, CommandErro
     }
 }
 
-fn read(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operations: &[Operation]) -> CommandResult {
+fn run_read_only_operations(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operations: &[Operation]) -> CommandResult {
     let key = ctx.key(args, 1);
     let bytes = ctx.ks.read_bytes(&key)?.unwrap_or_default();
     ctx.reply.array(operations.len());
@@ -119,14 +121,19 @@ fn read(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operations: &[Operation]) -> Com
     Ok(())
 }
 
-fn write(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operations: &[Operation], last_bit: usize) -> CommandResult {
+fn run_operations_with_writes(
+    ctx: &mut Ctx<'_, '_>,
+    args: &Args<'_>,
+    operations: &[Operation],
+    last_bit: usize,
+) -> CommandResult {
     let key = ctx.key(args, 1);
-    let mut has_changed = grow_to(ctx, &key, last_bit)?;
+    let mut has_changed = grow_string_to_bit(ctx, &key, last_bit)?;
     let bytes = ctx.ks.string_bytes_mut(&key)?.unwrap_or_default();
     ctx.reply.array(operations.len());
     for operation in operations {
         let old = operation.field.read(bytes, operation.offset);
-        match operation.outcome(old) {
+        match operation.reply_and_new_value(old) {
             None => ctx.reply.null(),
             Some((answer, new)) => {
                 ctx.reply.integer(answer);
@@ -138,7 +145,7 @@ fn write(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operations: &[Operation], last_
         }
     }
     if has_changed {
-        ctx.changed(&key, EventClass::STRING, "setbit");
+        ctx.notify_changed(&key, EventClass::STRING, "setbit");
     }
     Ok(())
 }
@@ -187,7 +194,7 @@ impl FieldType {
         let window =
             (0..9).fold(0u128, |window, at| window << 8 | u128::from(bytes.get(offset / 8 + at).copied().unwrap_or(0)));
         let value = window >> (72 - (offset % 8) as u32 - self.bits) & self.mask();
-        self.extend(value)
+        self.sign_extend_if_signed(value)
     }
 
     /// Writes the field at a bit offset. Bytes after the end of `bytes` are not written.
@@ -205,20 +212,20 @@ impl FieldType {
     }
 
     /// The value that a field stores for `value`. `None` if it overflows and `overflow` is `Fail`.
-    fn fit(self, value: i128, overflow: Overflow) -> Option<i64> {
+    fn apply_overflow(self, value: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = self.bounds();
         if (min..=max).contains(&value) {
             return Some(value as i64);
         }
         match overflow {
-            Overflow::Wrap => Some(self.extend(value as u128 & self.mask())),
+            Overflow::Wrap => Some(self.sign_extend_if_signed(value as u128 & self.mask())),
             Overflow::Saturate => Some(value.clamp(min, max) as i64),
             Overflow::Fail => None,
         }
     }
 
     /// The value of SET's argument. For an unsigned field, a negative number means its two's complement.
-    const fn widen(self, value: i64) -> i128 {
+    const fn widen_set_argument(self, value: i64) -> i128 {
         if self.is_signed { value as i128 } else { value as u64 as i128 }
     }
 
@@ -231,7 +238,7 @@ impl FieldType {
     }
 
     /// The field's bits as a number.
-    const fn extend(self, bits: u128) -> i64 {
+    const fn sign_extend_if_signed(self, bits: u128) -> i64 {
         if self.is_signed {
             let unused = 64 - self.bits;
             ((bits as u64) << unused) as i64 >> unused
@@ -281,18 +288,18 @@ mod tests {
             ("u63", 1 << 63, Some(0), Some(i64::MAX)),
         ];
         for (text, value, wrapped, saturated) in cases {
-            assert_eq!(field(text).fit(value, Wrap), wrapped, "{text} {value}");
-            assert_eq!(field(text).fit(value, Saturate), saturated, "{text} {value}");
-            assert_eq!(field(text).fit(value, Fail), None, "{text} {value}");
+            assert_eq!(field(text).apply_overflow(value, Wrap), wrapped, "{text} {value}");
+            assert_eq!(field(text).apply_overflow(value, Saturate), saturated, "{text} {value}");
+            assert_eq!(field(text).apply_overflow(value, Fail), None, "{text} {value}");
         }
-        assert_eq!(field("i8").fit(-128, Fail), Some(-128));
+        assert_eq!(field("i8").apply_overflow(-128, Fail), Some(-128));
     }
 
     #[test]
     fn negative_number_wraps_in_an_unsigned_field() {
-        assert_eq!(field("u8").fit(field("u8").widen(-1), Overflow::Saturate), Some(255));
-        assert_eq!(field("u8").fit(field("u8").widen(-2), Overflow::Wrap), Some(254));
-        assert_eq!(field("i8").fit(field("i8").widen(-1), Overflow::Fail), Some(-1));
+        assert_eq!(field("u8").apply_overflow(field("u8").widen_set_argument(-1), Overflow::Saturate), Some(255));
+        assert_eq!(field("u8").apply_overflow(field("u8").widen_set_argument(-2), Overflow::Wrap), Some(254));
+        assert_eq!(field("i8").apply_overflow(field("i8").widen_set_argument(-1), Overflow::Fail), Some(-1));
     }
 
     proptest! {
@@ -301,7 +308,7 @@ mod tests {
             bytes: [u8; 12], offset in 0usize..24, bits in 1u32..=64, is_signed: bool, value: i64,
         ) {
             let field = FieldType { is_signed, bits: if is_signed { bits } else { bits.min(63) } };
-            let value = field.fit(field.widen(value), Overflow::Wrap).unwrap();
+            let value = field.apply_overflow(field.widen_set_argument(value), Overflow::Wrap).unwrap();
             let mut written = bytes;
             field.write(&mut written, offset, value);
             prop_assert_eq!(field.read(&written, offset), value);

@@ -55,15 +55,15 @@ pub(super) fn bitop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => {}
     }
-    let strings: Vec<_> = ctx.strings_from(args, 3)?.into_iter().map(Option::unwrap_or_default).collect();
+    let strings: Vec<_> = ctx.read_strings_from_arg(args, 3)?.into_iter().map(Option::unwrap_or_default).collect();
     let combined = combine(operation, &strings);
     let len = combined.len();
     let destination = ctx.key(args, 2);
     if !combined.is_empty() {
-        ctx.ks.put_shared(&destination, Arc::new(LongString::from_vec(combined)), Ttl::Clear);
-        ctx.changed(&destination, EventClass::STRING, "set");
+        ctx.ks.put_shared_string(&destination, Arc::new(LongString::from_vec(combined)), Ttl::Clear);
+        ctx.notify_changed(&destination, EventClass::STRING, "set");
     } else if ctx.ks.remove(&destination) {
-        ctx.changed(&destination, EventClass::GENERIC, "del");
+        ctx.notify_changed(&destination, EventClass::GENERIC, "del");
     }
     ctx.reply.count(len);
     Ok(())
@@ -77,12 +77,14 @@ fn combine(operation: Operation, strings: &[StringRef<'_>]) -> Vec<u8> {
     result.resize(len, 0);
     match operation {
         Operation::Not => result.iter_mut().for_each(|byte| *byte = !*byte),
-        Operation::And => others.iter().for_each(|other| and(&mut result, &other.joined())),
-        Operation::Or => others.iter().for_each(|other| zip(&mut result, &other.joined(), |a, b| a | b)),
-        Operation::Xor => others.iter().for_each(|other| zip(&mut result, &other.joined(), |a, b| a ^ b)),
-        Operation::Diff => zip(&mut result, &any_of(others, len), |first, any| first & !any),
-        Operation::Diff1 => zip(&mut result, &any_of(others, len), |first, any| !first & any),
-        Operation::AndOr => zip(&mut result, &any_of(others, len), |first, any| first & any),
+        Operation::And => others.iter().for_each(|other| bitwise_and_into(&mut result, &other.joined())),
+        Operation::Or => others.iter().for_each(|other| combine_bytes_into(&mut result, &other.joined(), |a, b| a | b)),
+        Operation::Xor => {
+            others.iter().for_each(|other| combine_bytes_into(&mut result, &other.joined(), |a, b| a ^ b))
+        }
+        Operation::Diff => combine_bytes_into(&mut result, &bitwise_or_all(others, len), |first, any| first & !any),
+        Operation::Diff1 => combine_bytes_into(&mut result, &bitwise_or_all(others, len), |first, any| !first & any),
+        Operation::AndOr => combine_bytes_into(&mut result, &bitwise_or_all(others, len), |first, any| first & any),
         Operation::One => {
             let mut twice = vec![0; len];
             for other in others {
@@ -91,28 +93,28 @@ fn combine(operation: Operation, strings: &[StringRef<'_>]) -> Vec<u8> {
                     *once |= byte;
                 }
             }
-            zip(&mut result, &twice, |once, twice| once & !twice);
+            combine_bytes_into(&mut result, &twice, |once, twice| once & !twice);
         }
     }
     result
 }
 
 /// Combines `other` into `result`, up to the end of `other`.
-fn zip(result: &mut [u8], other: &[u8], combine: impl Fn(u8, u8) -> u8) {
+fn combine_bytes_into(result: &mut [u8], other: &[u8], combine: impl Fn(u8, u8) -> u8) {
     for (byte, &other) in result.iter_mut().zip(other) {
         *byte = combine(*byte, other);
     }
 }
 
-fn and(result: &mut [u8], other: &[u8]) {
+fn bitwise_and_into(result: &mut [u8], other: &[u8]) {
     let (common, behind) = result.split_at_mut(other.len().min(result.len()));
-    zip(common, other, |a, b| a & b);
+    combine_bytes_into(common, other, |a, b| a & b);
     behind.fill(0);
 }
 
-fn any_of(strings: &[StringRef<'_>], len: usize) -> Vec<u8> {
+fn bitwise_or_all(strings: &[StringRef<'_>], len: usize) -> Vec<u8> {
     let mut any = vec![0; len];
-    strings.iter().for_each(|string| zip(&mut any, &string.joined(), |a, b| a | b));
+    strings.iter().for_each(|string| combine_bytes_into(&mut any, &string.joined(), |a, b| a | b));
     any
 }
 

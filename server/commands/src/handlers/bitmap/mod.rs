@@ -35,7 +35,7 @@ pub(super) const HANDLERS: HandlerList = &[
 fn getbit(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let offset = parse_offset(args.get(2), ctx.settings)?;
     let key = ctx.key(args, 1);
-    let byte = ctx.ks.read_string(&key)?.and_then(|string| string.byte(offset / 8)).unwrap_or(0);
+    let byte = ctx.ks.read_string(&key)?.and_then(|string| string.byte_at(offset / 8)).unwrap_or(0);
     let bit = is_set(&[byte], offset % 8);
     ctx.reply.integer(i64::from(bit));
     Ok(())
@@ -50,7 +50,7 @@ fn setbit(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::coded("ERR bit is not an integer or out of range")),
     };
     let key = ctx.key(args, 1);
-    let grew = grow_to(ctx, &key, offset)?;
+    let grew = grow_string_to_bit(ctx, &key, offset)?;
     let Some(byte) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(offset / 8)) else {
         return Ok(());
     };
@@ -62,7 +62,7 @@ fn setbit(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         *byte &= !mask;
     }
     if grew || was_set != wanted {
-        ctx.changed(&key, EventClass::STRING, "setbit");
+        ctx.notify_changed(&key, EventClass::STRING, "setbit");
     }
     ctx.reply.integer(i64::from(was_set));
     Ok(())
@@ -72,7 +72,7 @@ fn setbit(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 ///
 /// # Errors
 /// The key holds a collection.
-fn grow_to(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, offset: usize) -> Result<bool, CommandError> {
+fn grow_string_to_bit(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, offset: usize) -> Result<bool, CommandError> {
     let len = peek_string(ctx.ks, key)?.map_or(0, StringRef::len);
     let grows = offset / 8 >= len;
     if grows {
@@ -91,8 +91,10 @@ fn bitcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let end = if args.len() > 3 { args.integer(3)? } else { -1 };
     let key = ctx.key(args, 1);
     let value = ctx.ks.read_bytes(&key)?.unwrap_or_default();
-    let count = match unit.bits(start, end, value.len()) {
-        Some(range) if args.len() < 4 || !byte_range::is_backwards(start, end) => count_ones(&value, range),
+    let count = match unit.bit_range(start, end, value.len()) {
+        Some(range) if args.len() < 4 || !byte_range::is_reversed_negative_range(start, end) => {
+            count_ones(&value, range)
+        }
         _ => 0,
     };
     ctx.reply.count(count as usize);
@@ -116,7 +118,7 @@ fn bitpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let position = match ctx.ks.read_bytes(&key)? {
         // A missing key counts as an infinite sequence of clear bits.
         None => (!wanted).then_some(0),
-        Some(value) => unit.bits(start, end, value.len()).and_then(|range| {
+        Some(value) => unit.bit_range(start, end, value.len()).and_then(|range| {
             // The bits after the end of the string count as clear, unless the client gave an end.
             let clear_behind = (!wanted && args.len() <= 4).then_some(value.len() * 8);
             find_bit(&value, wanted, range).or(clear_behind)
@@ -148,7 +150,7 @@ impl Unit {
     }
 
     /// The range of bits between two indexes in this unit.
-    fn bits(self, start: i64, end: i64, bytes_len: usize) -> Option<RangeInclusive<usize>> {
+    fn bit_range(self, start: i64, end: i64, bytes_len: usize) -> Option<RangeInclusive<usize>> {
         match self {
             Self::Bit => byte_range::resolve(start, end, bytes_len * 8),
             Self::Byte => {
@@ -202,12 +204,12 @@ fn count_ones(bytes: &[u8], range: RangeInclusive<usize>) -> u64 {
     let (first, last) = (*range.start() / 8, *range.end() / 8);
     let Some(covered) = bytes.get(first..=last) else { return 0 };
     let outside = |byte: u8, outside: u8| u64::from((byte & outside).count_ones());
-    let before = outside(bytes[first], !from_bit(*range.start()));
-    let behind = outside(bytes[last], !up_to_bit(*range.end()));
-    count_all(covered) - before - behind
+    let before = outside(bytes[first], !mask_from_bit(*range.start()));
+    let behind = outside(bytes[last], !mask_through_bit(*range.end()));
+    count_all_ones(covered) - before - behind
 }
 
-fn count_all(bytes: &[u8]) -> u64 {
+fn count_all_ones(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
     in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
@@ -219,9 +221,9 @@ fn find_bit(bytes: &[u8], wanted: bool, range: RangeInclusive<usize>) -> Option<
     // Turns the wanted bits into ones.
     let flip = if wanted { 0 } else { 0xff };
     let first_one = |at: usize, byte: u8| (byte != 0).then(|| at * 8 + byte.leading_zeros() as usize);
-    let head = (bytes.get(first)? ^ flip) & from_bit(*range.start());
+    let head = (bytes.get(first)? ^ flip) & mask_from_bit(*range.start());
     if first == last {
-        return first_one(first, head & up_to_bit(*range.end()));
+        return first_one(first, head & mask_through_bit(*range.end()));
     }
     first_one(first, head)
         .or_else(|| {
@@ -229,7 +231,7 @@ fn find_bit(bytes: &[u8], wanted: bool, range: RangeInclusive<usize>) -> Option<
             let at = first_other_than(middle, flip)?;
             first_one(first + 1 + at, middle[at] ^ flip)
         })
-        .or_else(|| first_one(last, (bytes.get(last)? ^ flip) & up_to_bit(*range.end())))
+        .or_else(|| first_one(last, (bytes.get(last)? ^ flip) & mask_through_bit(*range.end())))
 }
 
 /// The index of the first byte that is not `byte`.
@@ -240,12 +242,12 @@ fn first_other_than(bytes: &[u8], byte: u8) -> Option<usize> {
 }
 
 /// The mask of a byte's bits from `offset` to the byte's end.
-const fn from_bit(offset: usize) -> u8 {
+const fn mask_from_bit(offset: usize) -> u8 {
     0xff >> (offset % 8)
 }
 
 /// The mask of a byte's bits from its start up to and including `offset`.
-const fn up_to_bit(offset: usize) -> u8 {
+const fn mask_through_bit(offset: usize) -> u8 {
     !(0x7f >> (offset % 8))
 }
 

@@ -9,14 +9,14 @@ use rondache_request::{
     REDIS_VERSION,
     args::Args,
     error::{CommandError, CommandResult, WRONG_PASSWORD},
-    keys::database,
+    keys::parse_db_index,
     timeout::TimeoutReply,
 };
 use rondache_store::util::number;
 
 use super::{
     ctx::{Ctx, HandlerList},
-    topology::master_of,
+    topology::reported_master_addr,
 };
 
 /// The handlers of this command family, by command name.
@@ -35,7 +35,7 @@ pub(super) const HANDLERS: HandlerList = &[
 /// `AUTH [username] password`
 fn auth(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let is_logged_in = match args.len() {
-        2 if ctx.settings.users.default_user().is_open() => {
+        2 if ctx.settings.users.default_user().allows_login_without_password() => {
             return Err(CommandError::err(
                 "AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?",
@@ -57,7 +57,7 @@ fn auth(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// # Errors
 /// The user or the password is wrong.
 fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, CommandError> {
-    if ctx.waiting.is_atomic() {
+    if ctx.waiting.is_in_transaction_or_script() {
         // Refuse a login in a transaction: another node may run it, and a failed login's error could not be delayed.
         return Err(CommandError::err("a transaction cannot log in"));
     }
@@ -81,7 +81,7 @@ fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) 
 }
 
 /// The server's name. Clients derive from it which commands they may use, so it is that of Redis.
-const SERVER: &str = "redis";
+const REPORTED_SERVER_NAME: &str = "redis";
 
 /// `HELLO [protover [AUTH username password] [SETNAME name] [SHARED] [CLUSTERID]]`
 ///
@@ -117,7 +117,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     {
         return Ok(());
     }
-    if !ctx.session.login.is_authenticated && !ctx.settings.users.default_user().is_open() {
+    if !ctx.session.login.is_authenticated && !ctx.settings.users.default_user().allows_login_without_password() {
         return Err(CommandError::coded(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
@@ -130,7 +130,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.session.set_resp(version);
         ctx.reply.set_version(version);
     }
-    write_server_facts(ctx, wants_cluster_id);
+    write_hello_reply(ctx, wants_cluster_id);
     Ok(())
 }
 
@@ -143,10 +143,11 @@ fn protocol_version(arg: &[u8]) -> Result<RespVersion, CommandError> {
     }
 }
 
-fn write_server_facts(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
+fn write_hello_reply(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
     let is_resp3 = ctx.reply.is_resp3();
     let id = i64::try_from(ctx.session.client.id).unwrap_or(i64::MAX);
-    let is_replica = ctx.session.caller.is_on_replica_port() && master_of(ctx, &ctx.node.cluster_status()).is_some();
+    let is_replica =
+        ctx.session.caller.is_on_replica_port() && reported_master_addr(ctx, &ctx.node.cluster_status()).is_some();
     let role = if is_replica { "replica" } else { "master" };
     let mode = match ctx.session.caller {
         caller if caller.is_redirected() => "cluster",
@@ -157,7 +158,7 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
     let zone = &ctx.settings.cluster.zone;
     reply.map(7 + usize::from(!zone.is_empty()) + usize::from(wants_cluster_id));
     reply.bulk(b"server");
-    reply.bulk(SERVER.as_bytes());
+    reply.bulk(REPORTED_SERVER_NAME.as_bytes());
     reply.bulk(b"version");
     reply.bulk(REDIS_VERSION.as_bytes());
     reply.bulk(b"proto");
@@ -182,7 +183,7 @@ fn write_server_facts(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
 
 /// `MONITOR`
 fn monitor(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    if ctx.waiting.is_atomic() {
+    if ctx.waiting.is_in_transaction_or_script() {
         return Err(CommandError::err("MONITOR isn't allowed for DENY BLOCKING client"));
     }
     ctx.node.hub.monitors.add(&ctx.session.client);
@@ -228,7 +229,7 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     // No further messages will arrive. Those that are already there must precede the reply: after it, the client would
     // take them for replies.
     let mailbox = &ctx.session.client.mailbox;
-    while mailbox.is_filled() && mailbox.take(ctx.reply.buf()).is_none() {}
+    while mailbox.has_pending() && mailbox.take(ctx.reply.buf()).is_none() {}
     let session = &mut *ctx.session;
     session.set_resp(RespVersion::V2);
     session.db = 0;
@@ -242,7 +243,7 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
         facts.name.clear();
         (facts.db, facts.no_touch, facts.no_evict) = (0, false, false);
     }
-    session.refresh_mode();
+    session.update_is_plain();
     ctx.reply.set_version(RespVersion::V2);
     ctx.reply.simple("RESET");
     Ok(())
@@ -250,7 +251,7 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `SELECT index`
 fn select(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let db = database(args, 1)?;
+    let db = parse_db_index(args, 1)?;
     if ctx.session.caller.is_redirected() && db != 0 && ctx.node.store.database(db).whole_slot().is_none() {
         return Err(CommandError::err(
             "SELECT is not allowed in cluster mode, except for a whole database; on the main port it is",

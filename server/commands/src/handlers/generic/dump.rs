@@ -29,7 +29,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let ttl_ms =
         u64::try_from(args.integer(2)?).map_err(|_| CommandError::coded("ERR Invalid TTL value, must be >= 0"))?;
-    let value = rdb::restore(args.get(3), &ctx.settings.encoding, checks(ctx))?;
+    let value = rdb::restore(args.get(3), &ctx.settings.encoding, payload_checks(ctx))?;
     let deadline_ms = match ttl_ms {
         0 => None,
         _ if options.is_absolute => Some(ttl_ms),
@@ -38,27 +38,27 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let has_passed = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms());
     if has_passed {
         if ctx.ks.remove(&key) {
-            ctx.changed(&key, EventClass::GENERIC, "del");
-            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+            ctx.notify_changed(&key, EventClass::GENERIC, "del");
+            ctx.ks.record_effect(&key, &[b"DEL", key.bytes]);
         }
         ctx.reply.ok();
         return Ok(());
     }
     let len = match &value {
-        rdb::Restored::String(bytes) => bytes.len(),
-        rdb::Restored::Object(object) => object.memory_usage(),
+        rdb::RestoredValue::String(bytes) => bytes.len(),
+        rdb::RestoredValue::Object(object) => object.memory_usage(),
     };
-    ctx.check_growth(&key, 0, len)?;
+    ctx.check_memory_for_growth(&key, 0, len)?;
     if exists {
         ctx.ks.remove(&key);
     }
     let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
     ctx.ks.put_restored(&key, value, ttl);
-    set_access(ctx, &key, &options);
-    ctx.changed(&key, EventClass::GENERIC, "restore");
+    restore_idle_time_or_frequency(ctx, &key, &options);
+    ctx.notify_changed(&key, EventClass::GENERIC, "restore");
     if ctx.ks.records_effects() {
         let deadline = deadline_ms.unwrap_or(0).to_string();
-        ctx.ks.effect(&key, &[b"RESTORE", key.bytes, deadline.as_bytes(), args.get(3), b"REPLACE", b"ABSTTL"]);
+        ctx.ks.record_effect(&key, &[b"RESTORE", key.bytes, deadline.as_bytes(), args.get(3), b"REPLACE", b"ABSTTL"]);
     }
     ctx.reply.ok();
     Ok(())
@@ -66,16 +66,16 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// The checks for a RESTORE payload. A replica accepts every payload that its owner has accepted, whatever its own
 /// settings are.
-fn checks(ctx: &Ctx<'_, '_>) -> rdb::Checks {
+fn payload_checks(ctx: &Ctx<'_, '_>) -> rdb::RestoreChecks {
     if ctx.session.caller == Caller::Replication {
-        return rdb::Checks { version: false, checksum: false, ..rdb::Checks::ALL };
+        return rdb::RestoreChecks { version: false, checksum: false, ..rdb::RestoreChecks::ALL };
     }
     let checks = ctx.settings.payload_checks;
-    rdb::Checks { expanded_len_max: checks.expanded_len_max.min(ctx.node.memory.buffer_len_max()), ..checks }
+    rdb::RestoreChecks { expanded_len_max: checks.expanded_len_max.min(ctx.node.memory.buffer_len_max()), ..checks }
 }
 
 /// Sets the key's access time or frequency, if the eviction policy in force uses it.
-fn set_access(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: &RestoreOptions) {
+fn restore_idle_time_or_frequency(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: &RestoreOptions) {
     let counts_uses = matches!(ctx.settings.maxmemory_policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu);
     match (counts_uses, options.frequency, options.idle_s) {
         (true, Some(count), _) => ctx.ks.set_access(key, lfu::pack((ctx.now_ms() / 60_000) as u32, count)),

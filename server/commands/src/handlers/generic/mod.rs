@@ -13,7 +13,7 @@ use rondache_config::settings::EvictionPolicy;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::database,
+    keys::parse_db_index,
 };
 use rondache_store::{
     entry::{ACCESS_MAX, EntryRef, Value},
@@ -26,7 +26,7 @@ use rondache_store::{
 
 use super::{
     ctx::{Ctx, HandlerList},
-    help, subcommand,
+    help, resolve_subcommand,
 };
 
 /// The handlers of this command family, by command name.
@@ -58,8 +58,8 @@ fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     for index in 1..args.len() {
         let key = ctx.key(args, index);
         if ctx.ks.remove(&key) {
-            ctx.changed(&key, EventClass::GENERIC, "del");
-            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+            ctx.notify_changed(&key, EventClass::GENERIC, "del");
+            ctx.ks.record_effect(&key, &[b"DEL", key.bytes]);
             count += 1;
         }
     }
@@ -69,15 +69,15 @@ fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `EXISTS key [key …]`
 fn exists(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    count_found(ctx, args, false)
+    reply_existing_key_count(ctx, args, false)
 }
 
 /// `TOUCH key [key …]`: counts as an access even for a client with CLIENT NO-TOUCH.
 fn touch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    count_found(ctx, args, true)
+    reply_existing_key_count(ctx, args, true)
 }
 
-fn count_found(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, touch: bool) -> CommandResult {
+fn reply_existing_key_count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, touch: bool) -> CommandResult {
     let found = (1..args.len()).filter(|&index| ctx.ks.read_with(&ctx.key(args, index), touch).is_some()).count();
     ctx.reply.count(found);
     Ok(())
@@ -93,20 +93,20 @@ fn r#type(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `RENAME key newkey`
 fn rename(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    move_to(ctx, args, true)?;
+    rename_key(ctx, args, true)?;
     ctx.reply.ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
 fn renamenx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let moved = move_to(ctx, args, false)?;
+    let moved = rename_key(ctx, args, false)?;
     ctx.reply.integer(i64::from(moved));
     Ok(())
 }
 
 /// Renames the key. Returns `false`, and changes nothing, if the new name exists and `replaces` is not set.
-fn move_to(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<bool, CommandError> {
+fn rename_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<bool, CommandError> {
     let (from, to) = (ctx.key(args, 1), ctx.key(args, 2));
     if !ctx.ks.exists(&from) {
         return Err(CommandError::NoSuchKey);
@@ -114,16 +114,16 @@ fn move_to(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<boo
     if from.bytes == to.bytes || (!replaces && ctx.ks.exists(&to)) {
         return Ok(false);
     }
-    ctx.check_move(&from, ctx.session.db, to.bytes, None)?;
+    ctx.check_kept_memory_for_move(&from, ctx.session.db, to.bytes, None)?;
     let Some((value, deadline_ms)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
     ctx.ks.remove(&to);
-    ctx.ks.put_taken(&to, value, deadline_ms);
-    ctx.changed(&from, EventClass::GENERIC, "rename_from");
-    ctx.changed(&to, EventClass::GENERIC, "rename_to");
+    ctx.ks.put_owned_value(&to, value, deadline_ms);
+    ctx.notify_changed(&from, EventClass::GENERIC, "rename_from");
+    ctx.notify_changed(&to, EventClass::GENERIC, "rename_to");
     Ok(true)
 }
 
-const SAME_OBJECT: CommandError = CommandError::coded("ERR source and destination objects are the same");
+const SAME_OBJECT_ERROR: CommandError = CommandError::coded("ERR source and destination objects are the same");
 
 /// `COPY source destination [DB destination-db] [REPLACE]`
 fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -134,7 +134,7 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         if args.is(at, "replace") {
             replaces = true;
         } else if args.is(at, "db") && at + 1 < args.len() {
-            to_db = database(args, at + 1)?;
+            to_db = parse_db_index(args, at + 1)?;
             if ctx.session.caller.is_redirected() && to_db != from_db {
                 return Err(CommandError::err("COPY to another database is not allowed in cluster mode"));
             }
@@ -146,16 +146,16 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let (from, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(2)));
     if from_db == to_db && from.bytes == to.bytes {
-        return Err(SAME_OBJECT);
+        return Err(SAME_OBJECT_ERROR);
     }
-    ctx.check_move(&from, to_db, to.bytes, None)?;
-    // A long string is shared, and needs no room.
+    ctx.check_kept_memory_for_move(&from, to_db, to.bytes, None)?;
+    // Only collections count as growth: the copy of a long string shares the memory of the original.
     let object = ctx.ks.peek(&from).filter(|entry| entry.value().as_string().is_none());
-    ctx.check_growth(&to, 0, object.map_or(0, |entry| entry.plain_memory_usage()))?;
+    ctx.check_memory_for_growth(&to, 0, object.map_or(0, |entry| entry.uncompressed_memory_usage()))?;
     let source = ctx.ks.read(&from).map(|entry| {
         let value = match entry.value() {
             Value::String(StringRef::Long(string)) => OwnedValue::String(string.clone()),
-            Value::String(string) => OwnedValue::String(Arc::new(LongString::copied(&string.joined()))),
+            Value::String(string) => OwnedValue::String(Arc::new(LongString::copy_from_slice(&string.joined()))),
             Value::Object(object) => OwnedValue::Object(object.clone()),
             Value::Flat(flat) => OwnedValue::Object(flat.to_object()),
         };
@@ -164,8 +164,8 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let copied = ctx.ks.in_database(to_db, |ks| {
         let Some((value, deadline_ms)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
         ks.remove(&to);
-        ks.put_taken(&to, value, deadline_ms);
-        ks.changed(&to, EventClass::GENERIC, "copy_to");
+        ks.put_owned_value(&to, value, deadline_ms);
+        ks.notify_change(&to, EventClass::GENERIC, "copy_to");
         true
     });
     ctx.reply.integer(i64::from(copied));
@@ -177,19 +177,19 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.session.caller.is_redirected() {
         return Err(CommandError::err("MOVE is not allowed in cluster mode"));
     }
-    let (from_db, to_db) = (ctx.session.db, database(args, 2)?);
+    let (from_db, to_db) = (ctx.session.db, parse_db_index(args, 2)?);
     if from_db == to_db {
-        return Err(SAME_OBJECT);
+        return Err(SAME_OBJECT_ERROR);
     }
     let (key, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(1)));
-    ctx.check_move(&key, to_db, to.bytes, None)?;
+    ctx.check_kept_memory_for_move(&key, to_db, to.bytes, None)?;
     let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
     if let Some((value, deadline_ms)) = moved {
-        ctx.changed(&key, EventClass::GENERIC, "move_from");
+        ctx.notify_changed(&key, EventClass::GENERIC, "move_from");
         ctx.ks.in_database(to_db, |ks| {
-            ks.put_taken(&to, value, deadline_ms);
-            ks.changed(&to, EventClass::GENERIC, "move_to");
+            ks.put_owned_value(&to, value, deadline_ms);
+            ks.notify_change(&to, EventClass::GENERIC, "move_to");
         });
         ctx.reply.integer(1);
     } else {
@@ -203,7 +203,7 @@ const EMBSTR_LEN_MAX: usize = 44;
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`
 fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let spec = subcommand(ctx.spec, args)?;
+    let spec = resolve_subcommand(ctx.spec, args)?;
     if spec.name == "help" {
         help::reply(
             ctx,
@@ -234,11 +234,15 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         "idletime" => {
             let now_s = (ctx.ks.now_ms() / 1000) as u32 & ACCESS_MAX;
-            ctx.reply.integer(i64::from(now_s.wrapping_sub(entry.access()) & ACCESS_MAX));
+            ctx.reply.integer(i64::from(now_s.wrapping_sub(entry.access_clock()) & ACCESS_MAX));
         }
         "freq" if counts_uses => {
             let minute = (ctx.ks.now_ms() / 60_000) as u32;
-            ctx.reply.integer(i64::from(lfu::count(entry.access(), minute, ctx.settings.lfu_decay_minutes)));
+            ctx.reply.integer(i64::from(lfu::decayed_count(
+                entry.access_clock(),
+                minute,
+                ctx.settings.lfu_decay_minutes,
+            )));
         }
         _ => {
             return Err(CommandError::err(

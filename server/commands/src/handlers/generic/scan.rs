@@ -13,7 +13,7 @@ use rondache_request::{
 use rondache_store::{
     entry::EntryRef,
     object::Kind,
-    scan::{Foreign, SlotCursor},
+    scan::{OnForeignSlot, SlotCursor},
     util::{glob, number},
 };
 
@@ -21,9 +21,9 @@ use crate::handlers::ctx::Ctx;
 
 /// `KEYS pattern`
 pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let pattern = Pattern::new(args.get(1));
-    ctx.read_slots(|ctx, slots| {
-        let (open, mut count) = (ctx.reply.begin(), 0);
+    let pattern = KeyPattern::new(args.get(1));
+    ctx.read_and_report_covered_slots(|ctx, slots| {
+        let (open, mut count) = (ctx.reply.begin_aggregate(), 0);
         let visit = |entry: EntryRef<'_>| {
             if pattern.matches(entry.key()) {
                 ctx.reply.bulk(entry.key());
@@ -41,9 +41,9 @@ pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `RANDOMKEY`
 pub(super) fn randomkey(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.read_slots(|ctx, slots| {
+    ctx.read_and_report_covered_slots(|ctx, slots| {
         let mut key = ctx.ks.random_key(ctx.rng);
-        // Any key is a final result. Nil is valid only for slots that were scanned and found empty, so scan them.
+        // The random pick found no key. Scan the slots before replying nil, to be sure that they are empty.
         if let Some(slots) = slots.filter(|_| key.is_none()) {
             ctx.ks.for_each_entry_in(slots, |entry| _ = key.get_or_insert_with(|| entry.key().to_vec()));
         }
@@ -60,14 +60,14 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let mut writer = ReplyWriter::new(&mut keys, ctx.reply.version());
     let mut count = 0;
     let mut visit = |entry: EntryRef<'_>| {
-        if options.selects(entry) {
+        if options.matches(entry) {
             writer.bulk(entry.key());
             count += 1;
         }
     };
     let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
         // At the redirect port a client scans each node separately.
-        let foreign = if ctx.session.caller.is_redirected() { Foreign::Skip } else { Foreign::Stop };
+        let foreign = if ctx.session.caller.is_redirected() { OnForeignSlot::Skip } else { OnForeignSlot::Stop };
         let from = SlotCursor::parse(args.get(1));
         ctx.ks.scan_slots(from, options.count, foreign, |_| true, &mut visit)
     } else {
@@ -90,23 +90,24 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
     let only = options.slot.or(whole);
     let from = match args.get(1) {
         b"0" => SlotCursor { slot: only.unwrap_or(0), position: 0 },
-        cursor => parse_tagged(cursor).ok_or(CommandError::coded("ERR Invalid cursor"))?,
+        cursor => parse_clusterscan_cursor(cursor).ok_or(CommandError::coded("ERR Invalid cursor"))?,
     };
     if only.is_some_and(|slot| slot != from.slot) {
         return Err(CommandError::err("Cursor slot mismatch with SLOT argument"));
     }
     let is_wanted = |slot| [only, whole].into_iter().flatten().all(|wanted| wanted == slot);
     let mut keys: Vec<Box<[u8]>> = Vec::new();
-    // The cursor's shard was locked like that of a key. The scan locks one shard at a time.
+    // The executor treats the cursor as a key, and has locked its shard. Release it: the scan locks one shard at a
+    // time.
     ctx.ks.release();
-    let next = ctx.ks.scan_slots(from, options.count, Foreign::Stop, is_wanted, |entry| {
-        if options.selects(entry) {
+    let next = ctx.ks.scan_slots(from, options.count, OnForeignSlot::Stop, is_wanted, |entry| {
+        if options.matches(entry) {
             keys.push(entry.key().into());
         }
     });
     let cursor = match SlotCursor::unpack(next) {
         SlotCursor { slot, position } if next != 0 && is_wanted(slot) => {
-            format!("0-{{{}}}-{position}", TAGS[usize::from(slot)])
+            format!("0-{{{}}}-{position}", HASH_TAG_BY_SLOT[usize::from(slot)])
         }
         _ => "0".to_owned(),
     };
@@ -118,37 +119,37 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
 }
 
 /// For each slot, the smallest number whose digits hash to it.
-static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+static HASH_TAG_BY_SLOT: LazyLock<Vec<u32>> = LazyLock::new(|| {
     /// The numbers below this one hash to all 16,384 slots.
-    const END: u32 = 110_000;
+    const TAG_SEARCH_END: u32 = 110_000;
     let mut tags = vec![0; usize::from(SLOTS)];
-    for number in (0..END).rev() {
+    for number in (0..TAG_SEARCH_END).rev() {
         tags[usize::from(slot_of(itoa::Buffer::new().format(number).as_bytes()))] = number;
     }
     tags
 });
 
-fn parse_tagged(cursor: &[u8]) -> Option<SlotCursor> {
+fn parse_clusterscan_cursor(cursor: &[u8]) -> Option<SlotCursor> {
     let (_, position) = str::from_utf8(cursor).ok()?.strip_prefix("0-{")?.split_once("}-")?;
     Some(SlotCursor { slot: slot_of(cursor), position: position.parse().ok()? })
 }
 
 /// A pattern with more stars matches nothing, as in Redis: each star multiplies the cost of matching.
-const STARS_MAX: usize = 1000;
+const PATTERN_STARS_MAX: usize = 1000;
 
-/// A pattern for keys.
-enum Pattern<'a> {
+/// The pattern of KEYS, or of the MATCH option of a scan.
+enum KeyPattern<'a> {
     Any,
     Glob(&'a [u8]),
     /// Too expensive to match.
     Nothing,
 }
 
-impl<'a> Pattern<'a> {
+impl<'a> KeyPattern<'a> {
     fn new(pattern: &'a [u8]) -> Self {
         if pattern == b"*" {
             Self::Any
-        } else if pattern.iter().filter(|&&byte| byte == b'*').count() > STARS_MAX {
+        } else if pattern.iter().filter(|&&byte| byte == b'*').count() > PATTERN_STARS_MAX {
             Self::Nothing
         } else {
             Self::Glob(pattern)
@@ -165,7 +166,7 @@ impl<'a> Pattern<'a> {
 }
 
 struct ScanOptions<'a> {
-    pattern: Pattern<'a>,
+    pattern: KeyPattern<'a>,
     count: usize,
     /// The `TYPE` filter. `None` matches every type.
     kind: Option<Kind>,
@@ -174,12 +175,12 @@ struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    fn selects(&self, entry: EntryRef<'_>) -> bool {
+    fn matches(&self, entry: EntryRef<'_>) -> bool {
         self.kind.is_none_or(|kind| entry.value().kind() == kind) && self.pattern.matches(entry.key())
     }
 
     fn parse(args: &Args<'a>, takes_slot: bool) -> Result<Self, CommandError> {
-        let mut options = Self { pattern: Pattern::Any, count: 10, kind: None, slot: None };
+        let mut options = Self { pattern: KeyPattern::Any, count: 10, kind: None, slot: None };
         let mut at = 2;
         while at < args.len() {
             let has_value = at + 1 < args.len();
@@ -189,9 +190,9 @@ impl<'a> ScanOptions<'a> {
                     .filter(|&count| count > 0)
                     .ok_or(CommandError::Syntax)?;
             } else if args.is(at, "match") && has_value {
-                options.pattern = Pattern::new(args.get(at + 1));
+                options.pattern = KeyPattern::new(args.get(at + 1));
             } else if args.is(at, "type") && has_value {
-                options.kind = Some(kind_named(args.get(at + 1))?);
+                options.kind = Some(parse_type_name(args.get(at + 1))?);
             } else if takes_slot && args.is(at, "slot") && has_value {
                 let slot =
                     args.integer(at + 1).ok().and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
@@ -209,7 +210,7 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-fn kind_named(name: &[u8]) -> Result<Kind, CommandError> {
+fn parse_type_name(name: &[u8]) -> Result<Kind, CommandError> {
     let is_named = |kind: &Kind| name.eq_ignore_ascii_case(kind.name().as_bytes());
     Kind::ALL
         .into_iter()
@@ -223,6 +224,6 @@ mod tests {
 
     #[test]
     fn every_slot_has_a_tag() {
-        assert!(TAGS.iter().map(|tag| slot_of(tag.to_string().as_bytes())).eq(0..SLOTS));
+        assert!(HASH_TAG_BY_SLOT.iter().map(|tag| slot_of(tag.to_string().as_bytes())).eq(0..SLOTS));
     }
 }

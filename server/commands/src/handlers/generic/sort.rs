@@ -8,31 +8,31 @@ use rondache_protocol::command::lookup;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::pattern_at,
+    keys::sort_pattern_index,
 };
 use rondache_store::{
     key::Key,
     keyspace::{Keyspace, Ttl},
-    object::{Object, Typed, WrongType},
+    object::{CollectionType, Object, WrongType},
     observer::EventClass,
     types::{hash::Hash, item::Item, list::List},
     util::number,
 };
 
-use crate::handlers::ctx::{Ctx, Waiting};
+use crate::handlers::ctx::{BlockingContext, Ctx};
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]`
 pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let query = Query::parse(args, true)?;
-    check_patterns(ctx, args)?;
-    let Some(store_at) = query.store_at else { return answer(ctx, args, &query) };
+    let query = SortOptions::parse(args, true)?;
+    check_pattern_permissions(ctx, args)?;
+    let Some(store_at) = query.store_at else { return reply_sorted(ctx, args, &query) };
     let source = read_source(ctx.ks, &ctx.key(args, 1))?;
     let sorted = sorted_elements(ctx.ks, source.as_deref(), &query, true)?;
     let mut list = List::new();
     let mut bytes = 0;
     let fits = for_each_output(ctx.ks, &sorted, &query, |value| {
         list.push_back(value.unwrap_or_default(), &ctx.settings.encoding);
-        // GET can repeat a value any number of times, so the list has the limit of a reply.
+        // GET can repeat a value any number of times, so the size limit of a reply applies to the stored list, too.
         bytes += value.map_or(0, <[u8]>::len) + size_of::<&[u8]>();
         query.gets.is_empty() || ctx.reply.has_room_for(bytes)
     });
@@ -40,21 +40,23 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("the result exceeds the maximum allowed size"));
     }
     drop(sorted);
-    ctx.check_growth(&ctx.key(args, store_at), 0, bytes)?;
-    store(ctx, args, store_at, list);
+    ctx.check_memory_for_growth(&ctx.key(args, store_at), 0, bytes)?;
+    store_sorted_list(ctx, args, store_at, list);
     Ok(())
 }
 
 /// `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA]`
 pub(super) fn sort_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let query = Query::parse(args, false)?;
-    check_patterns(ctx, args)?;
-    answer(ctx, args, &query)
+    let query = SortOptions::parse(args, false)?;
+    check_pattern_permissions(ctx, args)?;
+    reply_sorted(ctx, args, &query)
 }
 
-/// Refuses patterns of a user that may not read every key, because they can lead to any key.
-fn check_patterns(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (Some(at), Some(user), Some(command)) = (pattern_at(args), &ctx.session.login.user, lookup(args.get(0))) else {
+/// Refuses BY and GET patterns unless the user may read all keys, because a pattern can refer to any key.
+fn check_pattern_permissions(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let (Some(at), Some(user), Some(command)) =
+        (sort_pattern_index(args), &ctx.session.login.user, lookup(args.get(0)))
+    else {
         return Ok(());
     };
     if user.may_read_all_keys(&Call::new(command, args, ctx.session.db)) {
@@ -64,9 +66,9 @@ fn check_patterns(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Err(CommandError::err(format_args!("{option} option of SORT denied due to insufficient ACL permissions.")))
 }
 
-fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, query: &Query<'_>) -> CommandResult {
+fn reply_sorted(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, query: &SortOptions<'_>) -> CommandResult {
     let source = read_source(ctx.ks, &ctx.key(args, 1))?;
-    let sorted = sorted_elements(ctx.ks, source.as_deref(), query, ctx.waiting == Waiting::Scripted)?;
+    let sorted = sorted_elements(ctx.ks, source.as_deref(), query, ctx.waiting == BlockingContext::Scripted)?;
     ctx.reply.array(sorted.len() * query.gets.len().max(1));
     let reply = &mut ctx.reply;
     for_each_output(ctx.ks, &sorted, query, |value| {
@@ -76,34 +78,33 @@ fn answer(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, query: &Query<'_>) -> CommandR
     Ok(())
 }
 
-fn store(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, store_at: usize, list: List) {
+fn store_sorted_list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, store_at: usize, list: List) {
     let key = ctx.key(args, store_at);
     let len = list.len();
     if list.is_empty() {
         if ctx.ks.remove(&key) {
-            ctx.changed(&key, EventClass::GENERIC, "del");
-            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+            ctx.notify_changed(&key, EventClass::GENERIC, "del");
+            ctx.ks.record_effect(&key, &[b"DEL", key.bytes]);
         }
     } else {
         if ctx.ks.records_effects() {
-            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+            ctx.ks.record_effect(&key, &[b"DEL", key.bytes]);
             let mut push: Vec<&[u8]> = vec![b"RPUSH", key.bytes];
             push.extend(list.iter());
-            ctx.ks.effect(&key, &push);
+            ctx.ks.record_effect(&key, &push);
         }
         ctx.ks.put_object(&key, list.into_object(), Ttl::Clear);
-        ctx.changed(&key, EventClass::LIST, "sortstore");
+        ctx.notify_changed(&key, EventClass::LIST, "sortstore");
     }
     ctx.reply.count(len);
 }
 
-/// The options of SORT.
 #[derive(Default)]
-struct Query<'a> {
-    by: Option<Pattern<'a>>,
+struct SortOptions<'a> {
+    by: Option<LookupPattern<'a>>,
     /// The order stays as it is: `BY` with a pattern without `*`.
     keeps_order: bool,
-    gets: Vec<Pattern<'a>>,
+    gets: Vec<LookupPattern<'a>>,
     descends: bool,
     is_alpha: bool,
     skip: usize,
@@ -111,7 +112,7 @@ struct Query<'a> {
     store_at: Option<usize>,
 }
 
-impl<'a> Query<'a> {
+impl<'a> SortOptions<'a> {
     fn parse(args: &Args<'a>, may_store: bool) -> Result<Self, CommandError> {
         let mut query = Self::default();
         let mut at = 2;
@@ -131,11 +132,11 @@ impl<'a> Query<'a> {
                 query.store_at = Some(at + 1);
                 at += 1;
             } else if args.is(at, "by") && behind >= 1 {
-                query.by = Some(Pattern(args.get(at + 1)));
+                query.by = Some(LookupPattern(args.get(at + 1)));
                 query.keeps_order |= !args.get(at + 1).contains(&b'*');
                 at += 1;
             } else if args.is(at, "get") && behind >= 1 {
-                query.gets.push(Pattern(args.get(at + 1)));
+                query.gets.push(LookupPattern(args.get(at + 1)));
                 at += 1;
             } else {
                 return Err(CommandError::Syntax);
@@ -149,10 +150,10 @@ impl<'a> Query<'a> {
 /// A pattern of BY or GET: `#`, or a key's name with `*` in place of the element. `->` and the name of a hash field may
 /// follow.
 #[derive(Clone, Copy)]
-struct Pattern<'a>(&'a [u8]);
+struct LookupPattern<'a>(&'a [u8]);
 
-impl Pattern<'_> {
-    fn is_element(self) -> bool {
+impl LookupPattern<'_> {
+    fn means_element_itself(self) -> bool {
         self.0 == b"#"
     }
 
@@ -182,7 +183,7 @@ impl Pattern<'_> {
 }
 
 /// The value by which an element is sorted.
-enum Weight<'a> {
+enum SortWeight<'a> {
     Number(f64),
     /// The value of the key that `BY` refers to, if there is one.
     Text(Option<Rc<Cow<'a, [u8]>>>),
@@ -198,7 +199,7 @@ fn read_source<'k>(ks: &'k Keyspace<'_>, key: &Key<'_>) -> Result<Option<Cow<'k,
 fn sorted_elements<'k>(
     ks: &'k Keyspace<'_>,
     source: Option<&'k Object>,
-    query: &Query<'_>,
+    query: &SortOptions<'_>,
     needs_order: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut elements: Vec<Item<'k>> = Vec::new();
@@ -229,42 +230,42 @@ fn sorted_elements<'k>(
     Ok(elements)
 }
 
-/// Sharing a weight of up to this length would cost more than its copies.
-const UNSHARED_LEN_MAX: usize = 64;
+/// A text weight of up to this length is copied for each element, which is cheaper than sharing one copy.
+const UNSHARED_WEIGHT_LEN_MAX: usize = 64;
 
 fn sorted_by_weight<'k>(
     ks: &'k Keyspace<'_>,
     elements: Vec<Item<'k>>,
     is_alpha: bool,
-    by: Option<Pattern<'_>>,
+    by: Option<LookupPattern<'_>>,
     descends: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut name = Vec::new();
     // Long strings have to be copied. Elements that name the same key share the copy.
     let mut copies = HashMap::new();
-    let mut weighed: Vec<(Weight<'k>, Item<'k>)> = Vec::with_capacity(elements.len());
+    let mut weighed: Vec<(SortWeight<'k>, Item<'k>)> = Vec::with_capacity(elements.len());
     for element in elements {
         let weight = match (is_alpha, by, element) {
-            (true, None, _) => Weight::Own,
-            (false, None, Item::Int(number)) => Weight::Number(number as f64),
-            (false, None, Item::Bytes(bytes)) => Weight::Number(parse_weight(bytes)?),
+            (true, None, _) => SortWeight::Own,
+            (false, None, Item::Int(number)) => SortWeight::Number(number as f64),
+            (false, None, Item::Bytes(bytes)) => SortWeight::Number(parse_weight(bytes)?),
             (_, Some(pattern), _) => {
                 let found = pattern.look_up(ks, element.as_bytes(&mut itoa::Buffer::new()), &mut name);
                 if is_alpha {
-                    Weight::Text(found.map(|text| match text {
-                        Cow::Owned(_) if text.len() > UNSHARED_LEN_MAX => {
+                    SortWeight::Text(found.map(|text| match text {
+                        Cow::Owned(_) if text.len() > UNSHARED_WEIGHT_LEN_MAX => {
                             copies.entry(name.clone()).or_insert(Rc::new(text)).clone()
                         }
                         _ => Rc::new(text),
                     }))
                 } else {
-                    Weight::Number(found.map_or(Ok(0.0), |text| parse_weight(&text))?)
+                    SortWeight::Number(found.map_or(Ok(0.0), |text| parse_weight(&text))?)
                 }
             }
         };
         weighed.push((weight, element));
     }
-    weighed.sort_by(|a, b| if descends { compare(b, a) } else { compare(a, b) });
+    weighed.sort_by(|a, b| if descends { compare_by_weight(b, a) } else { compare_by_weight(a, b) });
     Ok(weighed.into_iter().map(|(_, element)| element).collect())
 }
 
@@ -274,18 +275,18 @@ fn parse_weight(text: &[u8]) -> Result<f64, CommandError> {
         .ok_or(CommandError::coded("ERR One or more scores can't be converted into double"))
 }
 
-fn compare(a: &(Weight<'_>, Item<'_>), b: &(Weight<'_>, Item<'_>)) -> Ordering {
+fn compare_by_weight(a: &(SortWeight<'_>, Item<'_>), b: &(SortWeight<'_>, Item<'_>)) -> Ordering {
     match (&a.0, &b.0) {
-        (Weight::Number(x), Weight::Number(y)) => {
-            x.partial_cmp(y).unwrap_or(Ordering::Equal).then_with(|| text_order(&a.1, &b.1))
+        (SortWeight::Number(x), SortWeight::Number(y)) => {
+            x.partial_cmp(y).unwrap_or(Ordering::Equal).then_with(|| compare_as_text(&a.1, &b.1))
         }
         // Elements without a value at their key come first.
-        (Weight::Text(x), Weight::Text(y)) => x.cmp(y),
-        _ => text_order(&a.1, &b.1),
+        (SortWeight::Text(x), SortWeight::Text(y)) => x.cmp(y),
+        _ => compare_as_text(&a.1, &b.1),
     }
 }
 
-fn text_order(a: &Item<'_>, b: &Item<'_>) -> Ordering {
+fn compare_as_text(a: &Item<'_>, b: &Item<'_>) -> Ordering {
     a.as_bytes(&mut itoa::Buffer::new()).cmp(b.as_bytes(&mut itoa::Buffer::new()))
 }
 
@@ -293,7 +294,7 @@ fn text_order(a: &Item<'_>, b: &Item<'_>) -> Ordering {
 fn for_each_output(
     ks: &Keyspace<'_>,
     elements: &[Item<'_>],
-    query: &Query<'_>,
+    query: &SortOptions<'_>,
     mut output: impl FnMut(Option<&[u8]>) -> bool,
 ) -> bool {
     let mut name = Vec::new();
@@ -303,7 +304,7 @@ fn for_each_output(
         if query.gets.is_empty() {
             return output(Some(text));
         }
-        query.gets.iter().all(|get| match get.is_element() {
+        query.gets.iter().all(|get| match get.means_element_itself() {
             true => output(Some(text)),
             false => output(get.look_up(ks, text, &mut name).as_deref()),
         })

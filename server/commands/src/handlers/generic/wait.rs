@@ -7,7 +7,7 @@
 
 use rondache_node::{
     Node,
-    session::{Session, written, written::COUNTED_SLOTS},
+    session::{Session, written, written::WAIT_SLOTS_PREFIX},
 };
 use rondache_protocol::bus::replicate::SlotPosition;
 use rondache_request::{
@@ -20,20 +20,20 @@ use crate::handlers::ctx::Ctx;
 /// `WAIT numreplicas timeout`, if no other node has to be asked. A single node has no replicas, and a transaction never
 /// waits.
 pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    if ctx.waiting.is_atomic() {
-        if counted_slots(args).is_none() {
-            check(args)?;
+    if ctx.waiting.is_in_transaction_or_script() {
+        if parse_slot_positions(args).is_none() {
+            validate_args(args)?;
         }
-        // The number was determined before the transaction locked its shards.
+        // The replicas were counted before the transaction locked its shards.
         ctx.reply.integer(ctx.session.remote.acknowledged);
         return Ok(());
     }
-    if let Some(slots) = counted_slots(args) {
+    if let Some(slots) = parse_slot_positions(args) {
         ctx.ks.release();
-        ctx.reply.integer(count(ctx.node, slots.into_iter()));
+        ctx.reply.integer(min_confirmed_replicas(ctx.node, slots.into_iter()));
         return Ok(());
     }
-    check(args)?;
+    validate_args(args)?;
     ctx.reply.integer(0);
     Ok(())
 }
@@ -41,16 +41,16 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// The reply of a WAIT inside a transaction: the number of replicas that have the connection's writes before it. Slots
 /// of other nodes count as slots without replicas, because no node can be asked while a transaction runs. No shard may
 /// be locked.
-pub(crate) fn acknowledged(node: &Node, session: &Session, args: &Args<'_>) -> i64 {
-    match (counted_slots(args), &session.remote.written) {
-        (Some(slots), _) => count(node, slots.into_iter()),
-        (None, Some(written)) => count(node, written.iter()),
+pub(crate) fn acknowledged_replica_count(node: &Node, session: &Session, args: &Args<'_>) -> i64 {
+    match (parse_slot_positions(args), &session.remote.written) {
+        (Some(slots), _) => min_confirmed_replicas(node, slots.into_iter()),
+        (None, Some(written)) => min_confirmed_replicas(node, written.iter()),
         (None, None) => 0,
     }
 }
 
 /// Validates the arguments, with the errors of Redis.
-pub fn check(args: &Args<'_>) -> CommandResult {
+pub fn validate_args(args: &Args<'_>) -> CommandResult {
     args.integer(1)?;
     let timeout_ms =
         args.integer(2).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
@@ -60,15 +60,17 @@ pub fn check(args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn counted_slots(args: &Args<'_>) -> Option<Vec<(u16, Option<SlotPosition>)>> {
-    written::parse(args.get(2).strip_prefix(COUNTED_SLOTS.as_bytes())?)
+fn parse_slot_positions(args: &Args<'_>) -> Option<Vec<(u16, Option<SlotPosition>)>> {
+    written::parse(args.get(2).strip_prefix(WAIT_SLOTS_PREFIX.as_bytes())?)
 }
 
 /// The minimum, over these slots, of the number of replicas that have the slot's writes. Without slots, returns the
-/// largest possible number.
-fn count(node: &Node, slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> i64 {
+/// configured number of replicas.
+fn min_confirmed_replicas(node: &Node, slots: impl Iterator<Item = (u16, Option<SlotPosition>)>) -> i64 {
     let of_slot = |(slot, at): (u16, Option<SlotPosition>)| match slot < rondache_protocol::slot::SLOTS {
-        true if node.cluster.routing.is_mine(slot) => node.store.control(slot, |control| control.confirmed(at)),
+        true if node.cluster.routing.is_mine(slot) => {
+            node.store.with_slot_control(slot, |control| control.confirming_replica_count(at))
+        }
         _ => 0,
     };
     let least = slots.map(of_slot).min().unwrap_or(usize::MAX).min(node.settings.load().cluster.replicas);

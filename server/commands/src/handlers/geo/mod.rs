@@ -19,7 +19,7 @@ use rondache_store::{
 
 use super::{
     ctx::{Ctx, HandlerList},
-    zset::{AddOptions, add},
+    zset::{AddOptions, add_members},
 };
 
 /// The handlers of this command family, by command name.
@@ -56,7 +56,7 @@ fn geoadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Ok((score, args.get(at + 2)))
     });
     let places = places.collect::<Result<Vec<_>, CommandError>>()?;
-    add(ctx, &key, options, places.into_iter())
+    add_members(ctx, &key, options, places.into_iter())
 }
 
 /// `GEOPOS key [member …]`

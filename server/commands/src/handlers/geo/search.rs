@@ -17,27 +17,27 @@ use rondache_store::{
 };
 
 use super::{parse_position, parse_unit, reply_distance, reply_position};
-use crate::handlers::{ctx::Ctx, zset::store};
+use crate::handlers::{ctx::Ctx, zset::store_zset_result};
 
 /// `GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC]
 /// [STORE key|STOREDIST key]`
 pub(super) fn georadius(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    run(ctx, args, Form::Around { may_store: true })
+    run_search(ctx, args, SearchCommand::Around { may_store: true })
 }
 
 /// As [`georadius`], without STORE.
 pub(super) fn georadius_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    run(ctx, args, Form::Around { may_store: false })
+    run_search(ctx, args, SearchCommand::Around { may_store: false })
 }
 
 /// `GEORADIUSBYMEMBER key member radius unit …`, with the options of [`georadius`].
 pub(super) fn georadiusbymember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    run(ctx, args, Form::AroundMember { may_store: true })
+    run_search(ctx, args, SearchCommand::AroundMember { may_store: true })
 }
 
 /// As [`georadiusbymember`], without STORE.
 pub(super) fn georadiusbymember_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    run(ctx, args, Form::AroundMember { may_store: false })
+    run_search(ctx, args, SearchCommand::AroundMember { may_store: false })
 }
 
 /// `GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit
@@ -45,82 +45,84 @@ pub(super) fn georadiusbymember_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Co
 ///
 /// The option `BYPOLYGON count longitude latitude …` takes the place of both centre and shape.
 pub(super) fn geosearch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    run(ctx, args, Form::Search)
+    run_search(ctx, args, SearchCommand::Search)
 }
 
 /// `GEOSEARCHSTORE destination source …`, with the options of [`geosearch`] and STOREDIST.
 pub(super) fn geosearchstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    run(ctx, args, Form::SearchStore)
+    run_search(ctx, args, SearchCommand::SearchStore)
 }
 
-/// A member that was found.
+/// A member inside the search area.
 #[derive(Clone, Copy, Debug)]
-struct Hit<'s> {
+struct FoundMember<'s> {
     member: &'s [u8],
     score: f64,
     position: Position,
     distance_m: f64,
 }
 
-fn run(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandResult {
-    let source = ctx.key(args, form.source_at());
+fn run_search(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: SearchCommand) -> CommandResult {
+    let source = ctx.key(args, form.source_key_index());
     let set = ctx.ks.read_object::<ZSet>(&source)?;
     let wanted = SearchArgs::parse(args, form, set.as_deref())?;
-    let places = set.as_deref().map(|set| find(set, &wanted)).unwrap_or_default();
+    let places = set.as_deref().map(|set| find_members(set, &wanted)).unwrap_or_default();
     let Some(destination_at) = wanted.destination_at else {
-        reply_places(&mut ctx.reply, &places, &wanted);
+        reply_found_members(&mut ctx.reply, &places, &wanted);
         return Ok(());
     };
-    let found = to_set(&places, &wanted, &ctx.settings.encoding);
+    let found = to_sorted_set(&places, &wanted, &ctx.settings.encoding);
     let destination = ctx.key(args, destination_at);
-    store(ctx, &destination, found, if form.is_search() { "geosearchstore" } else { "georadiusstore" });
+    store_zset_result(ctx, &destination, found, if form.is_geosearch() { "geosearchstore" } else { "georadiusstore" });
     Ok(())
 }
 
 /// The members within the shape, sorted and limited as requested.
-fn find<'s>(set: &'s ZSet, wanted: &SearchArgs) -> Vec<Hit<'s>> {
+fn find_members<'s>(set: &'s ZSet, wanted: &SearchArgs) -> Vec<FoundMember<'s>> {
     match (&wanted.polygon, wanted.center.zip(wanted.shape)) {
-        (Some(polygon), _) => find_in(set, wanted, &polygon.score_ranges(), |at| polygon.distance_if_inside(at)),
+        (Some(polygon), _) => {
+            find_in_score_ranges(set, wanted, &polygon.score_ranges(), |at| polygon.distance_if_inside(at))
+        }
         (None, Some((center, shape))) => {
             let search = Search { center, shape };
-            find_in(set, wanted, &search.score_ranges(), |at| search.distance_if_inside(at))
+            find_in_score_ranges(set, wanted, &search.score_ranges(), |at| search.distance_if_inside(at))
         }
         (None, None) => Vec::new(),
     }
 }
 
-fn find_in<'s>(
+fn find_in_score_ranges<'s>(
     set: &'s ZSet,
     wanted: &SearchArgs,
     ranges: &[ScoreRange],
     distance_if_inside: impl Fn(Position) -> Option<f64>,
-) -> Vec<Hit<'s>> {
+) -> Vec<FoundMember<'s>> {
     let enough = if wanted.any { wanted.count } else { usize::MAX };
-    let mut places: Vec<Hit<'s>> = ranges
+    let mut places: Vec<FoundMember<'s>> = ranges
         .iter()
-        .flat_map(|range| set.range(set.score_ranks(range), false))
+        .flat_map(|range| set.range(set.ranks_in_score_range(range), false))
         .filter_map(|(member, score)| {
             let position = Position::from_score(score);
             let distance_m = distance_if_inside(position)?;
-            Some(Hit { member, score, position, distance_m })
+            Some(FoundMember { member, score, position, distance_m })
         })
         .take(enough)
         .collect();
     let count = if wanted.count == 0 { places.len() } else { wanted.count.min(places.len()) };
     // COUNT without an order returns the nearest members, unless ANY is set.
-    let order = wanted.order.or((wanted.count > 0 && !wanted.any).then_some(Order::Nearest));
+    let order = wanted.order.or((wanted.count > 0 && !wanted.any).then_some(DistanceOrder::Nearest));
     if let Some(order) = order {
-        sort_first(&mut places, count, order);
+        partial_sort_by_distance(&mut places, count, order);
     }
     places.truncate(count);
     places
 }
 
 /// Moves the first `count` members of the order to the front, sorted.
-fn sort_first(places: &mut [Hit<'_>], count: usize, order: Order) {
-    let compare = |a: &Hit<'_>, b: &Hit<'_>| -> Ordering {
+fn partial_sort_by_distance(places: &mut [FoundMember<'_>], count: usize, order: DistanceOrder) {
+    let compare = |a: &FoundMember<'_>, b: &FoundMember<'_>| -> Ordering {
         let nearest_first = a.distance_m.total_cmp(&b.distance_m);
-        if order == Order::Nearest { nearest_first } else { nearest_first.reverse() }
+        if order == DistanceOrder::Nearest { nearest_first } else { nearest_first.reverse() }
     };
     if let Some(last) = count.checked_sub(1)
         && count < places.len()
@@ -130,7 +132,7 @@ fn sort_first(places: &mut [Hit<'_>], count: usize, order: Order) {
     places[..count].sort_by(compare);
 }
 
-fn reply_places(reply: &mut ReplyWriter<'_>, places: &[Hit<'_>], wanted: &SearchArgs) {
+fn reply_found_members(reply: &mut ReplyWriter<'_>, places: &[FoundMember<'_>], wanted: &SearchArgs) {
     let options = [wanted.with_distance, wanted.with_hash, wanted.with_position];
     let option_count = options.into_iter().filter(|&is_set| is_set).count();
     reply.array(places.len());
@@ -151,7 +153,7 @@ fn reply_places(reply: &mut ReplyWriter<'_>, places: &[Hit<'_>], wanted: &Search
     }
 }
 
-fn to_set(places: &[Hit<'_>], wanted: &SearchArgs, limits: &EncodingLimits) -> ZSet {
+fn to_sorted_set(places: &[FoundMember<'_>], wanted: &SearchArgs, limits: &EncodingLimits) -> ZSet {
     let mut set = ZSet::new();
     for place in places {
         let score = if wanted.stores_distance { place.distance_m / wanted.unit.metres() } else { place.score };
@@ -160,9 +162,9 @@ fn to_set(places: &[Hit<'_>], wanted: &SearchArgs, limits: &EncodingLimits) -> Z
     set
 }
 
-/// The kind of command.
+/// Which of the geo search commands is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum SearchCommand {
     /// GEORADIUS, or GEORADIUS_RO, which cannot store.
     Around { may_store: bool },
     /// GEORADIUSBYMEMBER, or GEORADIUSBYMEMBER_RO, which cannot store.
@@ -173,13 +175,12 @@ enum Form {
     SearchStore,
 }
 
-impl Form {
-    /// Index of the key to search.
-    fn source_at(self) -> usize {
+impl SearchCommand {
+    fn source_key_index(self) -> usize {
         if self == Self::SearchStore { 2 } else { 1 }
     }
 
-    fn first_option(self) -> usize {
+    fn first_option_index(self) -> usize {
         match self {
             Self::Around { .. } => 6,
             Self::AroundMember { .. } => 5,
@@ -188,18 +189,18 @@ impl Form {
         }
     }
 
-    fn is_search(self) -> bool {
+    fn is_geosearch(self) -> bool {
         matches!(self, Self::Search | Self::SearchStore)
     }
 
-    fn may_store(self) -> bool {
+    fn accepts_store_option(self) -> bool {
         matches!(self, Self::Around { may_store: true } | Self::AroundMember { may_store: true })
     }
 }
 
 /// The order of the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
+enum DistanceOrder {
     Nearest,
     Farthest,
 }
@@ -218,10 +219,10 @@ struct SearchArgs {
     with_distance: bool,
     with_hash: bool,
     with_position: bool,
-    order: Option<Order>,
+    order: Option<DistanceOrder>,
     /// The largest number of results. 0: all.
     count: usize,
-    /// Whether any results are sufficient, instead of the nearest.
+    /// `ANY`: stop at the first `count` matches, which need not be the nearest.
     any: bool,
     /// Index of the key that stores the result.
     destination_at: Option<usize>,
@@ -231,7 +232,7 @@ struct SearchArgs {
 
 impl SearchArgs {
     /// Parses the arguments of a search. `set` is the value of the source key, if it exists.
-    fn parse(args: &Args<'_>, form: Form, set: Option<&ZSet>) -> Result<Self, CommandError> {
+    fn parse(args: &Args<'_>, form: SearchCommand, set: Option<&ZSet>) -> Result<Self, CommandError> {
         let found = Self {
             center: None,
             shape: None,
@@ -243,18 +244,18 @@ impl SearchArgs {
             order: None,
             count: 0,
             any: false,
-            destination_at: (form == Form::SearchStore).then_some(1),
+            destination_at: (form == SearchCommand::SearchStore).then_some(1),
             stores_distance: false,
         };
-        let mut parser = Parser { args, form, set, at: form.first_option(), center_kind: None, found };
-        parser.positional()?;
+        let mut parser = SearchArgsParser { args, form, set, at: form.first_option_index(), center_kind: None, found };
+        parser.parse_positional_args()?;
         while parser.at < args.len() {
-            if !(parser.word() || parser.option()? || parser.search_option()?) {
+            if !(parser.parse_flag() || parser.parse_count_or_store()? || parser.parse_center_or_shape()?) {
                 return Err(CommandError::Syntax);
             }
             parser.at += 1;
         }
-        parser.check()?;
+        parser.check_option_combination()?;
         Ok(parser.found)
     }
 }
@@ -266,9 +267,9 @@ enum CenterKind {
     Position,
 }
 
-struct Parser<'p, 'a> {
+struct SearchArgsParser<'p, 'a> {
     args: &'p Args<'a>,
-    form: Form,
+    form: SearchCommand,
     set: Option<&'p ZSet>,
     /// The next argument. Methods that read an option's values leave it at the last of them.
     at: usize,
@@ -276,18 +277,18 @@ struct Parser<'p, 'a> {
     found: SearchArgs,
 }
 
-impl Parser<'_, '_> {
+impl SearchArgsParser<'_, '_> {
     /// Parses centre and radius of the GEORADIUS commands, which precede the options.
-    fn positional(&mut self) -> CommandResult {
+    fn parse_positional_args(&mut self) -> CommandResult {
         let radius_at = self.at.saturating_sub(2);
         match self.form {
-            Form::Around { .. } => self.found.center = Some(parse_position(self.args, 2)?),
+            SearchCommand::Around { .. } => self.found.center = Some(parse_position(self.args, 2)?),
             // As in Redis, a missing key is not an error, and the radius is not checked then.
-            Form::AroundMember { .. } if self.set.is_none() => return Ok(()),
-            Form::AroundMember { .. } => self.found.center = self.member_position(2)?,
-            Form::Search | Form::SearchStore => return Ok(()),
+            SearchCommand::AroundMember { .. } if self.set.is_none() => return Ok(()),
+            SearchCommand::AroundMember { .. } => self.found.center = self.member_position(2)?,
+            SearchCommand::Search | SearchCommand::SearchStore => return Ok(()),
         }
-        self.radius(radius_at)
+        self.parse_circle(radius_at)
     }
 
     /// The position of the member at an argument. `None` if the key does not exist.
@@ -299,37 +300,37 @@ impl Parser<'_, '_> {
         Ok(Some(Position::from_score(score)))
     }
 
-    fn radius(&mut self, at: usize) -> CommandResult {
+    fn parse_circle(&mut self, at: usize) -> CommandResult {
         let (radius_m, unit) = parse_radius(self.args, at)?;
         self.found.shape = Some(Shape::Circle { radius_m });
         self.found.unit = unit;
         Ok(())
     }
 
-    fn is(&self, word: &str) -> bool {
+    fn current_arg_is(&self, word: &str) -> bool {
         self.args.is(self.at, word)
     }
 
     /// Whether the present argument is `word`, and at least `values` arguments follow it.
-    fn is_with(&self, word: &str, values: usize) -> bool {
-        self.at + values < self.args.len() && self.is(word)
+    fn is_option_with_values(&self, word: &str, values: usize) -> bool {
+        self.at + values < self.args.len() && self.current_arg_is(word)
     }
 
     /// Parses an option without a value. Returns whether the argument was one.
-    fn word(&mut self) -> bool {
-        if self.is("withdist") {
+    fn parse_flag(&mut self) -> bool {
+        if self.current_arg_is("withdist") {
             self.found.with_distance = true;
-        } else if self.is("withhash") {
+        } else if self.current_arg_is("withhash") {
             self.found.with_hash = true;
-        } else if self.is("withcoord") {
+        } else if self.current_arg_is("withcoord") {
             self.found.with_position = true;
-        } else if self.is("any") {
+        } else if self.current_arg_is("any") {
             self.found.any = true;
-        } else if self.is("asc") {
-            self.found.order = Some(Order::Nearest);
-        } else if self.is("desc") {
-            self.found.order = Some(Order::Farthest);
-        } else if self.form == Form::SearchStore && self.is("storedist") {
+        } else if self.current_arg_is("asc") {
+            self.found.order = Some(DistanceOrder::Nearest);
+        } else if self.current_arg_is("desc") {
+            self.found.order = Some(DistanceOrder::Farthest);
+        } else if self.form == SearchCommand::SearchStore && self.current_arg_is("storedist") {
             self.found.stores_distance = true;
         } else {
             return false;
@@ -338,14 +339,16 @@ impl Parser<'_, '_> {
     }
 
     /// Parses COUNT, and the STORE options of the GEORADIUS commands.
-    fn option(&mut self) -> Result<bool, CommandError> {
-        if self.is_with("count", 1) {
+    fn parse_count_or_store(&mut self) -> Result<bool, CommandError> {
+        if self.is_option_with_values("count", 1) {
             let count = self.args.integer(self.at + 1)?;
             let count = usize::try_from(count).ok().filter(|&count| count > 0);
             self.found.count = count.ok_or(CommandError::coded("ERR COUNT must be > 0"))?;
-        } else if self.form.may_store() && (self.is_with("store", 1) || self.is_with("storedist", 1)) {
+        } else if self.form.accepts_store_option()
+            && (self.is_option_with_values("store", 1) || self.is_option_with_values("storedist", 1))
+        {
             self.found.destination_at = Some(self.at + 1);
-            self.found.stores_distance = self.is("storedist");
+            self.found.stores_distance = self.current_arg_is("storedist");
         } else {
             return Ok(false);
         }
@@ -354,38 +357,39 @@ impl Parser<'_, '_> {
     }
 
     /// Parses centre and shape of the GEOSEARCH commands.
-    fn search_option(&mut self) -> Result<bool, CommandError> {
-        if !self.form.is_search() || self.found.polygon.is_some() {
+    fn parse_center_or_shape(&mut self) -> Result<bool, CommandError> {
+        if !self.form.is_geosearch() || self.found.polygon.is_some() {
             return Ok(false);
         }
         let is_box = matches!(self.found.shape, Some(Shape::Box { .. }));
         let is_circle = matches!(self.found.shape, Some(Shape::Circle { .. }));
-        if self.center_kind != Some(CenterKind::Position) && self.is_with("frommember", 1) {
+        if self.center_kind != Some(CenterKind::Position) && self.is_option_with_values("frommember", 1) {
             self.found.center = self.member_position(self.at + 1)?;
             self.center_kind = Some(CenterKind::Member);
             self.at += 1;
-        } else if self.center_kind != Some(CenterKind::Member) && self.is_with("fromlonlat", 2) {
+        } else if self.center_kind != Some(CenterKind::Member) && self.is_option_with_values("fromlonlat", 2) {
             self.found.center = Some(parse_position(self.args, self.at + 1)?);
             self.center_kind = Some(CenterKind::Position);
             self.at += 2;
-        } else if !is_box && self.is_with("byradius", 2) {
-            self.radius(self.at + 1)?;
+        } else if !is_box && self.is_option_with_values("byradius", 2) {
+            self.parse_circle(self.at + 1)?;
             self.at += 2;
-        } else if !is_circle && self.is_with("bybox", 3) {
+        } else if !is_circle && self.is_option_with_values("bybox", 3) {
             let (width_m, height_m, unit) = parse_width_and_height(self.args, self.at + 1)?;
             self.found.shape = Some(Shape::Box { width_m, height_m });
             self.found.unit = unit;
             self.at += 3;
-        } else if self.center_kind.is_none() && self.found.shape.is_none() && self.is_with("bypolygon", 2) {
-            self.polygon()?;
+        } else if self.center_kind.is_none() && self.found.shape.is_none() && self.is_option_with_values("bypolygon", 2)
+        {
+            self.parse_polygon()?;
         } else {
             return Ok(false);
         }
         Ok(true)
     }
 
-    fn polygon(&mut self) -> CommandResult {
-        let count = self.args.integer_from(self.at + 1, i64::MIN, "ERR invalid number of vertices")?;
+    fn parse_polygon(&mut self) -> CommandResult {
+        let count = self.args.integer_at_least(self.at + 1, i64::MIN, "ERR invalid number of vertices")?;
         let first = self.at + 2;
         let count = usize::try_from(count).ok().filter(|count| (3..=(self.args.len() - first) / 2).contains(count));
         let count = count.ok_or(CommandError::coded("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
@@ -395,16 +399,16 @@ impl Parser<'_, '_> {
         Ok(())
     }
 
-    /// Checks that the options can be combined.
-    fn check(&self) -> CommandResult {
+    fn check_option_combination(&self) -> CommandResult {
         let found = &self.found;
         if found.destination_at.is_some() && (found.with_distance || found.with_hash || found.with_position) {
-            let what = if self.form == Form::SearchStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            let what =
+                if self.form == SearchCommand::SearchStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             return Err(CommandError::err(format_args!(
                 "{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
-        let missing = if !self.form.is_search() || found.polygon.is_some() {
+        let missing = if !self.form.is_geosearch() || found.polygon.is_some() {
             None
         } else if self.center_kind.is_none() {
             Some("FROMMEMBER or FROMLONLAT")

@@ -11,46 +11,46 @@ use rondache_store::{
     types::hash::{FieldDeadline, Hash},
 };
 
-use super::{BAD_COUNT, Fields, edit, edit_or_insert, record};
+use super::{FieldArgs, NUMFIELDS_ERROR, edit_hash, edit_or_insert_hash, record_effect_with_fields};
 use crate::handlers::{
     ctx::Ctx,
     expire_args::{ExpireForm, Expiry, TtlChange},
-    expiry::Condition,
+    expiry::ExpireCondition,
 };
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) fn hexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    expire(ctx, args, ExpireForm::Seconds)
+    run_hexpire(ctx, args, ExpireForm::Seconds)
 }
 
 /// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) fn hpexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    expire(ctx, args, ExpireForm::Milliseconds)
+    run_hexpire(ctx, args, ExpireForm::Milliseconds)
 }
 
 /// `HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) fn hexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    expire(ctx, args, ExpireForm::AtSecond)
+    run_hexpire(ctx, args, ExpireForm::AtSecond)
 }
 
 /// `HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 pub(super) fn hpexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    expire(ctx, args, ExpireForm::AtMillisecond)
+    run_hexpire(ctx, args, ExpireForm::AtMillisecond)
 }
 
-fn expire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
+fn run_hexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let key = ctx.key(args, 1);
-    let fields_at = Fields::find(args, 3)?;
-    let condition = Condition::parse(args, fields_at)?;
-    let fields = Fields::parse(args, fields_at, 1, BAD_COUNT)?;
+    let fields_at = FieldArgs::keyword_index(args, 3)?;
+    let condition = ExpireCondition::parse(args, fields_at)?;
+    let fields = FieldArgs::parse(args, fields_at, 1, NUMFIELDS_ERROR)?;
     let expiry = parse_expiry(ctx, form, args.get(2))?;
-    let is_there = edit(ctx.ks, &key, fields.names(), |_| ())?.is_some();
+    let is_there = edit_hash(ctx.ks, &key, fields.names(), |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
     let outcomes = if is_there {
         expire_fields(ctx, &key, &names, expiry, condition)?
     } else {
-        ctx.ks.note_absent(&key);
-        vec![Outcome::Missing; names.len()]
+        ctx.ks.record_write_to_absent(&key);
+        vec![FieldExpireOutcome::Missing; names.len()]
     };
     ctx.reply.array(outcomes.len());
     outcomes.into_iter().for_each(|outcome| ctx.reply.integer(outcome as i64));
@@ -67,7 +67,7 @@ fn parse_expiry(ctx: &Ctx<'_, '_>, form: ExpireForm, time: &[u8]) -> Result<Expi
 
 /// The outcome for a field, with its number in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+enum FieldExpireOutcome {
     /// There is no such field.
     Missing = -2,
     /// The condition does not hold.
@@ -80,82 +80,93 @@ enum Outcome {
 
 /// Sets the deadline of fields of a hash. Returns the outcome for each, or nothing if there is no such hash.
 ///
-/// All fields get the same jitter.
+/// All fields get the same deadline.
 fn expire_fields(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     fields: &[&[u8]],
     expiry: Expiry,
-    condition: Condition,
-) -> Result<Vec<Outcome>, CommandError> {
+    condition: ExpireCondition,
+) -> Result<Vec<FieldExpireOutcome>, CommandError> {
     let deadline_ms = ctx.deadline_ms(expiry);
     let now_ms = ctx.now_ms();
     // Only the owner decides what has expired. Replicas get its deletion as an effect.
-    let is_past = deadline_ms <= now_ms && ctx.ks.circumstances().role == ExpiryRole::Owner;
+    let is_past = deadline_ms <= now_ms && ctx.ks.command_context().role == ExpiryRole::Owner;
     let mut is_shortened = false;
     let mut expire_field = |hash: &mut Hash, field: &[u8]| {
         let old_ms = match hash.deadline(field, now_ms) {
-            FieldDeadline::Missing => return Outcome::Missing,
+            FieldDeadline::Missing => return FieldExpireOutcome::Missing,
             FieldDeadline::Unset => None,
             FieldDeadline::At(old_ms) => Some(old_ms),
         };
-        if !condition.admits(old_ms, deadline_ms) {
-            return Outcome::Refused;
+        if !condition.allows_deadline(old_ms, deadline_ms) {
+            return FieldExpireOutcome::Refused;
         }
         if is_past {
             hash.remove(field, now_ms);
-            return Outcome::Deleted;
+            return FieldExpireOutcome::Deleted;
         }
         is_shortened |= old_ms.is_none_or(|old_ms| deadline_ms < old_ms);
         hash.set_deadline(field, deadline_ms, now_ms);
-        Outcome::Set
+        FieldExpireOutcome::Set
     };
-    let outcomes =
-        edit(ctx.ks, key, fields, |hash| fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>())?;
+    let outcomes = edit_hash(ctx.ks, key, fields, |hash| {
+        fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>()
+    })?;
     let outcomes = outcomes.unwrap_or_default();
     if is_shortened {
-        ctx.ks.note_shortened(key);
-    } else if outcomes.contains(&Outcome::Missing) {
-        ctx.ks.note_absent(key);
+        ctx.ks.record_shortened_ttl(key);
+    } else if outcomes.contains(&FieldExpireOutcome::Missing) {
+        ctx.ks.record_write_to_absent(key);
     }
-    report(ctx, key, fields, &outcomes, deadline_ms);
+    record_expire_outcomes(ctx, key, fields, &outcomes, deadline_ms);
     Ok(outcomes)
 }
 
 /// Records events and effects, and deletes a hash without fields.
-fn report(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]], outcomes: &[Outcome], deadline_ms: u64) {
-    if outcomes.contains(&Outcome::Deleted) {
-        report_expired(ctx, key, &those(fields, outcomes, Outcome::Deleted));
+fn record_expire_outcomes(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    fields: &[&[u8]],
+    outcomes: &[FieldExpireOutcome],
+    deadline_ms: u64,
+) {
+    if outcomes.contains(&FieldExpireOutcome::Deleted) {
+        record_expired_fields(ctx, key, &fields_with_outcome(fields, outcomes, FieldExpireOutcome::Deleted));
     }
-    if outcomes.contains(&Outcome::Set) {
+    if outcomes.contains(&FieldExpireOutcome::Set) {
         ctx.ks.note_field_deadline(key, deadline_ms);
         if ctx.ks.records_effects() {
-            let set = those(fields, outcomes, Outcome::Set);
+            let set = fields_with_outcome(fields, outcomes, FieldExpireOutcome::Set);
             let (mut deadline, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
             let deadline = deadline.format(deadline_ms).as_bytes();
             let count = count.format(set.len()).as_bytes();
-            record(ctx, key, &[b"HPEXPIREAT", key.bytes, deadline, b"FIELDS", count], &set);
+            record_effect_with_fields(ctx, key, &[b"HPEXPIREAT", key.bytes, deadline, b"FIELDS", count], &set);
         }
-        ctx.changed(key, EventClass::HASH, "hexpire");
+        ctx.notify_changed(key, EventClass::HASH, "hexpire");
     }
 }
 
-/// Reports fields that were deleted because they got a deadline in the past.
-fn report_expired(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) {
-    record(ctx, key, &[b"HDEL", key.bytes], fields);
+/// Records the effect and the event for fields that were deleted because they got a deadline in the past.
+fn record_expired_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) {
+    record_effect_with_fields(ctx, key, &[b"HDEL", key.bytes], fields);
     ctx.ks.count_expired(0, fields.len() as u64);
-    ctx.changed(key, EventClass::HASH, "hexpired");
+    ctx.notify_changed(key, EventClass::HASH, "hexpired");
     ctx.ks.remove_if_empty::<Hash>(key);
 }
 
-fn those<'a>(fields: &[&'a [u8]], outcomes: &[Outcome], wanted: Outcome) -> Vec<&'a [u8]> {
+fn fields_with_outcome<'a>(
+    fields: &[&'a [u8]],
+    outcomes: &[FieldExpireOutcome],
+    wanted: FieldExpireOutcome,
+) -> Vec<&'a [u8]> {
     fields.iter().zip(outcomes).filter(|(_, outcome)| **outcome == wanted).map(|(field, _)| *field).collect()
 }
 
 /// The reply for a missing field.
-const NO_FIELD: i64 = -2;
+const NO_FIELD_REPLY: i64 = -2;
 /// The reply for a field without a deadline.
-const NO_DEADLINE: i64 = -1;
+const NO_DEADLINE_REPLY: i64 = -1;
 
 /// `HTTL key FIELDS numfields field [field …]`
 pub(super) fn httl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -187,13 +198,13 @@ fn nearest_second(ms: u64) -> u64 {
 fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) -> u64) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let fields = Fields::parse(args, 2, 1, CommandError::Syntax)?;
+    let fields = FieldArgs::parse(args, 2, 1, CommandError::Syntax)?;
     let hash = ctx.ks.read_object::<Hash>(&key)?;
     ctx.reply.array(fields.len());
     for field in fields.names() {
         ctx.reply.integer(match hash.as_deref().map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {
-            FieldDeadline::Missing => NO_FIELD,
-            FieldDeadline::Unset => NO_DEADLINE,
+            FieldDeadline::Missing => NO_FIELD_REPLY,
+            FieldDeadline::Unset => NO_DEADLINE_REPLY,
             FieldDeadline::At(deadline_ms) => i64::try_from(show(deadline_ms)).unwrap_or(i64::MAX),
         });
     }
@@ -203,15 +214,15 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
 /// `HPERSIST key FIELDS numfields field [field …]`
 pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let fields = Fields::parse(args, 2, 1, BAD_COUNT)?;
-    let is_there = edit(ctx.ks, &key, fields.names(), |_| ())?.is_some();
+    let fields = FieldArgs::parse(args, 2, 1, NUMFIELDS_ERROR)?;
+    let is_there = edit_hash(ctx.ks, &key, fields.names(), |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
-    let before = if is_there { persist(ctx, &key, &names)? } else { vec![FieldDeadline::Missing; names.len()] };
+    let before = if is_there { persist_fields(ctx, &key, &names)? } else { vec![FieldDeadline::Missing; names.len()] };
     ctx.reply.array(before.len());
     for deadline in before {
         ctx.reply.integer(match deadline {
-            FieldDeadline::Missing => NO_FIELD,
-            FieldDeadline::Unset => NO_DEADLINE,
+            FieldDeadline::Missing => NO_FIELD_REPLY,
+            FieldDeadline::Unset => NO_DEADLINE_REPLY,
             FieldDeadline::At(_) => 1,
         });
     }
@@ -219,16 +230,17 @@ pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 }
 
 /// Removes deadlines, and returns what they were.
-fn persist(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<Vec<FieldDeadline>, CommandError> {
+fn persist_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<Vec<FieldDeadline>, CommandError> {
     let now_ms = ctx.now_ms();
-    let before =
-        edit(ctx.ks, key, fields, |hash| fields.iter().map(|field| hash.persist(field, now_ms)).collect::<Vec<_>>())?
-            .unwrap_or_default();
+    let before = edit_hash(ctx.ks, key, fields, |hash| {
+        fields.iter().map(|field| hash.persist(field, now_ms)).collect::<Vec<_>>()
+    })?
+    .unwrap_or_default();
     if before.iter().any(|deadline| matches!(deadline, FieldDeadline::At(_))) {
         let mut count = itoa::Buffer::new();
         let count = count.format(fields.len()).as_bytes();
-        record(ctx, key, &[b"HPERSIST", key.bytes, b"FIELDS", count], fields);
-        ctx.changed(key, EventClass::HASH, "hpersist");
+        record_effect_with_fields(ctx, key, &[b"HPERSIST", key.bytes, b"FIELDS", count], fields);
+        ctx.notify_changed(key, EventClass::HASH, "hpersist");
     }
     Ok(before)
 }
@@ -244,10 +256,10 @@ enum DeadlineChange {
 pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (change, fields) = parse_hgetex(ctx, args)?;
     let key = ctx.key(args, 1);
-    // Redis never refuses HGETEX for memory. But here a field's TTL makes a compressed hash plain for good.
+    // Unlike Redis, HGETEX can fail for lack of memory: giving a field a TTL decompresses the hash permanently.
     if matches!(change, DeadlineChange::Expire(_))
         && ctx.ks.peek(&key).is_some_and(|entry| entry.is_compressed())
-        && ctx.node.memory.exceeds_limit_by(8)
+        && ctx.node.memory.exceeds_limit_by_one_nth(8)
     {
         return Err(CommandError::OutOfMemory);
     }
@@ -255,28 +267,28 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let names: Vec<&[u8]> = fields.names().collect();
     ctx.reply.array(names.len());
     let reply = &mut ctx.reply;
-    let is_there = edit(ctx.ks, &key, &names, |hash| {
+    let is_there = edit_hash(ctx.ks, &key, &names, |hash| {
         names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now_ms)));
     })?;
     if is_there.is_none() {
         if let DeadlineChange::Expire(_) = change {
-            ctx.ks.note_absent(&key);
+            ctx.ks.record_write_to_absent(&key);
         }
         names.iter().for_each(|_| ctx.reply.null());
         return Ok(());
     }
     match change {
         DeadlineChange::None => {}
-        DeadlineChange::Persist => drop(persist(ctx, &key, &names)?),
-        DeadlineChange::Expire(expiry) => drop(expire_fields(ctx, &key, &names, expiry, Condition::default())?),
+        DeadlineChange::Persist => drop(persist_fields(ctx, &key, &names)?),
+        DeadlineChange::Expire(expiry) => drop(expire_fields(ctx, &key, &names, expiry, ExpireCondition::default())?),
     }
     Ok(())
 }
 
-fn parse_hgetex<'a>(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<(DeadlineChange, Fields<'a>), CommandError> {
-    let fields_at = Fields::find(args, 2)?;
+fn parse_hgetex<'a>(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<(DeadlineChange, FieldArgs<'a>), CommandError> {
+    let fields_at = FieldArgs::keyword_index(args, 2)?;
     let change = TtlChange::parse(args, fields_at)?;
-    let fields = Fields::parse(args, fields_at, 1, BAD_COUNT)?;
+    let fields = FieldArgs::parse(args, fields_at, 1, NUMFIELDS_ERROR)?;
     let change = match change {
         TtlChange::None => DeadlineChange::None,
         TtlChange::Persist => DeadlineChange::Persist,
@@ -287,7 +299,7 @@ fn parse_hgetex<'a>(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<(DeadlineChang
 
 /// The condition for HSETEX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SetCondition {
+enum HsetexCondition {
     /// `FNX`: none of the fields exists.
     NoField,
     /// `FXX`: all of the fields exist.
@@ -300,38 +312,38 @@ enum SetCondition {
 
 /// The change that HSETEX makes to deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Deadlines {
+enum HsetexTtlOption {
     Clear,
     Keep,
     Set(Expiry),
 }
 
 /// The options of HSETEX.
-struct SetRequest<'a> {
-    on_hash: Option<SetCondition>,
-    on_fields: Option<SetCondition>,
-    deadlines: Deadlines,
-    fields: Fields<'a>,
+struct HsetexRequest<'a> {
+    on_hash: Option<HsetexCondition>,
+    on_fields: Option<HsetexCondition>,
+    deadlines: HsetexTtlOption,
+    fields: FieldArgs<'a>,
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
 /// [field value …]`
 pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = SetRequest::parse(ctx, args)?;
+    let request = HsetexRequest::parse(ctx, args)?;
     let key = ctx.key(args, 1);
-    if !request.is_admitted(ctx, &key)? {
-        if !ctx.ks.exists(&key) || request.on_fields == Some(SetCondition::AllFields) {
-            ctx.ks.note_absent(&key);
+    if !request.conditions_hold(ctx, &key)? {
+        if !ctx.ks.exists(&key) || request.on_fields == Some(HsetexCondition::AllFields) {
+            ctx.ks.record_write_to_absent(&key);
         }
         ctx.reply.integer(0);
         return Ok(());
     }
     let deadline_ms = match request.deadlines {
-        Deadlines::Set(expiry) => Some(ctx.deadline_ms(expiry)),
+        HsetexTtlOption::Set(expiry) => Some(ctx.deadline_ms(expiry)),
         _ => None,
     };
     // Only the owner decides what has expired. Replicas get its deletion as an effect.
-    let may_be_past = ctx.ks.circumstances().role == ExpiryRole::Owner;
+    let may_be_past = ctx.ks.command_context().role == ExpiryRole::Owner;
     if may_be_past && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms()) {
         delete_fields(ctx, &key, &request.fields)?;
     } else {
@@ -342,31 +354,31 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Deletes fields with a deadline in the past. The events are those of fields that were set and then expired.
-fn delete_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &Fields<'_>) -> CommandResult {
+fn delete_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &FieldArgs<'_>) -> CommandResult {
     let now_ms = ctx.now_ms();
     let names: Vec<&[u8]> = fields.names().collect();
-    edit_or_insert(ctx.ks, key, &names, |hash| {
+    edit_or_insert_hash(ctx.ks, key, &names, |hash| {
         for field in &names {
             hash.remove(field, now_ms);
         }
     })?;
-    ctx.ks.event(key, EventClass::HASH, "hset");
-    ctx.ks.event(key, EventClass::HASH, "hexpire");
-    report_expired(ctx, key, &names);
+    ctx.ks.publish_event(key, EventClass::HASH, "hset");
+    ctx.ks.publish_event(key, EventClass::HASH, "hexpire");
+    record_expired_fields(ctx, key, &names);
     Ok(())
 }
 
 fn set_fields(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
-    request: &SetRequest<'_>,
+    request: &HsetexRequest<'_>,
     deadline_ms: Option<u64>,
 ) -> CommandResult {
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    edit_or_insert(ctx.ks, key, request.fields.names(), |hash| {
+    edit_or_insert_hash(ctx.ks, key, request.fields.names(), |hash| {
         for (field, value) in request.fields.pairs() {
-            if request.deadlines == Deadlines::Keep {
+            if request.deadlines == HsetexTtlOption::Keep {
                 hash.insert_keeping_deadline(field, value, now_ms, limits);
             } else {
                 hash.insert(field, value, now_ms, limits);
@@ -376,17 +388,17 @@ fn set_fields(
             }
         }
     })?;
-    record_set(ctx, key, request, deadline_ms);
-    ctx.changed(key, EventClass::HASH, "hset");
+    record_hsetex_effect(ctx, key, request, deadline_ms);
+    ctx.notify_changed(key, EventClass::HASH, "hset");
     if let Some(deadline_ms) = deadline_ms {
         ctx.ks.note_field_deadline(key, deadline_ms);
-        ctx.ks.event(key, EventClass::HASH, "hexpire");
+        ctx.ks.publish_event(key, EventClass::HASH, "hexpire");
     }
     Ok(())
 }
 
 /// Records the effect: without conditions, because they held, and with an absolute deadline.
-fn record_set(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &SetRequest<'_>, deadline_ms: Option<u64>) {
+fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRequest<'_>, deadline_ms: Option<u64>) {
     if !ctx.ks.records_effects() {
         return;
     }
@@ -394,20 +406,20 @@ fn record_set(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &SetRequest<'_>, de
     let mut words = vec![&b"HSETEX"[..], key.bytes];
     match deadline_ms {
         Some(deadline_ms) => words.extend([&b"PXAT"[..], deadline.format(deadline_ms).as_bytes()]),
-        None if request.deadlines == Deadlines::Keep => words.push(b"KEEPTTL"),
+        None if request.deadlines == HsetexTtlOption::Keep => words.push(b"KEEPTTL"),
         None => {}
     }
     words.extend([&b"FIELDS"[..], count.format(request.fields.len()).as_bytes()]);
     let pairs: Vec<&[u8]> = request.fields.pairs().flat_map(|(field, value)| [field, value]).collect();
-    record(ctx, key, &words, &pairs);
+    record_effect_with_fields(ctx, key, &words, &pairs);
 }
 
-impl<'a> SetRequest<'a> {
+impl<'a> HsetexRequest<'a> {
     fn parse(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<Self, CommandError> {
-        let (mut on_hash, mut on_fields, mut deadlines) = (None, None, Deadlines::Clear);
-        let (mut at, fields_at) = (2, Fields::find(args, 2)?);
+        let (mut on_hash, mut on_fields, mut deadlines) = (None, None, HsetexTtlOption::Clear);
+        let (mut at, fields_at) = (2, FieldArgs::keyword_index(args, 2)?);
         while at < fields_at {
-            if let Some(condition) = SetCondition::parse(args, at) {
+            if let Some(condition) = HsetexCondition::parse(args, at) {
                 let slot = if condition.is_on_fields() { &mut on_fields } else { &mut on_hash };
                 if slot.replace(condition).is_some_and(|other| other != condition) {
                     return Err(CommandError::Syntax);
@@ -415,41 +427,41 @@ impl<'a> SetRequest<'a> {
                 at += 1;
                 continue;
             }
-            let form = ExpireForm::of(args.get(at)).filter(|_| at + 1 < fields_at);
-            if form.is_none() && !args.is(at, "KEEPTTL") || deadlines != Deadlines::Clear {
+            let form = ExpireForm::from_option_name(args.get(at)).filter(|_| at + 1 < fields_at);
+            if form.is_none() && !args.is(at, "KEEPTTL") || deadlines != HsetexTtlOption::Clear {
                 return Err(CommandError::Syntax);
             }
             match form {
                 Some(form) => {
-                    deadlines = Deadlines::Set(parse_expiry(ctx, form, args.get(at + 1))?);
+                    deadlines = HsetexTtlOption::Set(parse_expiry(ctx, form, args.get(at + 1))?);
                     at += 2;
                 }
                 None => {
-                    deadlines = Deadlines::Keep;
+                    deadlines = HsetexTtlOption::Keep;
                     at += 1;
                 }
             }
         }
-        Ok(Self { on_hash, on_fields, deadlines, fields: Fields::parse(args, at, 2, BAD_COUNT)? })
+        Ok(Self { on_hash, on_fields, deadlines, fields: FieldArgs::parse(args, at, 2, NUMFIELDS_ERROR)? })
     }
 
-    fn is_admitted(&self, ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
+    fn conditions_hold(&self, ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
         let now_ms = ctx.now_ms();
         let fields = &self.fields;
-        let found = edit(ctx.ks, key, fields.names(), |hash| {
+        let found = edit_hash(ctx.ks, key, fields.names(), |hash| {
             fields.names().filter(|field| hash.contains(field, now_ms)).count()
         })?;
         let holds = |condition| match condition {
-            SetCondition::NoField => found.unwrap_or(0) == 0,
-            SetCondition::AllFields => found == Some(fields.len()),
-            SetCondition::NoHash => found.is_none(),
-            SetCondition::Hash => found.is_some(),
+            HsetexCondition::NoField => found.unwrap_or(0) == 0,
+            HsetexCondition::AllFields => found == Some(fields.len()),
+            HsetexCondition::NoHash => found.is_none(),
+            HsetexCondition::Hash => found.is_some(),
         };
         Ok(self.on_hash.is_none_or(holds) && self.on_fields.is_none_or(holds))
     }
 }
 
-impl SetCondition {
+impl HsetexCondition {
     fn parse(args: &Args<'_>, index: usize) -> Option<Self> {
         [("FNX", Self::NoField), ("FXX", Self::AllFields), ("NX", Self::NoHash), ("XX", Self::Hash)]
             .into_iter()

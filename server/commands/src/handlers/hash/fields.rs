@@ -13,11 +13,11 @@ use rondache_store::{
     util::number::{self, LongDouble},
 };
 
-use super::{BAD_COUNT, Fields, edit, edit_or_insert, record};
+use super::{FieldArgs, NUMFIELDS_ERROR, edit_hash, edit_or_insert_hash, record_effect_with_fields};
 use crate::handlers::{
     ctx::Ctx,
     scan_args,
-    scan_args::{ScanArgs, Scanned},
+    scan_args::{ScanArgs, ScannedType},
 };
 
 /// `HGET key field`
@@ -142,14 +142,14 @@ fn set_fields(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Result<usize, CommandEr
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    let created = edit_or_insert(ctx.ks, &key, args.from(2).step_by(2), |hash| {
+    let created = edit_or_insert_hash(ctx.ks, &key, args.from(2).step_by(2), |hash| {
         let mut created = 0;
         for at in (2..args.len()).step_by(2) {
             created += usize::from(hash.insert(args.get(at), args.get(at + 1), now_ms, limits));
         }
         created
     })?;
-    ctx.changed(&key, EventClass::HASH, "hset");
+    ctx.notify_changed(&key, EventClass::HASH, "hset");
     Ok(created)
 }
 
@@ -159,11 +159,11 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (field, value) = (args.get(2), args.get(3));
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    let is_new = edit_or_insert(ctx.ks, &key, [field], |hash| {
+    let is_new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
         !hash.contains(field, now_ms) && hash.insert(field, value, now_ms, limits)
     })?;
     if is_new {
-        ctx.changed(&key, EventClass::HASH, "hset");
+        ctx.notify_changed(&key, EventClass::HASH, "hset");
     }
     ctx.reply.integer(is_new.into());
     Ok(())
@@ -174,13 +174,13 @@ pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let removed =
-        edit(ctx.ks, &key, args.from(2), |hash| args.from(2).filter(|field| hash.remove(field, now_ms)).count())?;
+        edit_hash(ctx.ks, &key, args.from(2), |hash| args.from(2).filter(|field| hash.remove(field, now_ms)).count())?;
     let removed = removed.unwrap_or(0);
     if removed > 0 {
-        ctx.changed(&key, EventClass::HASH, "hdel");
+        ctx.notify_changed(&key, EventClass::HASH, "hdel");
         ctx.ks.remove_if_empty::<Hash>(&key);
     } else {
-        ctx.ks.note_absent(&key);
+        ctx.ks.record_write_to_absent(&key);
     }
     ctx.reply.count(removed);
     Ok(())
@@ -190,10 +190,10 @@ pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let fields = Fields::parse(args, 2, 1, BAD_COUNT)?;
+    let fields = FieldArgs::parse(args, 2, 1, NUMFIELDS_ERROR)?;
     ctx.reply.array(fields.len());
     let reply = &mut ctx.reply;
-    let removed = edit(ctx.ks, &key, fields.names(), |hash| {
+    let removed = edit_hash(ctx.ks, &key, fields.names(), |hash| {
         let mut removed = Vec::new();
         for field in fields.names() {
             reply.optional_bulk(hash.get(field, now_ms));
@@ -204,15 +204,15 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         removed
     })?;
     if removed.as_ref().is_none_or(Vec::is_empty) {
-        ctx.ks.note_absent(&key);
+        ctx.ks.record_write_to_absent(&key);
     }
     let Some(removed) = removed else {
         fields.names().for_each(|_| ctx.reply.null());
         return Ok(());
     };
     if !removed.is_empty() {
-        record(ctx, &key, &[b"HDEL", key.bytes], &removed);
-        ctx.changed(&key, EventClass::HASH, "hdel");
+        record_effect_with_fields(ctx, &key, &[b"HDEL", key.bytes], &removed);
+        ctx.notify_changed(&key, EventClass::HASH, "hdel");
         ctx.ks.remove_if_empty::<Hash>(&key);
     }
     Ok(())
@@ -224,15 +224,15 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let (field, now_ms) = (args.get(2), ctx.now_ms());
     let limits = &ctx.settings.encoding;
-    // Only a field that exists can cause an error, so no hash stays empty.
-    let new = edit_or_insert(ctx.ks, &key, [field], |hash| {
+    // Errors occur only for an existing field, so a failure never leaves a newly created hash empty.
+    let new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
         let old = hash.get(field, now_ms).map_or(Some(0), number::parse_i64);
         let old = old.ok_or(CommandError::coded("ERR hash value is not an integer"))?;
         let new = old.checked_add(increment).ok_or(CommandError::coded("ERR increment or decrement would overflow"))?;
         hash.insert_keeping_deadline(field, itoa::Buffer::new().format(new).as_bytes(), now_ms, limits);
         Ok::<_, CommandError>(new)
     })??;
-    ctx.changed(&key, EventClass::HASH, "hincrby");
+    ctx.notify_changed(&key, EventClass::HASH, "hincrby");
     ctx.reply.integer(new);
     Ok(())
 }
@@ -245,7 +245,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     }
     let key = ctx.key(args, 1);
     let (field, now_ms) = (args.get(2), ctx.now_ms());
-    let old = edit(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
+    let old = edit_hash(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
         Some(value) => LongDouble::parse(value).ok_or(CommandError::coded("ERR hash value is not a float")),
         None => Ok(LongDouble::ZERO),
     })?;
@@ -258,11 +258,11 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     let expires = set_keeping_deadline(ctx, &key, field, &new)?;
     // Record the result, so that replicas do not depend on equal floating-point arithmetic.
     if expires {
-        ctx.ks.effect(&key, &[b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", b"1", field, &new]);
+        ctx.ks.record_effect(&key, &[b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", b"1", field, &new]);
     } else {
-        ctx.ks.effect(&key, &[b"HSET", key.bytes, field, &new]);
+        ctx.ks.record_effect(&key, &[b"HSET", key.bytes, field, &new]);
     }
-    ctx.changed(&key, EventClass::HASH, "hincrbyfloat");
+    ctx.notify_changed(&key, EventClass::HASH, "hincrbyfloat");
     ctx.reply.bulk(&new);
     Ok(())
 }
@@ -276,7 +276,7 @@ fn set_keeping_deadline(
 ) -> Result<bool, CommandError> {
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
-    Ok(edit_or_insert(ctx.ks, key, [field], |hash| {
+    Ok(edit_or_insert_hash(ctx.ks, key, [field], |hash| {
         let expires = matches!(hash.deadline(field, now_ms), FieldDeadline::At(_));
         hash.insert_keeping_deadline(field, value, now_ms, limits);
         expires
@@ -302,11 +302,11 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     if with_values && !(-i64::MAX / 2..=i64::MAX / 2).contains(&count) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
-    draw_many(ctx, &key, count, with_values)
+    reply_random_fields(ctx, &key, count, with_values)
 }
 
 /// Writes `count` distinct fields, or `|count|` fields with repetitions if it is negative.
-fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool) -> CommandResult {
+fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool) -> CommandResult {
     let now_ms = ctx.now_ms();
     let Some(hash) = ctx.ks.read_object::<Hash>(key)?.filter(|hash| hash.len(now_ms) > 0) else {
         ctx.reply.array(0);
@@ -315,16 +315,16 @@ fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
         let drawn = hash.random_distinct(ctx.rng, wanted, now_ms);
-        begin_pairs(&mut ctx.reply, drawn.len(), with_values);
+        write_pairs_header(&mut ctx.reply, drawn.len(), with_values);
         drawn.into_iter().for_each(|pair| write_pair(&mut ctx.reply, pair, with_values));
         return Ok(());
     }
-    begin_pairs(&mut ctx.reply, wanted, with_values);
+    write_pairs_header(&mut ctx.reply, wanted, with_values);
     for _ in 0..wanted {
         if let Some(pair) = hash.random(ctx.rng, now_ms) {
             write_pair(&mut ctx.reply, pair, with_values);
         }
-        if ctx.reply.is_cut() {
+        if ctx.reply.is_truncated() {
             break;
         }
     }
@@ -332,7 +332,7 @@ fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool
 }
 
 /// Fields and values are pairs in RESP3, and alternate in RESP2.
-fn begin_pairs(reply: &mut ReplyWriter<'_>, count: usize, with_values: bool) {
+fn write_pairs_header(reply: &mut ReplyWriter<'_>, count: usize, with_values: bool) {
     let is_flat = with_values && !reply.is_resp3();
     reply.array(if is_flat { count.saturating_mul(2) } else { count });
 }
@@ -349,14 +349,14 @@ fn write_pair(reply: &mut ReplyWriter<'_>, (field, value): FieldValue<'_>, with_
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub(super) fn hscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let cursor = scan_args::cursor(args, 2)?;
+    let cursor = scan_args::parse_cursor(args, 2)?;
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let Some(hash) = ctx.ks.read_object::<Hash>(&key)? else {
-        scan_args::reply_nothing(&mut ctx.reply);
+        scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };
-    let options = ScanArgs::parse(args, 3, Scanned::Hash)?;
+    let options = ScanArgs::parse(args, 3, ScannedType::Hash)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut written = 0;
         let next_cursor = hash.scan(cursor, options.count, now_ms, |field, value| {

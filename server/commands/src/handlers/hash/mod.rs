@@ -2,7 +2,7 @@
 //!
 //! Reads do not see an expired field. A write must not see it either, because the field may not have expired yet on a
 //! replica whose clock differs. So before a write the owner removes those of its fields that have expired, as a
-//! separate effect. The commands here therefore change a hash only through `edit` and `edit_or_insert`.
+//! separate effect. The commands here therefore change a hash only through `edit_hash` and `edit_or_insert_hash`.
 
 mod deadlines;
 mod fields;
@@ -51,9 +51,10 @@ pub(super) const HANDLERS: HandlerList = &[
     ("hvals", fields::hvals),
 ];
 
-/// Runs `change` on the fields `names` of the hash at `key`. Returns `None` if there is none.
+/// Deletes any expired fields among `names`, then runs `change` on the hash at `key`. Returns `None` if the hash does
+/// not exist.
 #[inline]
-fn edit<R>(
+fn edit_hash<R>(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -62,7 +63,7 @@ fn edit<R>(
     let Some(mut hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(&mut hash))) };
     drop(hash);
-    remove_expired(ks, key, names, earliest_ms);
+    remove_expired_fields(ks, key, names, earliest_ms);
     let Some(mut hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
@@ -73,9 +74,9 @@ fn edit<R>(
     Ok(Some(result))
 }
 
-/// As [`edit`], and creates the hash if there is none. The caller must not leave it empty.
+/// Like `edit_hash`, but creates a missing hash. The caller must not leave it empty.
 #[inline]
-fn edit_or_insert<R>(
+fn edit_or_insert_hash<R>(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -84,7 +85,7 @@ fn edit_or_insert<R>(
     let mut hash = ks.object_or_insert::<Hash>(key)?;
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(&mut hash)) };
     drop(hash);
-    remove_expired(ks, key, names, earliest_ms);
+    remove_expired_fields(ks, key, names, earliest_ms);
     let mut hash = ks.object_or_insert::<Hash>(key)?;
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
@@ -99,14 +100,14 @@ fn edit_or_insert<R>(
 const SWEEP_LAG_MAX_MS: u64 = 1000;
 
 /// Removes those of `names` that have expired. Removing all expired fields could hold the shard for a second.
-fn remove_expired(
+fn remove_expired_fields(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
     earliest_ms: u64,
 ) {
     let now_ms = ks.now_ms();
-    if ks.circumstances().role == ExpiryRole::Replica || earliest_ms > now_ms {
+    if ks.command_context().role == ExpiryRole::Replica || earliest_ms > now_ms {
         return;
     }
     ks.expire_fields(key, |hash| {
@@ -121,19 +122,19 @@ fn remove_expired(
 }
 
 /// Records an effect that consists of `words` and `fields`.
-fn record(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, words: &[&[u8]], fields: &[&[u8]]) {
+fn record_effect_with_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, words: &[&[u8]], fields: &[&[u8]]) {
     if ctx.ks.records_effects() {
-        ctx.ks.effect(key, &[words, fields].concat());
+        ctx.ks.record_effect(key, &[words, fields].concat());
     }
 }
 
 /// The error of most commands for an invalid count of fields.
-const BAD_COUNT: CommandError =
+const NUMFIELDS_ERROR: CommandError =
     CommandError::coded("ERR numfields should be greater than 0 and match the provided number of fields");
 
 /// The arguments `FIELDS numfields field …`, with or without a value after each field.
 #[derive(Clone, Copy, Debug)]
-struct Fields<'a> {
+struct FieldArgs<'a> {
     args: Args<'a>,
     first: usize,
     count: usize,
@@ -141,10 +142,10 @@ struct Fields<'a> {
     step: usize,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldArgs<'a> {
     /// The index of the word `FIELDS`, for a command whose options begin at `from`.
-    fn find(args: &Args<'_>, from: usize) -> Result<usize, CommandError> {
-        (from..args.len() - 1).find(|at| args.is(*at, "FIELDS")).ok_or(BAD_COUNT)
+    fn keyword_index(args: &Args<'_>, from: usize) -> Result<usize, CommandError> {
+        (from..args.len() - 1).find(|at| args.is(*at, "FIELDS")).ok_or(NUMFIELDS_ERROR)
     }
 
     /// Parses the fields, from the word `FIELDS` at `at` to the last argument. `bad_count` is the error for a count

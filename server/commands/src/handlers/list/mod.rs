@@ -47,92 +47,92 @@ pub(super) const HANDLERS: HandlerList = &[
 
 /// The end at which elements are pushed or popped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum ListEnd {
     Head,
     Tail,
 }
 
-impl End {
+impl ListEnd {
     /// `LEFT` or `RIGHT`.
     fn parse(args: &Args<'_>, index: usize) -> Result<Self, CommandError> {
         if args.is(index, "LEFT") {
-            Ok(End::Head)
+            Ok(ListEnd::Head)
         } else if args.is(index, "RIGHT") {
-            Ok(End::Tail)
+            Ok(ListEnd::Tail)
         } else {
             Err(CommandError::Syntax)
         }
     }
 
-    /// The word that [`End::parse`] reads.
-    const fn word(self) -> &'static [u8] {
+    /// The argument that names this end in LMOVE and LMPOP.
+    const fn keyword(self) -> &'static [u8] {
         match self {
-            End::Head => b"LEFT",
-            End::Tail => b"RIGHT",
+            ListEnd::Head => b"LEFT",
+            ListEnd::Tail => b"RIGHT",
         }
     }
 
     /// The event of a push, which is also the command's name.
     const fn push_event(self) -> &'static str {
         match self {
-            End::Head => "lpush",
-            End::Tail => "rpush",
+            ListEnd::Head => "lpush",
+            ListEnd::Tail => "rpush",
         }
     }
 
     /// The event of a pop, which is also the command's name.
     const fn pop_event(self) -> &'static str {
         match self {
-            End::Head => "lpop",
-            End::Tail => "rpop",
+            ListEnd::Head => "lpop",
+            ListEnd::Tail => "rpop",
         }
     }
 
     #[inline]
     fn push(self, list: &mut List, value: &[u8], limits: &EncodingLimits) {
         match self {
-            End::Head => list.push_front(value, limits),
-            End::Tail => list.push_back(value, limits),
+            ListEnd::Head => list.push_front(value, limits),
+            ListEnd::Tail => list.push_back(value, limits),
         }
     }
 
     fn drop_from(self, list: &mut List, count: usize, limits: &EncodingLimits) {
         match self {
-            End::Head => list.drop_front(count, limits),
-            End::Tail => list.drop_back(count, limits),
+            ListEnd::Head => list.drop_front(count, limits),
+            ListEnd::Tail => list.drop_back(count, limits),
         }
     }
 
-    fn first(self, list: &List) -> Option<&[u8]> {
+    fn peek(self, list: &List) -> Option<&[u8]> {
         match self {
-            End::Head => list.front(),
-            End::Tail => list.back(),
+            ListEnd::Head => list.front(),
+            ListEnd::Tail => list.back(),
         }
     }
 }
 
 /// `LPUSH key element [element …]`
 fn lpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    push(ctx, args, End::Head)
+    push(ctx, args, ListEnd::Head)
 }
 
 /// `RPUSH key element [element …]`
 fn rpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    push(ctx, args, End::Tail)
+    push(ctx, args, ListEnd::Tail)
 }
 
 /// `LPUSHX key element [element …]`
 fn lpushx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    push_to_existing(ctx, args, End::Head)
+    push_to_existing(ctx, args, ListEnd::Head)
 }
 
 /// `RPUSHX key element [element …]`
 fn rpushx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    push_to_existing(ctx, args, End::Tail)
+    push_to_existing(ctx, args, ListEnd::Tail)
 }
 
 #[inline]
-fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
+fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut list = ctx.ks.object_or_insert::<List>(&key)?;
     for element in args.from(2) {
@@ -140,12 +140,12 @@ fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
     }
     let len = list.len();
     drop(list);
-    ctx.changed(&key, EventClass::LIST, end.push_event());
+    ctx.notify_changed(&key, EventClass::LIST, end.push_event());
     ctx.reply.count(len);
     Ok(())
 }
 
-fn push_to_existing(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
+fn push_to_existing(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let key = ctx.key(args, 1);
     if !ctx.ks.has_object::<List>(&key)? {
         ctx.reply.integer(0);
@@ -209,7 +209,7 @@ fn lrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`
 fn lpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (query, wants_array) = position_query(args)?;
+    let (query, wants_array) = parse_lpos_options(args)?;
     let key = ctx.key(args, 1);
     let found = match ctx.ks.read_object::<List>(&key)? {
         Some(list) => list.positions(args.get(2), query),
@@ -228,11 +228,11 @@ fn lpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// The parsed options of LPOS, and whether the reply is an array (`COUNT`).
-fn position_query(args: &Args<'_>) -> Result<(PositionQuery, bool), CommandError> {
+fn parse_lpos_options(args: &Args<'_>) -> Result<(PositionQuery, bool), CommandError> {
     let mut query = PositionQuery { rank: 1, count: 1, max_len: 0 };
     let mut wants_array = false;
     let at_least_0 = |index, refusal| {
-        let number = args.integer_from(index, 0, refusal)?;
+        let number = args.integer_at_least(index, 0, refusal)?;
         Ok::<_, CommandError>(usize::try_from(number).unwrap_or(usize::MAX))
     };
     for at in (3..args.len()).step_by(2) {
@@ -268,7 +268,7 @@ fn lset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::IndexOutOfRange);
     }
     drop(list);
-    ctx.changed(&key, EventClass::LIST, "lset");
+    ctx.notify_changed(&key, EventClass::LIST, "lset");
     ctx.reply.ok();
     Ok(())
 }
@@ -290,7 +290,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let len = list.len();
     drop(list);
-    ctx.changed(&key, EventClass::LIST, "linsert");
+    ctx.notify_changed(&key, EventClass::LIST, "linsert");
     ctx.reply.count(len);
     Ok(())
 }
@@ -304,7 +304,7 @@ fn lrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         None => 0,
     };
     if removed > 0 {
-        ctx.changed(&key, EventClass::LIST, "lrem");
+        ctx.notify_changed(&key, EventClass::LIST, "lrem");
         ctx.ks.remove_if_empty::<List>(&key);
     }
     ctx.reply.count(removed);
@@ -324,12 +324,12 @@ fn ltrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         drop(list);
         // Remove the key with the whole list, so that the list is freed after the lock is released.
         ctx.ks.remove(&key);
-        ctx.changed(&key, EventClass::LIST, "ltrim");
-        ctx.ks.event(&key, EventClass::GENERIC, "del");
+        ctx.notify_changed(&key, EventClass::LIST, "ltrim");
+        ctx.ks.publish_event(&key, EventClass::GENERIC, "del");
     } else {
         list.trim(first, first + count - 1, &ctx.settings.encoding);
         drop(list);
-        ctx.changed(&key, EventClass::LIST, "ltrim");
+        ctx.notify_changed(&key, EventClass::LIST, "ltrim");
     }
     ctx.reply.ok();
     Ok(())

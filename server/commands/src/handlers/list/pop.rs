@@ -14,23 +14,23 @@ use rondache_store::{
     types::{bytestr::ByteStr, list::List},
 };
 
-use super::End;
+use super::ListEnd;
 use crate::handlers::ctx::Ctx;
 
 /// `LPOP key [count]`
 pub(super) fn lpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    pop(ctx, args, End::Head)
+    pop(ctx, args, ListEnd::Head)
 }
 
 /// `RPOP key [count]`
 pub(super) fn rpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    pop(ctx, args, End::Tail)
+    pop(ctx, args, ListEnd::Tail)
 }
 
-fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
+fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let count = match args.len() {
         2 => None,
-        3 => Some(args.integer_from(2, 0, "ERR value is out of range, must be positive")?),
+        3 => Some(args.integer_at_least(2, 0, "ERR value is out of range, must be positive")?),
         _ => return Err(CommandError::Arity(ctx.spec.name.into())),
     };
     let key = ctx.key(args, 1);
@@ -45,25 +45,25 @@ fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
 }
 
 /// Pops an element into the reply. Returns `false`, and writes nothing, if there is none.
-fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End) -> Result<bool, CommandError> {
+fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd) -> Result<bool, CommandError> {
     let Some(mut list) = ctx.ks.object_mut::<List>(key)? else { return Ok(false) };
-    let Some(element) = end.first(&list) else { return Ok(false) };
+    let Some(element) = end.peek(&list) else { return Ok(false) };
     ctx.reply.bulk(element);
     end.drop_from(&mut list, 1, &ctx.settings.encoding);
     let is_empty = list.is_empty();
     drop(list);
-    popped(ctx, key, end, is_empty);
+    finish_pop(ctx, key, end, is_empty);
     Ok(true)
 }
 
 /// Pops up to `count` elements into the reply, as an array, and returns their number. If it is 0, nothing was written.
-fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, CommandError> {
+fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd, count: usize) -> Result<usize, CommandError> {
     let Some(mut list) = ctx.ks.object_mut::<List>(key)? else { return Ok(0) };
     let count = count.min(list.len());
     ctx.reply.array(count);
     match end {
-        End::Head => list.iter().take(count).for_each(|element| ctx.reply.bulk(element)),
-        End::Tail => list.iter_back().take(count).for_each(|element| ctx.reply.bulk(element)),
+        ListEnd::Head => list.iter().take(count).for_each(|element| ctx.reply.bulk(element)),
+        ListEnd::Tail => list.iter_back().take(count).for_each(|element| ctx.reply.bulk(element)),
     }
     // If all elements are popped, remove the key with the whole list, so that it is freed after the lock is released.
     let is_whole = count == list.len();
@@ -71,45 +71,45 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) -> Res
         end.drop_from(&mut list, count, &ctx.settings.encoding);
     }
     drop(list);
-    popped(ctx, key, end, is_whole);
+    finish_pop(ctx, key, end, is_whole);
     Ok(count)
 }
 
-/// Reports a pop, and deletes an empty list.
-fn popped(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, was_last: bool) {
+/// Emits the keyspace events of a pop, and deletes the key if its last element was popped.
+fn finish_pop(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd, was_last: bool) {
     if was_last {
         ctx.ks.remove(key);
     }
-    ctx.changed(key, EventClass::LIST, end.pop_event());
+    ctx.notify_changed(key, EventClass::LIST, end.pop_event());
     if was_last {
-        ctx.ks.event(key, EventClass::GENERIC, "del");
+        ctx.ks.publish_event(key, EventClass::GENERIC, "del");
     }
 }
 
 /// The arguments of LMPOP and BLMPOP, from `numkeys` on.
-struct ManyPop<'a> {
+struct LmpopArgs<'a> {
     args: Args<'a>,
     /// Argument indexes of the keys.
     keys: std::ops::Range<usize>,
-    end: End,
+    end: ListEnd,
     count: usize,
 }
 
-impl<'a> ManyPop<'a> {
+impl<'a> LmpopArgs<'a> {
     /// `numkeys key [key …] LEFT|RIGHT [COUNT count]`
     fn parse(args: &Args<'a>, numkeys_at: usize) -> Result<Self, CommandError> {
-        let numkeys = args.integer_from(numkeys_at, 1, "ERR numkeys should be greater than 0")?;
+        let numkeys = args.integer_at_least(numkeys_at, 1, "ERR numkeys should be greater than 0")?;
         let keys_from = numkeys_at + 1;
         let end_at = usize::try_from(numkeys)
             .ok()
             .and_then(|numkeys| numkeys.checked_add(keys_from))
             .filter(|&end_at| end_at < args.len())
             .ok_or(CommandError::Syntax)?;
-        let end = End::parse(args, end_at)?;
+        let end = ListEnd::parse(args, end_at)?;
         let count = match args.len() - end_at {
             1 => 1,
             3 if args.is(end_at + 1, "COUNT") => {
-                args.integer_from(end_at + 2, 1, "ERR count should be greater than 0")?
+                args.integer_at_least(end_at + 2, 1, "ERR count should be greater than 0")?
             }
             _ => return Err(CommandError::Syntax),
         };
@@ -118,7 +118,7 @@ impl<'a> ManyPop<'a> {
 
     /// Pops from the first key that has elements and for which `may_pop` returns true. Returns `false`, and writes
     /// nothing, if there is none.
-    fn run(
+    fn pop_from_first_nonempty(
         self,
         ctx: &mut Ctx<'_, '_>,
         mut may_pop: impl FnMut(&mut Ctx<'_, '_>, &Key<'_>) -> bool,
@@ -131,7 +131,7 @@ impl<'a> ManyPop<'a> {
             ctx.reply.array(2);
             ctx.reply.bulk(key.bytes);
             let popped = pop_many(ctx, &key, self.end, self.count)?;
-            record_pop(ctx, &key, self.end, popped);
+            record_pop_effect(ctx, &key, self.end, popped);
             return Ok(true);
         }
         Ok(false)
@@ -139,16 +139,16 @@ impl<'a> ManyPop<'a> {
 }
 
 /// Records a pop as an effect on the key that it changed.
-fn record_pop(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: End, count: usize) {
+fn record_pop_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd, count: usize) {
     if ctx.ks.records_effects() {
         let mut digits = itoa::Buffer::new();
-        ctx.ks.effect(key, &[end.pop_event().as_bytes(), key.bytes, digits.format(count).as_bytes()]);
+        ctx.ks.record_effect(key, &[end.pop_event().as_bytes(), key.bytes, digits.format(count).as_bytes()]);
     }
 }
 
 /// `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`
 pub(super) fn lmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    if !ManyPop::parse(args, 1)?.run(ctx, |_, _| true)? {
+    if !LmpopArgs::parse(args, 1)?.pop_from_first_nonempty(ctx, |_, _| true)? {
         ctx.reply.null_array();
     }
     Ok(())
@@ -156,16 +156,16 @@ pub(super) fn lmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
 pub(super) fn lmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (from, to) = (End::parse(args, 3)?, End::parse(args, 4)?);
-    move_or_null(ctx, args, from, to)
+    let (from, to) = (ListEnd::parse(args, 3)?, ListEnd::parse(args, 4)?);
+    move_or_reply_null(ctx, args, from, to)
 }
 
 /// `RPOPLPUSH source destination`
 pub(super) fn rpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    move_or_null(ctx, args, End::Tail, End::Head)
+    move_or_reply_null(ctx, args, ListEnd::Tail, ListEnd::Head)
 }
 
-fn move_or_null(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: End, to: End) -> CommandResult {
+fn move_or_reply_null(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: ListEnd, to: ListEnd) -> CommandResult {
     let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
     if !move_element(ctx, &source, &destination, from, to)? {
         ctx.reply.null();
@@ -178,12 +178,12 @@ fn move_element(
     ctx: &mut Ctx<'_, '_>,
     source: &Key<'_>,
     destination: &Key<'_>,
-    from: End,
-    to: End,
+    from: ListEnd,
+    to: ListEnd,
 ) -> Result<bool, CommandError> {
     let has_other_type = ctx.ks.kind(destination).is_some_and(|kind| kind != Kind::List);
     let Some(mut list) = ctx.ks.object_mut::<List>(source)? else { return Ok(false) };
-    let Some(element) = from.first(&list).map(ByteStr::new) else { return Ok(false) };
+    let Some(element) = from.peek(&list).map(ByteStr::new) else { return Ok(false) };
     if has_other_type {
         return Err(WrongType.into());
     }
@@ -194,52 +194,58 @@ fn move_element(
     drop(list);
     to.push(&mut *ctx.ks.object_or_insert::<List>(destination)?, element.as_bytes(), limits);
     ctx.reply.bulk(element.as_bytes());
-    ctx.changed(destination, EventClass::LIST, to.push_event());
+    ctx.notify_changed(destination, EventClass::LIST, to.push_event());
     if was_last {
         ctx.ks.remove(source);
     }
-    // A move counts as one change.
-    ctx.ks.forget_change();
-    ctx.changed(source, EventClass::LIST, from.pop_event());
+    // `ctx.changed` runs for both lists, but a move must count as only one change.
+    ctx.ks.decrement_change_count();
+    ctx.notify_changed(source, EventClass::LIST, from.pop_event());
     if was_last {
-        ctx.ks.event(source, EventClass::GENERIC, "del");
+        ctx.ks.publish_event(source, EventClass::GENERIC, "del");
     }
-    record_move(ctx, source, destination, (from, to), element.as_bytes());
+    record_move_effects(ctx, source, destination, (from, to), element.as_bytes());
     Ok(true)
 }
 
 /// Within one slot a move is one effect. Over two slots each slot gets its own effect.
-fn record_move(ctx: &mut Ctx<'_, '_>, source: &Key<'_>, destination: &Key<'_>, (from, to): (End, End), element: &[u8]) {
+fn record_move_effects(
+    ctx: &mut Ctx<'_, '_>,
+    source: &Key<'_>,
+    destination: &Key<'_>,
+    (from, to): (ListEnd, ListEnd),
+    element: &[u8],
+) {
     if source.slot == destination.slot {
-        ctx.ks.effect(source, &[b"LMOVE", source.bytes, destination.bytes, from.word(), to.word()]);
+        ctx.ks.record_effect(source, &[b"LMOVE", source.bytes, destination.bytes, from.keyword(), to.keyword()]);
     } else {
-        ctx.ks.effect(source, &[from.pop_event().as_bytes(), source.bytes]);
-        ctx.ks.effect(destination, &[to.push_event().as_bytes(), destination.bytes, element]);
+        ctx.ks.record_effect(source, &[from.pop_event().as_bytes(), source.bytes]);
+        ctx.ks.record_effect(destination, &[to.push_event().as_bytes(), destination.bytes, element]);
     }
 }
 
 /// `BLPOP key [key …] timeout`
 pub(super) fn blpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    pop_or_wait(ctx, args, End::Head)
+    pop_or_block(ctx, args, ListEnd::Head)
 }
 
 /// `BRPOP key [key …] timeout`
 pub(super) fn brpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    pop_or_wait(ctx, args, End::Tail)
+    pop_or_block(ctx, args, ListEnd::Tail)
 }
 
-fn pop_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResult {
+fn pop_or_block(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let keys = 1..args.len() - 1;
-    let timeout_ms = timeout::timeout_ms(args, keys.end, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, keys.end, ctx.now_ms())?;
     for index in keys.clone() {
         let key = ctx.key(args, index);
-        if !ctx.ks.has_object::<List>(&key)? || ctx.must_queue_for(&key) {
+        if !ctx.ks.has_object::<List>(&key)? || ctx.must_yield_to_earlier_waiters(&key) {
             continue;
         }
         ctx.reply.array(2);
         ctx.reply.bulk(key.bytes);
         pop_one(ctx, &key, end)?;
-        record_pop(ctx, &key, end, 1);
+        record_pop_effect(ctx, &key, end, 1);
         return Ok(());
     }
     ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
@@ -248,10 +254,10 @@ fn pop_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: End) -> CommandResul
 
 /// `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`
 pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = ManyPop::parse(args, 2)?;
-    let timeout_ms = timeout::timeout_ms(args, 1, ctx.now_ms())?;
+    let request = LmpopArgs::parse(args, 2)?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 1, ctx.now_ms())?;
     let keys = request.keys.clone();
-    if !request.run(ctx, |ctx, key| !ctx.must_queue_for(key))? {
+    if !request.pop_from_first_nonempty(ctx, |ctx, key| !ctx.must_yield_to_earlier_waiters(key))? {
         ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
     }
     Ok(())
@@ -259,21 +265,27 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
 pub(super) fn blmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (from, to) = (End::parse(args, 3)?, End::parse(args, 4)?);
-    let timeout_ms = timeout::timeout_ms(args, 5, ctx.now_ms())?;
-    move_or_wait(ctx, args, from, to, timeout_ms)
+    let (from, to) = (ListEnd::parse(args, 3)?, ListEnd::parse(args, 4)?);
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 5, ctx.now_ms())?;
+    move_or_block(ctx, args, from, to, timeout_ms)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 pub(super) fn brpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let timeout_ms = timeout::timeout_ms(args, 3, ctx.now_ms())?;
-    move_or_wait(ctx, args, End::Tail, End::Head, timeout_ms)
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 3, ctx.now_ms())?;
+    move_or_block(ctx, args, ListEnd::Tail, ListEnd::Head, timeout_ms)
 }
 
-fn move_or_wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: End, to: End, timeout_ms: Option<u64>) -> CommandResult {
+fn move_or_block(
+    ctx: &mut Ctx<'_, '_>,
+    args: &Args<'_>,
+    from: ListEnd,
+    to: ListEnd,
+    timeout_ms: Option<u64>,
+) -> CommandResult {
     let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
     let is_there = ctx.ks.has_object::<List>(&source)?;
-    if is_there && !ctx.must_queue_for(&source) && move_element(ctx, &source, &destination, from, to)? {
+    if is_there && !ctx.must_yield_to_earlier_waiters(&source) && move_element(ctx, &source, &destination, from, to)? {
         return Ok(());
     }
     ctx.block(vec![source.bytes.into()], timeout_ms, TimeoutReply::Null);

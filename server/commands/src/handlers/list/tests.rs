@@ -3,74 +3,74 @@ use crate::executor::harness::Harness;
 
 #[test]
 fn list_is_deleted_with_its_last_element() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     for emptying in ["LPOP l", "RPOP l 5", "LTRIM l 1 0", "LREM l 0 a", "LMPOP 1 l LEFT", "LMOVE l other LEFT LEFT"] {
-        node.call("RPUSH l a");
-        node.call(emptying);
-        assert_eq!(node.call("EXISTS l"), ":0", "{emptying}");
+        node.run_flattened("RPUSH l a");
+        node.run_flattened(emptying);
+        assert_eq!(node.run_flattened("EXISTS l"), ":0", "{emptying}");
     }
 }
 
 #[test]
 fn move_within_a_list_rotates_it() {
-    let mut node = Harness::unjittered();
-    node.call("RPUSH l a b c");
-    assert_eq!(node.call("RPOPLPUSH l l"), "c");
-    assert_eq!(node.call("LMOVE l l LEFT RIGHT"), "c");
-    assert_eq!(node.call("LRANGE l 0 -1"), "a b c");
-    node.call("RPUSH one x");
-    assert_eq!(node.call("RPOPLPUSH one one"), "x");
-    assert_eq!(node.call("LRANGE one 0 -1"), "x");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("RPUSH l a b c");
+    assert_eq!(node.run_flattened("RPOPLPUSH l l"), "c");
+    assert_eq!(node.run_flattened("LMOVE l l LEFT RIGHT"), "c");
+    assert_eq!(node.run_flattened("LRANGE l 0 -1"), "a b c");
+    node.run_flattened("RPUSH one x");
+    assert_eq!(node.run_flattened("RPOPLPUSH one one"), "x");
+    assert_eq!(node.run_flattened("LRANGE one 0 -1"), "x");
 }
 
 #[test]
 fn move_to_a_key_of_another_type_changes_nothing() {
-    let mut node = Harness::unjittered();
-    node.call("RPUSH l a");
-    node.call("SET s v");
-    assert!(node.call("LMOVE l s LEFT LEFT").starts_with("-WRONGTYPE"));
-    assert_eq!(node.call("LRANGE l 0 -1"), "a");
-    assert_eq!(node.call("LMOVE none s LEFT LEFT"), "$-1");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("RPUSH l a");
+    node.run_flattened("SET s v");
+    assert!(node.run_flattened("LMOVE l s LEFT LEFT").starts_with("-WRONGTYPE"));
+    assert_eq!(node.run_flattened("LRANGE l 0 -1"), "a");
+    assert_eq!(node.run_flattened("LMOVE none s LEFT LEFT"), "$-1");
 }
 
 #[test]
 fn move_records_one_effect_per_slot() {
-    let mut node = Harness::unjittered();
-    node.call("RPUSH {t}a 1 2");
-    node.effects();
-    node.call("RPOPLPUSH {t}a {t}b");
-    assert_eq!(node.effects(), ["LMOVE {t}a {t}b RIGHT LEFT"]);
-    node.call("BLMOVE {t}b faraway LEFT RIGHT 0");
-    let mut effects = node.effects();
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("RPUSH {t}a 1 2");
+    node.take_effects();
+    node.run_flattened("RPOPLPUSH {t}a {t}b");
+    assert_eq!(node.take_effects(), ["LMOVE {t}a {t}b RIGHT LEFT"]);
+    node.run_flattened("BLMOVE {t}b faraway LEFT RIGHT 0");
+    let mut effects = node.take_effects();
     effects.sort_unstable();
     assert_eq!(effects, ["lpop {t}b", "rpush faraway 2"]);
 }
 
 #[test]
 fn pops_are_recorded_for_the_key_that_was_chosen() {
-    let mut node = Harness::unjittered();
-    node.call("RPUSH b 1 2 3 4");
-    node.effects();
-    node.call("LMPOP 2 a b LEFT COUNT 2");
-    node.call("BRPOP a b 0");
-    node.call("BLMPOP 0 2 a b RIGHT COUNT 9");
-    assert_eq!(node.effects(), ["lpop b 2", "rpop b 1", "rpop b 1"]);
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("RPUSH b 1 2 3 4");
+    node.take_effects();
+    node.run_flattened("LMPOP 2 a b LEFT COUNT 2");
+    node.run_flattened("BRPOP a b 0");
+    node.run_flattened("BLMPOP 0 2 a b RIGHT COUNT 9");
+    assert_eq!(node.take_effects(), ["lpop b 2", "rpop b 1", "rpop b 1"]);
 }
 
 #[test]
 fn blocking_command_waits_if_it_finds_nothing() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     for waiting in ["BLPOP a b 0", "BRPOP a 1", "BLMPOP 1 1 a LEFT", "BLMOVE a b LEFT LEFT 1", "BRPOPLPUSH a b 0.5"] {
-        assert_eq!(node.call(waiting), "(blocked)", "{waiting}");
+        assert_eq!(node.run_flattened(waiting), "(blocked)", "{waiting}");
     }
-    node.call("SET a v");
-    assert!(node.call("BLPOP a 0").starts_with("-WRONGTYPE"));
+    node.run_flattened("SET a v");
+    assert!(node.run_flattened("BLPOP a 0").starts_with("-WRONGTYPE"));
 }
 
 #[test]
 fn invalid_arguments_are_refused_with_the_texts_of_redis() {
-    let mut node = Harness::unjittered();
-    node.call("RPUSH l a");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("RPUSH l a");
     for (line, refusal) in [
         ("LPOP l -1", "-ERR value is out of range, must be positive"),
         ("LPOP l x", "-ERR value is out of range, must be positive"),
@@ -88,22 +88,22 @@ fn invalid_arguments_are_refused_with_the_texts_of_redis() {
         ("BLPOP none -1", "-ERR timeout is negative"),
         ("BLPOP none x", "-ERR timeout is not a float or out of range"),
     ] {
-        assert_eq!(node.call(line), refusal, "{line}");
+        assert_eq!(node.run_flattened(line), refusal, "{line}");
     }
-    assert_eq!(node.call("LRANGE l 0 -1"), "a");
+    assert_eq!(node.run_flattened("LRANGE l 0 -1"), "a");
 }
 
 #[test]
 fn positions_follow_rank_count_and_maxlen() {
-    let mut node = Harness::unjittered();
-    node.call("RPUSH l a b c 1 2 3 c c");
-    assert_eq!(node.call("LPOS l c"), ":2");
-    assert_eq!(node.call("LPOS l c RANK -1"), ":7");
-    assert_eq!(node.call("LPOS l c COUNT 0"), ":2 :6 :7");
-    assert_eq!(node.call("LPOS l c COUNT 2 RANK -2"), ":6 :2");
-    assert_eq!(node.call("LPOS l c COUNT 0 MAXLEN 3"), ":2");
-    assert_eq!(node.call("LPOS l none"), "$-1");
-    assert_eq!(node.call("LPOS l none COUNT 1"), "");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("RPUSH l a b c 1 2 3 c c");
+    assert_eq!(node.run_flattened("LPOS l c"), ":2");
+    assert_eq!(node.run_flattened("LPOS l c RANK -1"), ":7");
+    assert_eq!(node.run_flattened("LPOS l c COUNT 0"), ":2 :6 :7");
+    assert_eq!(node.run_flattened("LPOS l c COUNT 2 RANK -2"), ":6 :2");
+    assert_eq!(node.run_flattened("LPOS l c COUNT 0 MAXLEN 3"), ":2");
+    assert_eq!(node.run_flattened("LPOS l none"), "$-1");
+    assert_eq!(node.run_flattened("LPOS l none COUNT 1"), "");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use rondache_request::{
 };
 use rondache_script::{
     Kind, RestorePolicy, ScriptCache, engine,
-    flags::{ScriptFlags, read_first_line},
+    flags::{ScriptFlags, parse_shebang},
     hex, parse_digest,
 };
 use rondache_store::{
@@ -24,18 +24,18 @@ use rondache_store::{
     util::glob,
 };
 
-use self::run::{Call, call_function, eval, load_libraries, load_script};
+use self::run::{EvalVariant, call_function, eval, load_libraries, load_script};
 use super::{
     ctx::{Ctx, HandlerList},
-    help, subcommand,
+    help, resolve_subcommand,
 };
 
 /// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
-    ("eval", |ctx, args| eval(ctx, args, Call { is_by_digest: false, reads_only: false })),
-    ("eval_ro", |ctx, args| eval(ctx, args, Call { is_by_digest: false, reads_only: true })),
-    ("evalsha", |ctx, args| eval(ctx, args, Call { is_by_digest: true, reads_only: false })),
-    ("evalsha_ro", |ctx, args| eval(ctx, args, Call { is_by_digest: true, reads_only: true })),
+    ("eval", |ctx, args| eval(ctx, args, EvalVariant { is_by_digest: false, reads_only: false })),
+    ("eval_ro", |ctx, args| eval(ctx, args, EvalVariant { is_by_digest: false, reads_only: true })),
+    ("evalsha", |ctx, args| eval(ctx, args, EvalVariant { is_by_digest: true, reads_only: false })),
+    ("evalsha_ro", |ctx, args| eval(ctx, args, EvalVariant { is_by_digest: true, reads_only: true })),
     ("fcall", |ctx, args| call_function(ctx, args, false)),
     ("fcall_ro", |ctx, args| call_function(ctx, args, true)),
     ("function", function),
@@ -45,7 +45,7 @@ pub(super) const HANDLERS: HandlerList = &[
 /// Whether a command runs a script or a function with the flag `no-writes`.
 pub(crate) fn declares_no_writes(node: &Node, spec: &CommandSpec, args: &Args<'_>) -> bool {
     let flags = match spec.name {
-        "eval" => read_first_line(args.get(1)).ok().map(|(flags, _)| flags),
+        "eval" => parse_shebang(args.get(1)).ok().map(|(flags, _)| flags),
         "evalsha" => node.scripts.flags_of_script(args.get(1)),
         "fcall" => node.scripts.flags_of_function(args.get(1)),
         _ => None,
@@ -54,7 +54,7 @@ pub(crate) fn declares_no_writes(node: &Node, spec: &CommandSpec, args: &Args<'_
 }
 
 /// Checks the option of a FLUSH, ASYNC or SYNC. It has no effect, because there is little to free.
-fn check_flush(args: &Args<'_>, refusal: CommandError) -> CommandResult {
+fn check_flush_option(args: &Args<'_>, refusal: CommandError) -> CommandResult {
     match args.len() {
         2 => Ok(()),
         3 if args.is(2, "sync") || args.is(2, "async") => Ok(()),
@@ -65,13 +65,13 @@ fn check_flush(args: &Args<'_>, refusal: CommandError) -> CommandResult {
 /// `SCRIPT LOAD | EXISTS | FLUSH | KILL | SHOW | DEBUG | HELP`
 fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let scripts = &ctx.node.scripts;
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "load" => {
             if scripts.texts.find(&ScriptCache::digest_of(args.get(2))).is_none() {
-                check_code_share(ctx)?;
+                check_code_memory_limit(ctx)?;
             }
             let digest = load_script(ctx.node, args.get(2))?;
-            ctx.node.cluster.catalog.note_code((Script, hex(&digest)), Some(args.get(2)));
+            ctx.node.cluster.catalog.record_code_change((Script, hex(&digest)), Some(args.get(2)));
             ctx.reply.bulk(hex(&digest).as_bytes());
         }
         "exists" => {
@@ -82,13 +82,13 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             }
         }
         "flush" => {
-            check_flush(args, CommandError::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
+            check_flush_option(args, CommandError::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             scripts.texts.flush();
-            ctx.node.cluster.catalog.note_flush(Script);
-            engine::renew(scripts, Kind::Script);
+            ctx.node.cluster.catalog.record_code_flush(Script);
+            engine::invalidate_engines(scripts, Kind::Script);
             ctx.reply.ok();
         }
-        "kill" => kill(ctx, Kind::Script)?,
+        "kill" => kill_busy_script(ctx, Kind::Script)?,
         "show" => {
             let script = parse_digest(args.get(2)).and_then(|digest| scripts.texts.find(&digest));
             let script = script.ok_or(CommandError::coded("NOSCRIPT No matching script. Please use EVAL."))?;
@@ -115,35 +115,38 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `FUNCTION LOAD | DELETE | LIST | DUMP | RESTORE | FLUSH | STATS | KILL | HELP`
 fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let known = &ctx.node.scripts.libraries;
-    let subcommand = subcommand(ctx.spec, args)?;
+    let subcommand = resolve_subcommand(ctx.spec, args)?;
     if subcommand.flags.contains(Flags::WRITE) {
         ctx.node.check_catalog_change()?;
     }
     match subcommand.name {
-        "load" => return load(ctx, args),
-        "restore" => return restore(ctx, args),
-        "list" => return list(ctx, args),
-        "stats" => return stats(ctx),
+        "load" => return function_load(ctx, args),
+        "restore" => return function_restore(ctx, args),
+        "list" => return function_list(ctx, args),
+        "stats" => return function_stats(ctx),
         "delete" if !known.delete(args.get(2)) => return Err(CommandError::err("Library not found")),
         "delete" => {
-            ctx.node.cluster.catalog.note_code((Library, String::from_utf8_lossy(args.get(2)).into_owned()), None);
+            ctx.node
+                .cluster
+                .catalog
+                .record_code_change((Library, String::from_utf8_lossy(args.get(2)).into_owned()), None);
             ctx.reply.ok();
         }
         "flush" => {
             if args.len() > 3 {
-                return Err(wrong_arguments("flush"));
+                return Err(wrong_arguments_error("flush"));
             }
-            check_flush(args, CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
+            check_flush_option(args, CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
             known.flush();
-            ctx.node.cluster.catalog.note_flush(Library);
-            engine::renew(&ctx.node.scripts, Kind::Function);
+            ctx.node.cluster.catalog.record_code_flush(Library);
+            engine::invalidate_engines(&ctx.node.scripts, Kind::Function);
             ctx.reply.ok();
         }
         "dump" => {
             let payload = libraries::dump(known.all().libraries().map(|library| &*library.text));
             ctx.reply.bulk(&payload);
         }
-        "kill" => kill(ctx, Kind::Function)?,
+        "kill" => kill_busy_script(ctx, Kind::Function)?,
         _ => help::reply(
             ctx,
             args,
@@ -162,7 +165,7 @@ fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn wrong_arguments(subcommand: &str) -> CommandError {
+fn wrong_arguments_error(subcommand: &str) -> CommandError {
     CommandError::err(format_args!(
         "unknown subcommand or wrong number of arguments for '{subcommand}'. Try FUNCTION HELP."
     ))
@@ -170,11 +173,13 @@ fn wrong_arguments(subcommand: &str) -> CommandError {
 
 /// Checks the memory of scripts and libraries. They are never evicted, so a node that evicts limits them to an eighth
 /// of its memory.
-fn check_code_share(ctx: &Ctx<'_, '_>) -> CommandResult {
-    const SHARE_BYTES_MIN: u64 = 1024 * 1024;
+fn check_code_memory_limit(ctx: &Ctx<'_, '_>) -> CommandResult {
+    const CODE_LIMIT_BYTES_MIN: u64 = 1024 * 1024;
     let (memory, scripts) = (&ctx.node.memory, &ctx.node.scripts);
-    let bytes = || scripts.texts.size().1 + scripts.libraries.all().libraries().map(|it| it.text.len()).sum::<usize>();
-    if memory.evicts() && bytes() as u64 > (ctx.settings.maxmemory_bytes / 8).max(SHARE_BYTES_MIN) {
+    let bytes = || {
+        scripts.texts.count_and_bytes().1 + scripts.libraries.all().libraries().map(|it| it.text.len()).sum::<usize>()
+    };
+    if memory.evicts() && bytes() as u64 > (ctx.settings.maxmemory_bytes / 8).max(CODE_LIMIT_BYTES_MIN) {
         return Err(CommandError::coded("OOM scripts and functions fill an eighth of 'maxmemory'. See SCRIPT FLUSH."));
     }
     Ok(())
@@ -185,11 +190,11 @@ fn check_code_share(ctx: &Ctx<'_, '_>) -> CommandResult {
 fn check_memory(ctx: &Ctx<'_, '_>) -> CommandResult {
     let memory = &ctx.node.memory;
     let is_full = if memory.evicts() { memory.is_exhausted() } else { !memory.has_room() };
-    if is_full { Err(CommandError::OutOfMemory) } else { check_code_share(ctx) }
+    if is_full { Err(CommandError::OutOfMemory) } else { check_code_memory_limit(ctx) }
 }
 
 /// `FUNCTION LOAD [REPLACE] code`
-fn load(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+fn function_load(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     check_memory(ctx)?;
     let last = args.len() - 1;
     for index in 2..last {
@@ -200,15 +205,15 @@ fn load(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     for name in load_libraries(ctx.node, &[args.get(last)], None, last > 2)? {
         ctx.reply.bulk(name.as_bytes());
-        ctx.node.cluster.catalog.note_code((Library, name), Some(args.get(last)));
+        ctx.node.cluster.catalog.record_code_change((Library, name), Some(args.get(last)));
     }
     Ok(())
 }
 
 /// `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`
-fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+fn function_restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 4 {
-        return Err(wrong_arguments("restore"));
+        return Err(wrong_arguments_error("restore"));
     }
     check_memory(ctx)?;
     let policies =
@@ -227,15 +232,15 @@ fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let texts: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
     let (names, catalog) = (load_libraries(ctx.node, &texts, Some(policy), false)?, &ctx.node.cluster.catalog);
     if policy == RestorePolicy::Flush {
-        catalog.note_flush(Library);
+        catalog.record_code_flush(Library);
     }
-    names.into_iter().zip(texts).for_each(|(name, text)| catalog.note_code((Library, name), Some(text)));
+    names.into_iter().zip(texts).for_each(|(name, text)| catalog.record_code_change((Library, name), Some(text)));
     ctx.reply.ok();
     Ok(())
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
-fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+fn function_list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (mut pattern, mut with_code) = (None, false);
     let mut index = 2;
     while index < args.len() {
@@ -285,13 +290,13 @@ fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// `FUNCTION STATS`
-fn stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+fn function_stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let scripts = &ctx.node.scripts;
     let overdue = scripts.busy.first();
     if let Some(overdue) = &overdue
         && overdue.kind == Kind::Script
     {
-        return Err(overdue.kind.refusal());
+        return Err(overdue.kind.busy_error());
     }
     let reply = &mut ctx.reply;
     reply.map(2);
@@ -323,7 +328,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 }
 
 /// `SCRIPT KILL`, `FUNCTION KILL`
-fn kill(ctx: &mut Ctx<'_, '_>, kind: Kind) -> CommandResult {
+fn kill_busy_script(ctx: &mut Ctx<'_, '_>, kind: Kind) -> CommandResult {
     let is_entry_node = ctx.node.clients.get(ctx.session.client.id).is_some();
     if is_entry_node {
         ctx.node.cluster.control.request_kill(kind);

@@ -20,7 +20,7 @@ use mlua::{Function, Value};
 use rondache_acl::user::User;
 use rondache_node::{
     Node,
-    peers::{catalog, obstacles::Cause},
+    peers::{catalog, obstacles::ObstacleCause},
 };
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
@@ -33,17 +33,17 @@ use rondache_request::{
     table::LastCommand,
 };
 use rondache_script::{
-    busy::{Kind, Overdue},
+    busy::{Kind, OverdueScript},
     convert::{ResultWriteError, ResultWriter},
-    engine::{Ended, Engine, text_of, with_engine},
-    flags::{ScriptFlags, read_first_line},
+    engine::{Engine, ScriptOutcome, lua_error_text, with_engine},
+    flags::{ScriptFlags, parse_shebang},
     functions::{Library, RestorePolicy},
-    host::{Host, Step, during},
+    host::{Host, ScriptControl, with_host_installed},
     texts::{Digest, KeyUsage, Script, ScriptCache, SharedKeyUsage, parse_digest},
 };
 use rondache_store::{
     SHARDS,
-    keyspace::{Busy, Shards},
+    keyspace::{Busy, ShardsToLock},
     util::number,
 };
 
@@ -56,13 +56,13 @@ use crate::handlers::{
 const UNDECLARED_SHARD_WAIT: Duration = Duration::from_secs(1);
 
 /// The time limit for running a library's code while it is loaded.
-const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
+const LIBRARY_LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 const NO_SCRIPT: CommandError = CommandError::coded("NOSCRIPT No matching script. Please use EVAL.");
 
 /// The variant of the EVAL command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Call {
+pub(crate) struct EvalVariant {
     /// Whether the command names the script by its digest (EVALSHA).
     pub(crate) is_by_digest: bool,
     /// Whether the script may only read (the `_RO` variants).
@@ -71,7 +71,7 @@ pub(crate) struct Call {
 
 /// Why a run ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stop {
+enum StopReason {
     /// SCRIPT KILL or FUNCTION KILL has ended the script.
     Killed,
     /// The node shuts down.
@@ -82,7 +82,7 @@ enum Stop {
     Busy,
 }
 
-struct Run<'r, 'c, 's> {
+struct ScriptRun<'r, 'c, 's> {
     ctx: &'r mut Ctx<'c, 's>,
     args: &'r Args<'r>,
     kind: Kind,
@@ -100,18 +100,18 @@ struct Run<'r, 'c, 's> {
     /// Whether the script has called a command.
     has_called: bool,
     has_written: bool,
-    /// Whether the script has written to a kept key. It may have popped a job, which would be lost if the script failed
-    /// halfway.
+    /// Whether the script has written to a key that `keep` exempts from eviction, such as a job queue. Its later writes
+    /// skip the memory limit for such keys, because failing halfway could lose a popped job.
     has_written_kept: bool,
     /// Whether the script has used keys that were not declared.
     used_undeclared_keys: bool,
     /// The caller's database.
     db: usize,
     /// The reason why a cluster refuses, or would refuse, this script.
-    obstacle: Option<Cause>,
-    stop: Option<Stop>,
+    obstacle: Option<ObstacleCause>,
+    stop: Option<StopReason>,
     began: Instant,
-    overdue: Option<Arc<Overdue>>,
+    overdue: Option<Arc<OverdueScript>>,
     /// When the other clients of this thread were last served, since `began`: see [`SERVE_INTERVAL`].
     served_at: Duration,
     /// The reply to the first TIME. Time stands still while a script runs.
@@ -119,29 +119,32 @@ struct Run<'r, 'c, 's> {
 }
 
 /// `EVAL script numkeys [key …] [arg …]`, and its variants.
-pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: Call) -> CommandResult {
+pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: EvalVariant) -> CommandResult {
     show_to_monitors(ctx, args);
-    let numkeys = numkeys(args, CommandError::NotInteger)?;
+    let numkeys = parse_numkeys(args, CommandError::NotInteger)?;
     let scripts = &ctx.node.scripts;
     with_engine(scripts, Kind::Script, |engine| {
         let script = match call.is_by_digest {
-            true => find(engine, &scripts.texts, args.get(1))?,
-            false => know(engine, &scripts.texts, args.get(1), false)?,
+            true => find_script_by_digest(engine, &scripts.texts, args.get(1))?,
+            false => get_or_compile(engine, &scripts.texts, args.get(1), false)?,
         };
         scripts.texts.note_use(&script);
-        if call.is_by_digest && scripts.texts.must_share(&script) {
-            ctx.node.cluster.catalog.note_code((catalog::Kind::Script, script.name()), Some(&script.text));
+        if call.is_by_digest && scripts.texts.should_share_after_evalsha(&script) {
+            ctx.node
+                .cluster
+                .catalog
+                .record_code_change((catalog::Kind::Script, script.hex_digest()), Some(&script.text));
         }
-        let function = engine.function_of(&script).map_err(CommandError::err)?;
-        let name = || script.name();
-        let callee = Callee {
+        let function = engine.get_or_compile(&script).map_err(CommandError::err)?;
+        let name = || script.hex_digest();
+        let callee = CalledScript {
             kind: Kind::Script,
             name: &name,
             flags: script.flags,
             reads_only: call.reads_only,
             reach: &script.reach,
         };
-        run(ctx, args, numkeys, &callee, engine, &function)
+        run_script(ctx, args, numkeys, &callee, engine, &function)
     })?
 }
 
@@ -151,14 +154,15 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
     let Some((library, place)) = ctx.node.scripts.libraries.find(args.get(1)) else {
         return Err(CommandError::err("Function not found"));
     };
-    let numkeys = numkeys(args, CommandError::coded("ERR Bad number of keys provided"))?;
+    let numkeys = parse_numkeys(args, CommandError::coded("ERR Bad number of keys provided"))?;
     let info = &library.functions[place];
     with_engine(&ctx.node.scripts, Kind::Function, |engine| {
         let key = info.name.to_ascii_lowercase();
-        let function = engine.function_in(&library, &key).map_err(CommandError::err)?;
+        let function = engine.get_or_load_function(&library, &key).map_err(CommandError::err)?;
         let name = || info.name.to_string();
-        let callee = Callee { kind: Kind::Function, name: &name, flags: info.flags, reads_only, reach: &info.reach };
-        run(ctx, args, numkeys, &callee, engine, &function)
+        let callee =
+            CalledScript { kind: Kind::Function, name: &name, flags: info.flags, reads_only, reach: &info.reach };
+        run_script(ctx, args, numkeys, &callee, engine, &function)
     })?
 }
 
@@ -169,7 +173,7 @@ fn show_to_monitors(ctx: &Ctx<'_, '_>, args: &Args<'_>) {
     }
 }
 
-fn numkeys(args: &Args<'_>, refusal: CommandError) -> Result<usize, CommandError> {
+fn parse_numkeys(args: &Args<'_>, refusal: CommandError) -> Result<usize, CommandError> {
     let numkeys = number::parse_i64(args.get(2)).ok_or(refusal)?;
     let numkeys = usize::try_from(numkeys).map_err(|_| CommandError::err("Number of keys can't be negative"))?;
     if numkeys > args.len() - 3 {
@@ -178,18 +182,25 @@ fn numkeys(args: &Args<'_>, refusal: CommandError) -> Result<usize, CommandError
     Ok(numkeys)
 }
 
-fn find(engine: &Engine, texts: &ScriptCache, digest: &[u8]) -> Result<Arc<Script>, CommandError> {
+fn find_script_by_digest(engine: &Engine, texts: &ScriptCache, digest: &[u8]) -> Result<Arc<Script>, CommandError> {
     let digest = parse_digest(digest).ok_or(NO_SCRIPT)?;
-    engine.compiled(&digest, texts).or_else(|| texts.find(&digest)).ok_or(NO_SCRIPT)
+    engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)).ok_or(NO_SCRIPT)
 }
 
 /// Returns the script with this text. Adds it to the known scripts if it is new and compiles.
-fn know(engine: &Engine, texts: &ScriptCache, text: &[u8], is_loaded: bool) -> Result<Arc<Script>, CommandError> {
+fn get_or_compile(
+    engine: &Engine,
+    texts: &ScriptCache,
+    text: &[u8],
+    is_loaded: bool,
+) -> Result<Arc<Script>, CommandError> {
     let digest = ScriptCache::digest_of(text);
-    if let Some(script) = engine.compiled(&digest, texts).or_else(|| texts.find(&digest)).filter(|_| !is_loaded) {
+    if let Some(script) =
+        engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)).filter(|_| !is_loaded)
+    {
         return Ok(script);
     }
-    let (flags, code_at) = read_first_line(text)?;
+    let (flags, code_at) = parse_shebang(text)?;
     engine
         .compile(&text[code_at..], "@user_script")
         .map_err(|problem| CommandError::err(format_args!("Error compiling script (new function): {problem}")))?;
@@ -202,7 +213,8 @@ fn know(engine: &Engine, texts: &ScriptCache, text: &[u8], is_loaded: bool) -> R
 /// The script does not compile.
 pub(crate) fn load_script(node: &Node, text: &[u8]) -> Result<Digest, CommandError> {
     let scripts = &node.scripts;
-    with_engine(scripts, Kind::Script, |engine| know(engine, &scripts.texts, text, true))?.map(|script| script.digest)
+    with_engine(scripts, Kind::Script, |engine| get_or_compile(engine, &scripts.texts, text, true))?
+        .map(|script| script.digest)
 }
 
 /// Adds libraries of functions, and returns their names. If one of them fails, none is added.
@@ -215,10 +227,10 @@ pub fn load_libraries(
     policy: Option<RestorePolicy>,
     replaces: bool,
 ) -> Result<Vec<String>, CommandError> {
-    let mut host = Loading { began: Instant::now(), is_late: false };
+    let mut host = LibraryLoadHost { began: Instant::now(), is_late: false };
     let libraries = with_engine(&node.scripts, Kind::Function, |engine| {
-        let read = || texts.iter().map(|text| Library::read(engine, text)).collect::<Result<Vec<_>, _>>();
-        let libraries = during(&mut host, read);
+        let read = || texts.iter().map(|text| Library::from_source(engine, text)).collect::<Result<Vec<_>, _>>();
+        let libraries = with_host_installed(&mut host, read);
         // Analyzing a library leaves compiled code behind.
         let _ = engine.lua.gc_collect();
         if host.is_late {
@@ -236,21 +248,21 @@ pub fn load_libraries(
 }
 
 /// Limits the time for loading a library.
-struct Loading {
+struct LibraryLoadHost {
     began: Instant,
     is_late: bool,
 }
 
-impl Host for Loading {
+impl Host for LibraryLoadHost {
     fn call(&mut self, _: &Args<'_>, reply: &mut Vec<u8>, _: usize) {
         reply.extend_from_slice(b"-ERR commands can be called by running functions only\r\n");
     }
 
     fn set_resp(&mut self, _: RespVersion) {}
 
-    fn look(&mut self) -> Step {
-        self.is_late |= self.began.elapsed() > LOAD_TIME_MAX;
-        if self.is_late { Step::Stop } else { Step::GoOn }
+    fn check_interrupt(&mut self) -> ScriptControl {
+        self.is_late |= self.began.elapsed() > LIBRARY_LOAD_TIMEOUT;
+        if self.is_late { ScriptControl::Stop } else { ScriptControl::GoOn }
     }
 
     fn may_call(&mut self, _: &Args<'_>) -> Option<bool> {
@@ -259,7 +271,7 @@ impl Host for Loading {
 }
 
 /// The script or function that a command runs, with its permissions.
-struct Callee<'p> {
+struct CalledScript<'p> {
     kind: Kind,
     name: &'p dyn Fn() -> String,
     flags: ScriptFlags,
@@ -268,14 +280,19 @@ struct Callee<'p> {
     reach: &'p SharedKeyUsage,
 }
 
-impl Callee<'_> {
-    fn note_obstacle(&self, ctx: &mut Ctx<'_, '_>, cause: Cause) {
+impl CalledScript<'_> {
+    fn note_cluster_obstacle(&self, ctx: &mut Ctx<'_, '_>, cause: ObstacleCause) {
         let kind = if self.kind == Kind::Script { "script" } else { "function" };
-        ctx.node.note_obstacle(ctx.session, ctx.session.db, &format!("{kind} {}", (self.name)()), cause);
+        ctx.node.record_cluster_incompatibility(
+            ctx.session,
+            ctx.session.db,
+            &format!("{kind} {}", (self.name)()),
+            cause,
+        );
     }
 
     /// Checks the flags in the script's `#!lua` line. Without that line, each command is checked when it is called.
-    fn check(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
+    fn check_flags(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
         if self.flags.contains(ScriptFlags::UNDECLARED) {
             return Ok(());
         }
@@ -296,28 +313,28 @@ impl Callee<'_> {
 }
 
 /// Runs a script, and writes its reply.
-fn run(
+fn run_script(
     ctx: &mut Ctx<'_, '_>,
     args: &Args<'_>,
     numkeys: usize,
-    callee: &Callee<'_>,
+    callee: &CalledScript<'_>,
     engine: &Engine,
     function: &Function,
 ) -> CommandResult {
     if callee.flags.contains(ScriptFlags::NO_CLUSTER) {
-        callee.note_obstacle(ctx, Cause::NeedsOneNode);
+        callee.note_cluster_obstacle(ctx, ObstacleCause::NeedsOneNode);
     }
-    callee.check(ctx)?;
+    callee.check_flags(ctx)?;
     let database = ctx.ks.database();
     let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
     let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
     let is_clustered = ctx.is_clustered();
     if !is_clustered && callee.reach.get() != KeyUsage::Declared {
-        hold_all(ctx)?;
+        lock_all_shards(ctx)?;
     }
     let (db, reply_from) = (ctx.session.db, ctx.reply.len());
-    let mut run = Run {
+    let mut run = ScriptRun {
         args,
         kind: callee.kind,
         name: callee.name,
@@ -333,7 +350,7 @@ fn run(
         has_written_kept: false,
         used_undeclared_keys: false,
         db,
-        obstacle: (numkeys > 1 && keys().min() != keys().max()).then_some(Cause::SeveralSlots),
+        obstacle: (numkeys > 1 && keys().min() != keys().max()).then_some(ObstacleCause::SeveralSlots),
         stop: None,
         began: Instant::now(),
         overdue: None,
@@ -341,30 +358,30 @@ fn run(
         time: None,
         ctx,
     };
-    let was_transaction = run.ctx.ks.begin_nested();
+    let was_transaction = run.ctx.ks.begin_effect_group();
     let work = || engine.run(callee.kind, function, args, numkeys);
-    let mut outcome = during(&mut run, work);
-    if run.stop == Some(Stop::Widen) {
-        run.stop = hold_all(run.ctx).is_err().then_some(Stop::Busy);
+    let mut outcome = with_host_installed(&mut run, work);
+    if run.stop == Some(StopReason::Widen) {
+        run.stop = lock_all_shards(run.ctx).is_err().then_some(StopReason::Busy);
         (run.has_called, run.resp) = (false, RespVersion::V2);
-        select(run.ctx, db);
+        restore_selected_db(run.ctx, db);
         if run.stop.is_none() {
-            outcome = during(&mut run, work);
+            outcome = with_host_installed(&mut run, work);
         }
     }
-    select(run.ctx, db);
-    let failure = run.answer(engine, outcome);
-    run.ctx.ks.end_nested(was_transaction);
-    run.end(callee.reach);
+    restore_selected_db(run.ctx, db);
+    let failure = run.write_outcome(engine, outcome);
+    run.ctx.ks.end_effect_group(was_transaction);
+    run.finish(callee.reach);
     if let Some(cause) = run.obstacle {
-        callee.note_obstacle(ctx, cause);
+        callee.note_cluster_obstacle(ctx, cause);
     }
     if let Some((text, is_counted)) = failure {
         ctx.reply.buf().truncate(reply_from);
         ctx.reply.error(&text);
         let error = CommandError::Other(String::from_utf8_lossy(&text).into_owned().into());
         let index = registry::by_name(args.get(0)).map_or(0, |(index, _)| index);
-        ctx.stats.count_failed_reply(index, (!is_counted).then_some(&error));
+        ctx.stats.count_failed_script(index, (!is_counted).then_some(&error));
     }
     Ok(())
 }
@@ -373,37 +390,39 @@ fn run(
 ///
 /// # Errors
 /// Another script has held a shard for too long.
-fn hold_all(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    ctx.ks.lock(Shards::All).map_err(|Busy| ctx.node.scripts.busy.shard_busy_error())
+fn lock_all_shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    ctx.ks.lock(ShardsToLock::All).map_err(|Busy| ctx.node.scripts.busy.shard_busy_error())
 }
 
 /// Restores the client's database. The script may have called SELECT.
-fn select(ctx: &mut Ctx<'_, '_>, db: usize) {
+fn restore_selected_db(ctx: &mut Ctx<'_, '_>, db: usize) {
     if ctx.session.db != db {
         ctx.session.db = db;
         ctx.session.client.facts.lock().db = db;
     }
-    ctx.ks.select(db);
+    ctx.ks.select_db(db);
 }
 
 /// An error for a script that called a command it may not call.
-fn refuse(text: &'static str) -> CommandError {
+fn refused_call_error(text: &'static str) -> CommandError {
     CommandError::coded(text)
 }
 
-impl Run<'_, '_, '_> {
+impl ScriptRun<'_, '_, '_> {
     /// Writes the script's result. If it is an error instead, returns the error's text, and whether the error was
     /// counted already.
-    fn answer(&mut self, engine: &Engine, outcome: Ended) -> Option<(Vec<u8>, bool)> {
+    fn write_outcome(&mut self, engine: &Engine, outcome: ScriptOutcome) -> Option<(Vec<u8>, bool)> {
         if let Some(stop) = self.stop {
-            return Some((self.describe_stop(stop), false));
+            return Some((self.stop_error_text(stop), false));
         }
         match outcome {
-            Ended::Returned(Value::Table(table)) if let Some(error) = engine.names.error_of(&table) => Some(error),
-            Ended::Returned(value) => self.write(engine, &value),
-            Ended::Raised(Value::Table(table)) => {
+            ScriptOutcome::Returned(Value::Table(table)) if let Some(error) = engine.names.read_error_table(&table) => {
+                Some(error)
+            }
+            ScriptOutcome::Returned(value) => self.write_return_value(engine, &value),
+            ScriptOutcome::Raised(Value::Table(table)) => {
                 let (mut text, is_counted) =
-                    engine.names.error_of(&table).unwrap_or((b"ERR unknown error".into(), false));
+                    engine.names.read_error_table(&table).unwrap_or((b"ERR unknown error".into(), false));
                 let source = table.raw_get::<Option<String>>("source").ok().flatten();
                 let line = table.raw_get::<Option<i64>>("line").ok().flatten();
                 if let (Some(source), Some(line)) = (source, line) {
@@ -412,18 +431,18 @@ impl Run<'_, '_, '_> {
                 }
                 Some((text, is_counted))
             }
-            Ended::Raised(error) => Some((format!("ERR {}", text_of(&error)).into_bytes(), false)),
-            Ended::Failed(error) => Some((format!("ERR Error running script: {error}").into_bytes(), false)),
+            ScriptOutcome::Raised(error) => Some((format!("ERR {}", lua_error_text(&error)).into_bytes(), false)),
+            ScriptOutcome::Failed(error) => Some((format!("ERR Error running script: {error}").into_bytes(), false)),
         }
     }
 
-    fn write(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
+    fn write_return_value(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
         let mut out = Vec::new();
         let (node, reads) = (self.ctx.node, self.resp);
         // Earlier replies of a transaction count against the limit.
         let has_room = self.ctx.reply.has_room_for(0);
         let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version(), false);
-        let mut goes_on = || self.look() == Step::GoOn;
+        let mut goes_on = || self.check_interrupt() == ScriptControl::GoOn;
         let mut writer =
             ResultWriter { names: &engine.names, reply: &mut reply, reads, goes_on: &mut goes_on, written: 0 };
         let written = if has_room { writer.write(value, 0) } else { Err(ResultWriteError::TooLarge) };
@@ -432,7 +451,7 @@ impl Run<'_, '_, '_> {
                 self.ctx.reply.raw(&out);
                 return None;
             }
-            (_, Some(stop)) => return Some((self.describe_stop(stop), false)),
+            (_, Some(stop)) => return Some((self.stop_error_text(stop), false)),
             (Err(ResultWriteError::TooLarge), None) => CommandError::ReplyTooLarge.to_string(),
             (Err(ResultWriteError::Stopped), None) => "ERR the script was ended".to_owned(),
             (Err(ResultWriteError::Lua(error)), None) => format!("ERR {error}"),
@@ -440,51 +459,51 @@ impl Run<'_, '_, '_> {
         Some((text.into_bytes(), false))
     }
 
-    fn describe_stop(&self, stop: Stop) -> Vec<u8> {
+    fn stop_error_text(&self, stop: StopReason) -> Vec<u8> {
         let text = match stop {
-            Stop::Killed => self.kind.killed(),
-            Stop::Shutdown => "ERR the script was ended: the node shuts down",
-            Stop::Busy => return self.ctx.node.scripts.busy.shard_busy_error().to_string().into_bytes(),
-            Stop::Widen => "ERR the script used other keys each time that it ran",
+            StopReason::Killed => self.kind.killed_message(),
+            StopReason::Shutdown => "ERR the script was ended: the node shuts down",
+            StopReason::Busy => return self.ctx.node.scripts.busy.shard_busy_error().to_string().into_bytes(),
+            StopReason::Widen => "ERR the script used other keys each time that it ran",
         };
         format!("{text} script: {}", (self.name)()).into_bytes()
     }
 
     /// Records which keys the script has used, and that it no longer runs.
-    fn end(&mut self, reach: &SharedKeyUsage) {
+    fn finish(&mut self, reach: &SharedKeyUsage) {
         if self.used_undeclared_keys {
-            reach.note(KeyUsage::Beyond);
+            reach.record(KeyUsage::Beyond);
         } else if self.stop.is_none() && !self.is_clustered && reach.get() == KeyUsage::Unknown {
-            reach.note(KeyUsage::Declared);
+            reach.record(KeyUsage::Declared);
         }
         if let Some(overdue) = self.overdue.take() {
             let node = self.ctx.node;
-            node.scripts.busy.end(&overdue);
-            node.store.set_overdue(node.scripts.busy.is_busy());
+            node.scripts.busy.unregister(&overdue);
+            node.store.set_script_overdue(node.scripts.busy.is_busy());
         }
     }
 
     /// Checks a command before it runs. An error comes with the index of the command's counters, if the command exists.
-    fn check(
+    fn check_and_lock_command(
         &mut self,
         args: &Args<'_>,
     ) -> Result<(&'static Command, HashedKeys<'static>), (Option<u16>, CommandError)> {
-        let index = self.ctx.settings.command(args.get(0));
+        let index = self.ctx.settings.command_index(args.get(0));
         let Some((index, command)) = index.and_then(|index| Some((index, registry::by_index(index)?))) else {
-            return Err((None, refuse("ERR Unknown command called from script")));
+            return Err((None, refused_call_error("ERR Unknown command called from script")));
         };
         let spec = command.spec;
         let named = named_subcommand(spec, args);
-        let counted = rondache_request::table::counter_of(index, spec, args);
-        let refused = |text| Err((Some(counted), refuse(text)));
+        let counted = rondache_request::table::counter_index_of(index, spec, args);
+        let refused = |text| Err((Some(counted), refused_call_error(text)));
         if !spec.subcommands.is_empty() && args.len() > 1 && spec.subcommand(args.get(1)).is_none() {
-            return Err((Some(counted), crate::handlers::unknown_subcommand(spec, args)));
+            return Err((Some(counted), crate::handlers::unknown_subcommand_error(spec, args)));
         }
-        if !spec.accepts(args.len()) || !named.accepts(args.len()) {
+        if !spec.accepts_arg_count(args.len()) || !named.accepts_arg_count(args.len()) {
             return refused("ERR Wrong number of args calling command from script");
         }
         let flags = spec.flags | named.flags;
-        if flags.contains(Flags::NOSCRIPT) && !self.ctx.node.scripts.allows_all() {
+        if flags.contains(Flags::NOSCRIPT) && !self.ctx.node.scripts.allows_all_commands() {
             return refused("ERR This Redis command is not allowed from script");
         }
         if let Some(user) = &self.user {
@@ -500,7 +519,8 @@ impl Run<'_, '_, '_> {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
         if flags.contains(Flags::DENYOOM)
-            && let Err(error) = self.ctx.node.memory.check_kept(self.ctx.settings, self.ctx.session.db, spec, args)
+            && let Err(error) =
+                self.ctx.node.memory.check_kept_keys_limit(self.ctx.settings, self.ctx.session.db, spec, args)
             && !self.allows_oom
             && !self.has_written_kept
         {
@@ -508,8 +528,8 @@ impl Run<'_, '_, '_> {
         }
         let (keep, db) = (&self.ctx.settings.keep, self.ctx.session.db);
         self.has_written_kept |= writes && args.from(1).take(2).any(|key| keep.has(db, key));
-        self.ctx.node.check_growth(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
-        let hashed = self.hold(spec, named, args).map_err(|error| (Some(counted), error))?;
+        self.ctx.node.check_transaction_memory(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
+        let hashed = self.lock_command_keys(spec, named, args).map_err(|error| (Some(counted), error))?;
         self.has_called = true;
         if writes && !self.has_written {
             self.has_written = true;
@@ -532,7 +552,7 @@ impl Run<'_, '_, '_> {
     }
 
     /// Makes sure that the shards of a command's keys are locked.
-    fn hold(
+    fn lock_command_keys(
         &mut self,
         spec: &'static CommandSpec,
         named: &'static CommandSpec,
@@ -540,7 +560,7 @@ impl Run<'_, '_, '_> {
     ) -> Result<HashedKeys<'static>, CommandError> {
         let db = self.ctx.node.store.database(self.ctx.session.db);
         if uses_all_slots(db, spec, args) {
-            return self.hold_all(named).map(|()| HashedKeys::default());
+            return self.ensure_all_locked(named).map(|()| HashedKeys::default());
         }
         if named.group == Group::PubSub {
             return Ok(HashedKeys::default());
@@ -548,30 +568,30 @@ impl Run<'_, '_, '_> {
         if named.single_key {
             let index = named.first_key as usize;
             let key = self.ctx.node.store.key(self.ctx.session.db, args.get(index));
-            self.hold_slot(key.slot)?;
+            self.ensure_slot_locked(key.slot)?;
             return Ok(HashedKeys { first: Some(HashedKey { index, hash: key.hash, slot: key.slot }), all: &[] });
         }
         let mut outcome = Ok(());
         for_each_slot(db, spec, args, |slot| {
             if outcome.is_ok() {
-                outcome = self.hold_slot(slot);
+                outcome = self.ensure_slot_locked(slot);
             }
         });
         outcome.map(|()| HashedKeys::default())
     }
 
-    fn hold_slot(&mut self, slot: u16) -> CommandResult {
+    fn ensure_slot_locked(&mut self, slot: u16) -> CommandResult {
         let shard = usize::from(slot) % SHARDS;
         if self.slot != Some(slot) && self.ctx.session.db != self.db {
-            self.obstacle = Some(Cause::NeedsOneNode);
+            self.obstacle = Some(ObstacleCause::NeedsOneNode);
         } else if self.slot != Some(slot) {
-            self.obstacle.get_or_insert(Cause::UnnamedKeys);
+            self.obstacle.get_or_insert(ObstacleCause::UnnamedKeys);
         }
         if self.is_clustered {
             return match self.slot {
                 Some(held) if held == slot => Ok(()),
-                Some(_) => Err(refuse(OTHER_SLOT)),
-                None => Err(refuse(UNDECLARED)),
+                Some(_) => Err(refused_call_error(CROSS_SLOT_ERROR)),
+                None => Err(refused_call_error(NO_DECLARED_KEYS_ERROR)),
             };
         }
         if self.declared.binary_search(&shard).is_ok() {
@@ -581,45 +601,48 @@ impl Run<'_, '_, '_> {
         if self.ctx.ks.holds(shard) {
             return Ok(());
         }
-        self.widen(shard..shard + 1)
+        self.lock_more_shards(shard..shard + 1)
     }
 
     /// Locks all shards, for commands that access keys which are not among their arguments.
-    fn hold_all(&mut self, spec: &'static CommandSpec) -> CommandResult {
-        self.obstacle =
-            self.obstacle.max(Some(if spec.reaches_whole_database() { Cause::AllKeys } else { Cause::NeedsOneNode }));
+    fn ensure_all_locked(&mut self, spec: &'static CommandSpec) -> CommandResult {
+        self.obstacle = self.obstacle.max(Some(if spec.may_use_unnamed_keys() {
+            ObstacleCause::AllKeys
+        } else {
+            ObstacleCause::NeedsOneNode
+        }));
         if self.is_clustered {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a script in a cluster: it concerns every node{}",
                 spec.name.to_ascii_uppercase(),
-                if spec.reaches_whole_database() { ". Use a whole database (by default 8 to 15)" } else { "" }
+                if spec.may_use_unnamed_keys() { ". Use a whole database (by default 8 to 15)" } else { "" }
             )));
         }
         self.used_undeclared_keys = true;
-        if self.ctx.ks.holds_all() { Ok(()) } else { self.widen(0..SHARDS) }
+        if self.ctx.ks.holds_all() { Ok(()) } else { self.lock_more_shards(0..SHARDS) }
     }
 
     /// Locks shards in addition to those that the run started with.
     #[cold]
-    fn widen(&mut self, mut shards: std::ops::Range<usize>) -> CommandResult {
+    fn lock_more_shards(&mut self, mut shards: std::ops::Range<usize>) -> CommandResult {
         if !self.has_called {
-            return hold_all(self.ctx).inspect_err(|_| self.stop = Some(Stop::Busy));
+            return lock_all_shards(self.ctx).inspect_err(|_| self.stop = Some(StopReason::Busy));
         }
         if !self.has_written {
-            self.stop = Some(Stop::Widen);
-            return Err(refuse("ERR the script begins again"));
+            self.stop = Some(StopReason::Widen);
+            return Err(refused_call_error("ERR the script begins again"));
         }
         let deadline = Instant::now() + UNDECLARED_SHARD_WAIT;
-        match shards.all(|shard| self.ctx.ks.hold_also(shard, deadline)) {
+        match shards.all(|shard| self.ctx.ks.try_hold_extra_shard(shard, deadline)) {
             true => Ok(()),
-            false => {
-                Err(refuse("BUSY another script uses an undeclared key of this one; declare all keys, or try again"))
-            }
+            false => Err(refused_call_error(
+                "BUSY another script uses an undeclared key of this one; declare all keys, or try again",
+            )),
         }
     }
 }
 
-impl Run<'_, '_, '_> {
+impl ScriptRun<'_, '_, '_> {
     /// Whether shutdown may abort the script now. A script that has written gets until the shutdown timeout, because a
     /// snapshot must not contain only some of its writes.
     fn may_abort_for_shutdown(&self) -> bool {
@@ -639,18 +662,18 @@ impl Run<'_, '_, '_> {
 /// How often a script that runs for too long lets the other clients of its thread be served.
 const SERVE_INTERVAL: Duration = Duration::from_millis(10);
 
-const OTHER_SLOT: &str = "CROSSSLOT A script in a cluster can only use keys of the slot that its declared keys are in. Give them a common \
+const CROSS_SLOT_ERROR: &str = "CROSSSLOT A script in a cluster can only use keys of the slot that its declared keys are in. Give them a common \
                           hash tag, such as {user:1}, or use a whole database (by default 8 to 15)";
 
-const UNDECLARED: &str = "ERR A script in a cluster can only use keys of the slot that its declared keys are in, and it declares none. Declare \
+const NO_DECLARED_KEYS_ERROR: &str = "ERR A script in a cluster can only use keys of the slot that its declared keys are in, and it declares none. Declare \
                           them, or use a whole database (by default 8 to 15)";
 
-impl Host for Run<'_, '_, '_> {
+impl Host for ScriptRun<'_, '_, '_> {
     fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize) {
         let outcome = match self.stop {
-            Some(_) => Err(refuse("ERR the script was ended")),
-            None => match self.check(args) {
-                Ok((command, hashed)) => self.run(command, args, hashed, reply, len_max),
+            Some(_) => Err(refused_call_error("ERR the script was ended")),
+            None => match self.check_and_lock_command(args) {
+                Ok((command, hashed)) => self.run_command(command, args, hashed, reply, len_max),
                 Err((index, error)) => {
                     if self.stop.is_none() {
                         self.ctx.stats.count_rejection(index, &error);
@@ -669,37 +692,37 @@ impl Host for Run<'_, '_, '_> {
         self.resp = version;
     }
 
-    fn look(&mut self) -> Step {
+    fn check_interrupt(&mut self) -> ScriptControl {
         if self.stop.is_some() {
-            return Step::Stop;
+            return ScriptControl::Stop;
         }
         if self.ctx.node.shutdown.is_cancelled() && self.may_abort_for_shutdown() {
-            self.stop = Some(Stop::Shutdown);
-            return Step::Stop;
+            self.stop = Some(StopReason::Shutdown);
+            return ScriptControl::Stop;
         }
         let (node, ran) = (self.ctx.node, self.began.elapsed());
         let (mut threshold_ms, deadline_ms) =
             (self.ctx.settings.busy_reply_ms, self.ctx.settings.cluster.request_deadline_ms);
         if threshold_ms == 0 {
-            return Step::GoOn;
+            return ScriptControl::GoOn;
         }
         if threshold_ms <= deadline_ms && node.cluster.routing.is_clustered() {
             // Report the script as busy before remote requests time out, so that other nodes can reply `BUSY`.
             threshold_ms = threshold_ms.min(deadline_ms - deadline_ms / 10);
         }
         let is_overdue = ran >= Duration::from_millis(threshold_ms);
-        if is_overdue && self.report().is_killed.load(Relaxed) {
-            self.stop = Some(Stop::Killed);
-            return Step::Stop;
+        if is_overdue && self.register_as_overdue().is_killed.load(Relaxed) {
+            self.stop = Some(StopReason::Killed);
+            return ScriptControl::Stop;
         }
         if ran > self.served_at + SERVE_INTERVAL {
             if !(is_overdue && self.has_written) {
                 node.progress.note_killable_script();
             }
-            node.store.stand_in();
+            node.store.run_busy_script_hook();
             self.served_at = self.began.elapsed();
         }
-        Step::GoOn
+        ScriptControl::GoOn
     }
 
     fn may_call(&mut self, args: &Args<'_>) -> Option<bool> {
@@ -711,8 +734,8 @@ impl Host for Run<'_, '_, '_> {
     }
 }
 
-impl Run<'_, '_, '_> {
-    fn run(
+impl ScriptRun<'_, '_, '_> {
+    fn run_command(
         &mut self,
         command: &Command,
         args: &Args<'_>,
@@ -725,7 +748,12 @@ impl Run<'_, '_, '_> {
             reply.extend_from_slice(time);
             return Ok(());
         }
-        self.ctx.run_nested(command, args, hashed, ReplyWriter::new(reply, self.resp).limited(len_max, None))?;
+        self.ctx.run_from_script(
+            command,
+            args,
+            hashed,
+            ReplyWriter::new(reply, self.resp).with_len_limit(len_max, None),
+        )?;
         if is_time {
             self.time = Some(reply.clone());
         }
@@ -733,10 +761,10 @@ impl Run<'_, '_, '_> {
     }
 
     /// Registers the script as overdue, when it first exceeds the threshold.
-    fn report(&mut self) -> &Overdue {
+    fn register_as_overdue(&mut self) -> &OverdueScript {
         let (node, ks) = (self.ctx.node, &self.ctx.ks);
         self.overdue.get_or_insert_with(|| {
-            let overdue = Arc::new(Overdue {
+            let overdue = Arc::new(OverdueScript {
                 kind: self.kind,
                 name: (self.name)(),
                 command: self.args.to_owned_args(),
@@ -749,8 +777,8 @@ impl Run<'_, '_, '_> {
                 script = overdue.name,
                 "a script runs for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it"
             );
-            node.scripts.busy.begin(overdue.clone());
-            node.store.set_overdue(true);
+            node.scripts.busy.register(overdue.clone());
+            node.store.set_script_overdue(true);
             overdue
         })
     }

@@ -6,7 +6,7 @@ use crate::executor::harness::Harness;
 
 thread_local! {
     /// A shared node for scripts without side effects. A new node for each script would take most of a test's time.
-    static NODE: RefCell<Harness> = RefCell::new(Harness::unjittered());
+    static NODE: RefCell<Harness> = RefCell::new(Harness::without_ttl_jitter());
 }
 
 /// The reply to a script without keys.
@@ -16,36 +16,36 @@ fn eval(script: &str) -> String {
 
 #[test]
 fn a_script_calls_commands_on_its_keys() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     assert_eq!(node.eval("return redis.call('SET', KEYS[1], ARGV[1])", "1 k v"), "+OK|");
     assert_eq!(node.eval("return redis.call('GET', KEYS[1])", "1 k"), "$1|v|");
-    assert_eq!(node.effects(), ["SET k v"]);
+    assert_eq!(node.take_effects(), ["SET k v"]);
 }
 
 #[test]
 fn effects_are_those_of_the_commands_and_not_the_script() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     node.run("SADD s a");
-    node.effects();
+    node.take_effects();
     node.eval(
         "redis.call('INCRBYFLOAT', KEYS[1], '0.5') redis.call('SPOP', KEYS[2]) return redis.call('GET', KEYS[1])",
         "2 f s",
     );
-    assert_eq!(node.effects(), ["SET f 0.5 KEEPTTL", "SREM s a"]);
+    assert_eq!(node.take_effects(), ["SET f 0.5 KEEPTTL", "SREM s a"]);
     node.eval("return redis.call('GET', KEYS[1])", "1 f");
-    assert!(node.effects().is_empty());
+    assert!(node.take_effects().is_empty());
 }
 
 #[test]
 fn what_was_written_before_an_error_stays() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     let reply = node.eval("redis.call('SET', KEYS[1], 1) return redis.call('LPUSH', KEYS[1], 1)", "1 k");
     assert!(
         reply.starts_with("-WRONGTYPE Operation against a key holding the wrong kind of value script: "),
         "{reply}"
     );
     assert!(reply.ends_with(", on @user_script:1.|"), "{reply}");
-    assert_eq!(node.effects(), ["SET k 1"]);
+    assert_eq!(node.take_effects(), ["SET k 1"]);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn results_become_replies() {
 
 #[test]
 fn replies_in_resp3_have_their_types() {
-    let mut node = Harness::unjittered().with_resp3();
+    let mut node = Harness::without_ttl_jitter().with_resp3();
     node.run("HSET h f v");
     assert_eq!(node.eval("redis.setresp(3) return redis.call('HGETALL', KEYS[1])", "1 h"), "%1|$1|f|$1|v|");
     assert_eq!(node.eval("return redis.call('HGETALL', KEYS[1])", "1 h"), "*2|$1|f|$1|v|");
@@ -102,7 +102,7 @@ fn errors_say_what_is_wrong_and_where() {
 }
 
 #[test]
-fn a_script_cannot_change_what_others_see() {
+fn script_cannot_modify_globals_or_libraries() {
     for script in [
         "a = 10",
         "redis = 1",
@@ -125,7 +125,7 @@ fn a_script_cannot_change_what_others_see() {
 }
 
 #[test]
-fn what_reaches_outside_is_not_there() {
+fn sandbox_has_no_io_debug_or_module_functions() {
     for name in
         ["print", "dofile", "loadfile", "io", "debug", "require", "package", "getfenv", "setfenv", "newproxy", "module"]
     {
@@ -220,7 +220,7 @@ fn patterns_match_as_in_lua() {
 }
 
 #[test]
-fn scripts_that_want_too_much_fail_and_leave_the_next_one_alone() {
+fn script_over_memory_or_stack_limit_fails_and_next_script_runs() {
     for script in [
         "return string.rep('x', 1e10)",
         "local s = 'x' while true do s = s .. s end",
@@ -232,7 +232,7 @@ fn scripts_that_want_too_much_fail_and_leave_the_next_one_alone() {
     ] {
         // The same stack size as on the node's threads.
         let run = move || {
-            let mut node = Harness::unjittered();
+            let mut node = Harness::without_ttl_jitter();
             let reply = node.eval(script, "0");
             assert!(reply.starts_with('-'), "{script}: {}", &reply[..reply.len().min(200)]);
             assert_eq!(node.eval("return 1", "0"), ":1|");
@@ -249,8 +249,8 @@ fn a_result_that_contains_itself_ends_with_an_error() {
 }
 
 #[test]
-fn scripts_say_in_their_first_line_what_they_do() {
-    let mut node = Harness::unjittered();
+fn shebang_flags_are_validated_and_enforced() {
+    let mut node = Harness::without_ttl_jitter();
     let reply = node.eval("#!lua flags=no-writes\nreturn redis.call('SET', KEYS[1], 1)", "1 k");
     assert!(reply.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{reply}");
     assert!(node.eval("#!lua badger=data\nreturn 1", "0").starts_with("-ERR Unknown lua shebang option"));
@@ -259,7 +259,7 @@ fn scripts_say_in_their_first_line_what_they_do() {
 
 #[test]
 fn the_client_keeps_its_database() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     node.run("SET k 0");
     assert_eq!(
         node.eval("redis.call('SELECT', 3) redis.call('SET', 'k', 3) return redis.call('GET', 'k')", "1 k"),
@@ -270,12 +270,12 @@ fn the_client_keeps_its_database() {
 
 #[test]
 fn undeclared_keys_may_be_used_on_a_node_that_is_alone() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     let script = "if ARGV[1] == 'early' then redis.call('SET', 'early', 1) end redis.call('SET', KEYS[1], 1) \
                   if ARGV[1] == 'late' then redis.call('SET', 'late', 1) end \
                   if ARGV[1] == 'read' then redis.call('GET', KEYS[1]) end \
                   if ARGV[1] == 'walk' then return redis.call('DBSIZE') end return 1";
-    // The first run only uses the declared key, so the next runs begin with its shard alone.
+    // The first run uses only the declared key, so the next run starts with only that key's shard locked.
     for (arg, reply) in [("none", ":1|"), ("late", ":1|"), ("early", ":1|"), ("walk", ":3|")] {
         assert_eq!(node.eval(script, &format!("1 k {arg}")), reply, "{arg}");
     }

@@ -1,7 +1,7 @@
 //! COMMAND: describes the command table to clients.
 
 use rondache_protocol::{
-    command::{self, Argument, BeginSearch, CommandSpec, FindKeys, Flags, KeyAt, KeyFinder, KeySpec, keys_of},
+    command::{self, Argument, BeginSearch, CommandSpec, FindKeys, Flags, KeyArgument, KeyFinder, KeySpec, keys_of},
     resp::writer::ReplyWriter,
 };
 use rondache_request::{
@@ -10,15 +10,15 @@ use rondache_request::{
 };
 use rondache_store::util::glob;
 
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
 /// `COMMAND [COUNT | DOCS | GETKEYS | GETKEYSANDFLAGS | INFO | LIST | HELP]`
 pub(super) fn command(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() == 1 {
-        describe_all(ctx);
+        reply_all_command_info(ctx);
         return Ok(());
     }
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "count" => ctx.reply.count(command::COUNT),
         "docs" => docs(ctx, args),
         "getkeys" => return getkeys(ctx, args),
@@ -66,59 +66,59 @@ fn full_name(parent: Option<&str>, spec: &CommandSpec) -> String {
 
 /// The number of fields of one command: name, arity, flags, first key, last key, step, categories, tips, key specs,
 /// subcommands.
-const FIELDS: usize = 10;
+const COMMAND_INFO_FIELD_COUNT: usize = 10;
 
 /// `COMMAND`
-fn describe_all(ctx: &mut Ctx<'_, '_>) {
+fn reply_all_command_info(ctx: &mut Ctx<'_, '_>) {
     ctx.reply.array(command::COUNT);
     for spec in command::all() {
-        describe(&mut ctx.reply, None, spec);
+        write_command_info(&mut ctx.reply, None, spec);
     }
 }
 
 /// `COMMAND INFO [command-name …]`
 fn info(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     if args.len() == 2 {
-        return describe_all(ctx);
+        return reply_all_command_info(ctx);
     }
     ctx.reply.array(args.len() - 2);
     for name in args.from(2) {
         match by_full_name(name) {
-            Some((parent, spec)) => describe(&mut ctx.reply, parent, spec),
+            Some((parent, spec)) => write_command_info(&mut ctx.reply, parent, spec),
             None => ctx.reply.null_array(),
         }
     }
 }
 
-fn describe(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec) {
+fn write_command_info(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec) {
     if !reply.has_room_for(0) {
         return;
     }
-    reply.array(FIELDS);
+    reply.array(COMMAND_INFO_FIELD_COUNT);
     reply.bulk(full_name(parent, spec).as_bytes());
     reply.integer(i64::from(spec.arity));
-    names(reply, spec.flags.reply_names());
+    write_name_set(reply, spec.flags.reply_names());
     reply.integer(i64::from(spec.legacy_keys.first));
     reply.integer(i64::from(spec.legacy_keys.last));
     reply.integer(i64::from(spec.legacy_keys.step));
-    names(reply, spec.acl.reply_names().map(|name| format!("@{name}")));
+    write_name_set(reply, spec.acl.reply_names().map(|name| format!("@{name}")));
     reply.set(spec.tips.len());
     for tip in spec.tips {
         reply.bulk(tip.as_bytes());
     }
     reply.set(spec.keys.len());
     for keys in spec.keys {
-        describe_keys(reply, keys);
+        write_key_spec(reply, keys);
     }
     reply.array(spec.subcommands.len());
     for subcommand in spec.subcommands {
-        describe(reply, Some(spec.name), subcommand);
+        write_command_info(reply, Some(spec.name), subcommand);
     }
 }
 
 /// Writes `names` as a set of simple strings.
-fn names(reply: &mut ReplyWriter<'_>, names: impl Iterator<Item = impl AsRef<str>>) {
-    let open = reply.begin();
+fn write_name_set(reply: &mut ReplyWriter<'_>, names: impl Iterator<Item = impl AsRef<str>>) {
+    let open = reply.begin_aggregate();
     let mut count = 0;
     for name in names {
         reply.simple(name.as_ref());
@@ -127,37 +127,37 @@ fn names(reply: &mut ReplyWriter<'_>, names: impl Iterator<Item = impl AsRef<str
     reply.end_set(open, count);
 }
 
-fn describe_keys(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
+fn write_key_spec(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
     reply.map(3);
     reply.bulk(b"flags");
-    names(reply, keys.access.reply_names());
+    write_name_set(reply, keys.access.reply_names());
     reply.bulk(b"begin_search");
     match keys.begin {
         BeginSearch::Index(index) => {
-            rule(reply, "index", &[("index", index)]);
+            write_key_search_step(reply, "index", &[("index", index)]);
         }
         BeginSearch::Keyword { word, start_from } => {
-            open_rule(reply, "keyword", 2);
+            begin_key_search_step(reply, "keyword", 2);
             reply.bulk(b"keyword");
             reply.bulk(word.as_bytes());
             reply.bulk(b"startfrom");
             reply.integer(i64::from(start_from));
         }
-        BeginSearch::Unknown => rule(reply, "unknown", &[]),
+        BeginSearch::Unknown => write_key_search_step(reply, "unknown", &[]),
     }
     reply.bulk(b"find_keys");
     match keys.find {
         FindKeys::Range { last, step, limit } => {
-            rule(reply, "range", &[("lastkey", last), ("keystep", step), ("limit", limit)]);
+            write_key_search_step(reply, "range", &[("lastkey", last), ("keystep", step), ("limit", limit)]);
         }
         FindKeys::Count { count_at, first, step } => {
-            rule(reply, "keynum", &[("keynumidx", count_at), ("firstkey", first), ("keystep", step)]);
+            write_key_search_step(reply, "keynum", &[("keynumidx", count_at), ("firstkey", first), ("keystep", step)]);
         }
-        FindKeys::Unknown => rule(reply, "unknown", &[]),
+        FindKeys::Unknown => write_key_search_step(reply, "unknown", &[]),
     }
 }
 
-fn open_rule(reply: &mut ReplyWriter<'_>, kind: &str, numbers: usize) {
+fn begin_key_search_step(reply: &mut ReplyWriter<'_>, kind: &str, numbers: usize) {
     reply.map(2);
     reply.bulk(b"type");
     reply.bulk(kind.as_bytes());
@@ -165,8 +165,8 @@ fn open_rule(reply: &mut ReplyWriter<'_>, kind: &str, numbers: usize) {
     reply.map(numbers);
 }
 
-fn rule(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i16)]) {
-    open_rule(reply, kind, numbers.len());
+fn write_key_search_step(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i16)]) {
+    begin_key_search_step(reply, kind, numbers.len());
     for (name, number) in numbers {
         reply.bulk(name.as_bytes());
         reply.integer(i64::from(*number));
@@ -175,23 +175,23 @@ fn rule(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i16)]) {
 
 /// `COMMAND DOCS [command-name …]`
 fn docs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut count = 0;
     if args.len() == 2 {
         for spec in command::all() {
-            explain(&mut ctx.reply, None, spec);
+            write_command_docs(&mut ctx.reply, None, spec);
             count += 1;
         }
     }
     // Ignore unknown names, as Redis does.
     for (parent, spec) in args.from(2).filter_map(by_full_name) {
-        explain(&mut ctx.reply, parent, spec);
+        write_command_docs(&mut ctx.reply, parent, spec);
         count += 1;
     }
     ctx.reply.end_map(open, count);
 }
 
-fn explain(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec) {
+fn write_command_docs(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec) {
     if !reply.has_room_for(0) {
         return;
     }
@@ -208,27 +208,27 @@ fn explain(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &CommandSpec
     }
     if let Some(deprecated) = spec.deprecated {
         reply.bulk(b"doc_flags");
-        names(reply, ["deprecated"].into_iter());
+        write_name_set(reply, ["deprecated"].into_iter());
         for (name, text) in [("deprecated_since", deprecated.since), ("replaced_by", deprecated.replaced_by)] {
             reply.bulk(name.as_bytes());
             reply.bulk(text.as_bytes());
         }
     }
     if !spec.syntax.is_empty() {
-        explain_arguments(reply, spec, &spec.arguments(), &mut 0);
+        write_argument_docs(reply, spec, &spec.arguments(), &mut 0);
     }
     if !spec.subcommands.is_empty() {
         reply.bulk(b"subcommands");
         reply.map(spec.subcommands.len());
         for subcommand in spec.subcommands {
-            explain(reply, Some(spec.name), subcommand);
+            write_command_docs(reply, Some(spec.name), subcommand);
         }
     }
 }
 
 /// Writes the arguments for COMMAND DOCS. `keys` counts the key arguments so far, which are in the order of the key
 /// specs.
-fn explain_arguments(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, arguments: &[Argument], keys: &mut usize) {
+fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, arguments: &[Argument], keys: &mut usize) {
     reply.bulk(b"arguments");
     reply.array(arguments.len());
     for argument in arguments {
@@ -257,62 +257,62 @@ fn explain_arguments(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, arguments:
         }
         if !flags.is_empty() {
             reply.bulk(b"flags");
-            names(reply, flags.into_iter());
+            write_name_set(reply, flags.into_iter());
         }
         if is_group {
-            explain_arguments(reply, spec, argument.parts(), keys);
+            write_argument_docs(reply, spec, argument.parts(), keys);
         }
     }
 }
 
 /// The argument of COMMAND GETKEYS at which the examined command begins.
-const CALL_AT: usize = 2;
+const EXAMINED_COMMAND_INDEX: usize = 2;
 
 /// `COMMAND GETKEYS command [argument …]`
 fn getkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let keys = keys(args)?;
+    let keys = examined_command_keys(args)?;
     ctx.reply.array(keys.len());
     for key in keys {
-        ctx.reply.bulk(args.get(CALL_AT + key.index));
+        ctx.reply.bulk(args.get(EXAMINED_COMMAND_INDEX + key.index));
     }
     Ok(())
 }
 
 /// `COMMAND GETKEYSANDFLAGS command [argument …]`
 fn getkeysandflags(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let keys = keys(args)?;
+    let keys = examined_command_keys(args)?;
     ctx.reply.array(keys.len());
     for key in keys {
         ctx.reply.array(2);
-        ctx.reply.bulk(args.get(CALL_AT + key.index));
-        names(&mut ctx.reply, key.access.reply_names());
+        ctx.reply.bulk(args.get(EXAMINED_COMMAND_INDEX + key.index));
+        write_name_set(&mut ctx.reply, key.access.reply_names());
     }
     Ok(())
 }
 
-fn keys(args: &Args<'_>) -> Result<Vec<KeyAt>, CommandError> {
-    let argc = args.len() - CALL_AT;
-    let Some(spec) = called(args) else { return Err(CommandError::err("Invalid command specified")) };
+fn examined_command_keys(args: &Args<'_>) -> Result<Vec<KeyArgument>, CommandError> {
+    let argc = args.len() - EXAMINED_COMMAND_INDEX;
+    let Some(spec) = examined_command_spec(args) else { return Err(CommandError::err("Invalid command specified")) };
     if spec.keys.is_empty() && spec.finder == KeyFinder::Specs {
         return Err(CommandError::err("The command has no key arguments"));
     }
-    if !spec.accepts(argc) {
+    if !spec.accepts_arg_count(argc) {
         return Err(CommandError::err("Invalid number of arguments specified for command"));
     }
-    let found = keys_of(spec, argc, |index| args.get(CALL_AT + index)).unwrap_or_default();
+    let found = keys_of(spec, argc, |index| args.get(EXAMINED_COMMAND_INDEX + index)).unwrap_or_default();
     if found.is_empty() && !spec.flags.contains(Flags::NO_MANDATORY_KEYS) {
         return Err(CommandError::err("Invalid arguments specified for command"));
     }
     Ok(found)
 }
 
-/// The command or subcommand of the call.
-fn called(args: &Args<'_>) -> Option<&'static CommandSpec> {
-    let spec = command::spec(command::lookup(args.get(CALL_AT))?);
-    if spec.subcommands.is_empty() || args.len() == CALL_AT + 1 {
+/// The command or subcommand whose keys COMMAND GETKEYS is asked for.
+fn examined_command_spec(args: &Args<'_>) -> Option<&'static CommandSpec> {
+    let spec = command::spec(command::lookup(args.get(EXAMINED_COMMAND_INDEX))?);
+    if spec.subcommands.is_empty() || args.len() == EXAMINED_COMMAND_INDEX + 1 {
         return Some(spec);
     }
-    Some(spec.subcommand(args.get(CALL_AT + 1))?.1)
+    Some(spec.subcommand(args.get(EXAMINED_COMMAND_INDEX + 1))?.1)
 }
 
 /// `COMMAND LIST [FILTERBY MODULE module-name|ACLCAT category|PATTERN pattern]`
@@ -327,7 +327,7 @@ fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         5 if args.is(3, "pattern") => &|name, _| glob::matches(wanted, name.as_bytes(), true),
         _ => return Err(CommandError::Syntax),
     };
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut count = 0;
     for spec in command::all() {
         let own = std::iter::once((None, spec));

@@ -6,7 +6,7 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
 /// The number of entries that `SLOWLOG GET` returns by default.
 const COUNT_DEFAULT: usize = 10;
@@ -14,9 +14,9 @@ const COUNT_DEFAULT: usize = 10;
 /// `SLOWLOG GET [count] | LEN | RESET | HELP`
 pub(super) fn slowlog(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let log = &ctx.node.command_logs.slow;
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "get" if args.len() == 2 => reply_newest(ctx, log, COUNT_DEFAULT),
-        "get" if args.len() == 3 => reply_newest(ctx, log, count(args)?),
+        "get" if args.len() == 3 => reply_newest(ctx, log, parse_entry_count(args)?),
         "get" => return Err(CommandError::Syntax),
         "len" => ctx.reply.count(log.len()),
         "reset" => {
@@ -45,8 +45,8 @@ pub(super) fn commandlog(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         b"large-reply" => Ok(&logs.large_replies),
         _ => Err(CommandError::coded("ERR type should be one of the following: slow, large-request, large-reply")),
     };
-    match subcommand(ctx.spec, args)?.name {
-        "get" => reply_newest(ctx, log?, count(args)?),
+    match resolve_subcommand(ctx.spec, args)?.name {
+        "get" => reply_newest(ctx, log?, parse_entry_count(args)?),
         "len" => ctx.reply.count(log?.len()),
         "reset" => {
             log?.reset();
@@ -65,8 +65,8 @@ pub(super) fn commandlog(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     Ok(())
 }
 
-fn count(args: &Args<'_>) -> Result<usize, CommandError> {
-    let count = args.integer_from(2, -1, "ERR count should be greater than or equal to -1")?;
+fn parse_entry_count(args: &Args<'_>) -> Result<usize, CommandError> {
+    let count = args.integer_at_least(2, -1, "ERR count should be greater than or equal to -1")?;
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
 }
 

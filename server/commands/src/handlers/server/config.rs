@@ -6,10 +6,10 @@ use rondache_config::{parameters, parameters::Parameter, rewrite, settings::Sett
 use rondache_node::{
     peers::catalog::Kind,
     report::{
-        audit::{Event, cut},
+        audit::{Event, truncate_for_audit},
         logging,
     },
-    tls::current::Loaded,
+    tls::current::LoadedTlsConfig,
 };
 use rondache_request::{
     args::Args,
@@ -17,17 +17,17 @@ use rondache_request::{
 };
 use rondache_store::util::glob;
 
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
 /// `CONFIG GET | SET | RESETSTAT | REWRITE | HELP`
 pub(super) fn config(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "get" => get(ctx, args),
         "set" => set(ctx, args),
         "resetstat" => {
             ctx.node.stats.reset();
             ctx.node.cluster.problems.obstacles.reset();
-            ctx.node.restart_observation();
+            ctx.node.reset_advice_stats();
             ctx.node.memory.reset_freed_keys();
             ctx.node.scripts.texts.reset_evicted();
             ctx.node.records.log.reset_counts();
@@ -79,10 +79,10 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let changes = named(args)?;
+    let changes = parse_changes(args)?;
     if let Some((parameter, ..)) = changes.iter().find(|(parameter, ..)| parameter.since > ctx.settings.cluster.version)
     {
-        return Err(refused(
+        return Err(set_failed_error(
             parameter.name,
             &format!("it needs cluster version {}; see 'rondache status'", parameter.since),
         ));
@@ -95,14 +95,19 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let tls = load_tls(ctx, &changes)?;
     let users = ctx.node.settings.update(|settings| {
         let (before, cluster) = (settings.users.clone(), settings.cluster.clone());
-        apply(settings, &changes)?;
-        settings.cluster.check_secrets_after(&cluster).map_err(|refusal| refused("cluster-secret", refusal))?;
+        apply_changes(settings, &changes)?;
+        settings
+            .cluster
+            .check_secret_change_from(&cluster)
+            .map_err(|refusal| set_failed_error("cluster-secret", refusal))?;
         if changes.iter().any(|(parameter, ..)| parameter.name == "shield-rules") {
-            rondache_config::shield::check_version(&settings.shield, cluster.version)
-                .map_err(|refusal| refused("shield-rules", refusal))?;
+            rondache_config::shield::check_cluster_supports_rules(&settings.shield, cluster.version)
+                .map_err(|refusal| set_failed_error("shield-rules", refusal))?;
         }
         // A failure of this check is always caused by a password, so report it for `requirepass`.
-        ctx.node.check_trust(settings).map_err(|refusal| refused("requirepass", &refusal.to_string()))?;
+        ctx.node
+            .check_settings_admit_peers(settings)
+            .map_err(|refusal| set_failed_error("requirepass", &refusal.to_string()))?;
         Ok::<_, CommandError>(before)
     })?;
     if tls.is_some() {
@@ -111,17 +116,17 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     for (parameter, _, value) in &changes {
         let value = if parameter.is_secret { "(redacted)" } else { value.as_ref() };
         tracing::info!(parameter = parameter.name, value, "a setting was changed");
-        audit(ctx, parameter, value);
+        audit_setting_change(ctx, parameter, value);
         if parameter.name == "appendonly" {
             logging::warn_of_append_only(&ctx.node.settings.load());
         }
         if parameter.is_set_without_effect(&ctx.node.settings.load()) {
-            logging::warn_without_effect(&[parameter.name]);
+            logging::warn_of_ignored_settings(&[parameter.name]);
         }
     }
-    ctx.node.follow_users(ctx.session, &users);
+    ctx.node.propagate_user_changes(ctx.session, &users);
     notify_cluster(ctx, &changes);
-    if !ctx.waiting.is_atomic() {
+    if !ctx.waiting.is_in_transaction_or_script() {
         ctx.node.apply_settings();
     } else {
         // The transaction's shards are locked, so the change cannot be applied here. The control thread applies it.
@@ -131,70 +136,72 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn audit(ctx: &Ctx<'_, '_>, parameter: &Parameter, value: &str) {
+fn audit_setting_change(ctx: &Ctx<'_, '_>, parameter: &Parameter, value: &str) {
     let audit = &ctx.node.records.audit;
     if audit.is_on() {
         let (user, client) = (ctx.session.user_name(), ctx.session.client.addr.to_string());
-        audit.add(&Event::SettingChanged { user, client, setting: parameter.name, value: cut(value) });
+        audit.add(&Event::SettingChanged { user, client, setting: parameter.name, value: truncate_for_audit(value) });
     }
 }
 
-/// Informs the cluster about changes of settings that it shares, and of others that it uses.
-fn notify_cluster(ctx: &Ctx<'_, '_>, changes: &[Change<'_>]) {
+/// Records the changed cluster-wide settings in the catalog, and wakes the cluster layer, which uses some local
+/// settings, too.
+fn notify_cluster(ctx: &Ctx<'_, '_>, changes: &[ParameterChange<'_>]) {
     let shared = changes.iter().filter(|(parameter, ..)| parameter.is_cluster_wide);
     let items: Vec<_> = shared.map(|(parameter, ..)| (Kind::Setting, parameter.name.to_owned())).collect();
-    ctx.node.cluster.catalog.note(&items, &ctx.node.settings);
-    ctx.node.cluster.control.note_own_change();
+    ctx.node.cluster.catalog.record_and_broadcast(&items, &ctx.node.settings);
+    ctx.node.cluster.control.notify_settings_changed();
 }
 
-type Change<'a> = (&'static Parameter, Cow<'a, str>, Cow<'a, str>);
+type ParameterChange<'a> = (&'static Parameter, Cow<'a, str>, Cow<'a, str>);
 
-/// The parameters in the arguments, each once.
-fn named<'a>(args: &Args<'a>) -> Result<Vec<Change<'a>>, CommandError> {
-    let mut changes: Vec<Change<'_>> = Vec::new();
+/// Parses the name-value pairs of CONFIG SET. An unknown or repeated parameter is an error.
+fn parse_changes<'a>(args: &Args<'a>) -> Result<Vec<ParameterChange<'a>>, CommandError> {
+    let mut changes: Vec<ParameterChange<'_>> = Vec::new();
     for index in (2..args.len()).step_by(2) {
         let name = String::from_utf8_lossy(args.get(index));
-        let Some(parameter) = parameters::lookup(&name) else { return Err(unknown(&name)) };
+        let Some(parameter) = parameters::lookup(&name) else { return Err(unknown_parameter_error(&name)) };
         if changes.iter().any(|(known, ..)| std::ptr::eq(*known, parameter)) {
-            return Err(refused(&name, "duplicate parameter"));
+            return Err(set_failed_error(&name, "duplicate parameter"));
         }
         changes.push((parameter, name, String::from_utf8_lossy(args.get(index + 1))));
     }
     Ok(changes)
 }
 
-fn apply(settings: &mut Settings, changes: &[Change<'_>]) -> CommandResult {
+fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
-        // The comparison below would let clients test guesses of a hidden value.
+        // Refuse before comparing with the current value: otherwise a client could test guesses of a hidden setting.
         if parameter.is_fixed && parameter.is_hidden {
-            return Err(refused(name, "can't set immutable config"));
+            return Err(set_failed_error(name, "can't set immutable config"));
         }
         let before = parameter.is_fixed.then(|| parameter.get(settings));
-        parameter.set(settings, value).map_err(|refusal| refused(name, &refusal))?;
+        parameter.set(settings, value).map_err(|refusal| set_failed_error(name, &refusal))?;
         // Setting a fixed parameter to its present value is allowed, so that a saved CONFIG GET * can be restored.
         if before.is_some_and(|before| before != parameter.get(settings)) {
-            return Err(refused(name, "can't set immutable config"));
+            return Err(set_failed_error(name, "can't set immutable config"));
         }
     }
     Ok(())
 }
 
 /// Reads the files for TLS if the changes concern them, so that settings that cannot be used are refused.
-fn load_tls(ctx: &Ctx<'_, '_>, changes: &[Change<'_>]) -> Result<Option<Loaded>, CommandError> {
+fn load_tls(ctx: &Ctx<'_, '_>, changes: &[ParameterChange<'_>]) -> Result<Option<LoadedTlsConfig>, CommandError> {
     let Some((_, name, _)) = changes.iter().find(|(parameter, ..)| parameter.name.starts_with("tls-")) else {
         return Ok(None);
     };
     let mut settings = Settings::clone(&ctx.node.settings.load());
-    apply(&mut settings, changes)?;
-    Loaded::load(&settings).map_err(|error| refused(name, &format!("Unable to update TLS configuration: {error}")))
+    apply_changes(&mut settings, changes)?;
+    LoadedTlsConfig::load(&settings)
+        .map_err(|error| set_failed_error(name, &format!("Unable to update TLS configuration: {error}")))
 }
 
-fn unknown(name: &str) -> CommandError {
-    let hint = source::hint(name, parameters::names());
+fn unknown_parameter_error(name: &str) -> CommandError {
+    let hint = source::did_you_mean_hint(name, parameters::names());
     CommandError::err(format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'{hint}"))
 }
 
-fn refused(name: &str, refusal: &str) -> CommandError {
+fn set_failed_error(name: &str, refusal: &str) -> CommandError {
     CommandError::err(format_args!("CONFIG SET failed (possibly related to argument '{name}') - {refusal}"))
 }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use rondache_config::settings::{DebugCommand, Settings};
+use rondache_config::settings::{DebugCommandAccess, Settings};
 use rondache_node::clients::client::Client;
 use rondache_request::{
     args::Args,
@@ -23,7 +23,7 @@ use rondache_store::{
 use crate::handlers::{ctx::Ctx, generic, help};
 
 /// The error if DEBUG is disabled, with Redis's text.
-const NOT_ALLOWED: CommandError = CommandError::coded(
+const DEBUG_DISABLED_ERROR: CommandError = CommandError::coded(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
      connection, otherwise you need to set this option in the configuration file, and then restart the server.",
 );
@@ -41,11 +41,11 @@ const PAYLOAD_FOOTER_LEN: usize = 10;
 /// The client may not call DEBUG.
 pub(crate) fn check_allowed(settings: &Settings, client: &Client) -> CommandResult {
     let is_allowed = match settings.debug_command {
-        DebugCommand::No => false,
-        DebugCommand::Yes => true,
-        DebugCommand::Local => client.addr.ip().to_canonical().is_loopback(),
+        DebugCommandAccess::No => false,
+        DebugCommandAccess::Yes => true,
+        DebugCommandAccess::Local => client.addr.ip().to_canonical().is_loopback(),
     };
-    if is_allowed { Ok(()) } else { Err(NOT_ALLOWED) }
+    if is_allowed { Ok(()) } else { Err(DEBUG_DISABLED_ERROR) }
 }
 
 /// `DEBUG subcommand [argument …]`
@@ -53,7 +53,7 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     check_allowed(ctx.settings, &ctx.session.client)?;
     let name = args.get(1).to_ascii_lowercase();
     match (name.as_slice(), args.len()) {
-        (b"help", 2) => explain(ctx, args),
+        (b"help", 2) => reply_help(ctx, args),
         (b"sleep", 3) => return sleep(ctx, args),
         (b"set-active-expire", 3) => {
             let is_on = args.integer(2)? != 0;
@@ -62,7 +62,7 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         (b"set-disable-deny-scripts", 3) => {
             let allows_all = args.integer(2)? != 0;
-            ctx.node.scripts.allow_all(allows_all);
+            ctx.node.scripts.set_allows_all_commands(allows_all);
             ctx.reply.ok();
         }
         (b"set-skip-checksum-validation", 3) => {
@@ -98,7 +98,7 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn explain(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
+fn reply_help(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     help::reply(
         ctx,
         args,
@@ -134,9 +134,9 @@ fn sleep(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Locks the shard of a key that the command table does not name. Inside a transaction all shards are already locked.
-fn hold(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) {
+fn ensure_key_locked(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) {
     if !ctx.ks.holds(key.shard()) {
-        ctx.ks.hold_one(key.shard());
+        ctx.ks.hold_shard(key.shard());
     }
 }
 
@@ -156,7 +156,7 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let index = digits.format(index).as_bytes();
         let name = [prefix, b":", index].concat();
         let key = ctx.ks.key(&name);
-        hold(ctx, &key);
+        ensure_key_locked(ctx, &key);
         if ctx.ks.exists(&key) {
             continue;
         }
@@ -165,7 +165,7 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             value.resize(size, 0);
         }
         ctx.ks.put_string(&key, &value, Ttl::Clear);
-        ctx.ks.changed(&key, EventClass::STRING, "set");
+        ctx.ks.notify_change(&key, EventClass::STRING, "set");
     }
     ctx.reply.ok();
     Ok(())
@@ -174,13 +174,13 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `DEBUG OBJECT key [FAST]`
 fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.ks.key(args.get(2));
-    hold(ctx, &key);
-    let entry = ctx.ks.stored(&key).ok_or(CommandError::NoSuchKey)?;
+    ensure_key_locked(ctx, &key);
+    let entry = ctx.ks.peek_including_expired(&key).ok_or(CommandError::NoSuchKey)?;
     let now_ms = ctx.ks.now_ms();
     let payload_len = rdb::dump(entry.value(), now_ms).map_or(0, |payload| payload.len());
-    let access = entry.access();
+    let access = entry.access_clock();
     let idle_s = ((now_ms / 1000) as u32 & ACCESS_MAX).wrapping_sub(access) & ACCESS_MAX;
-    let frequency = lfu::count(access, (now_ms / 60_000) as u32, ctx.settings.lfu_decay_minutes);
+    let frequency = lfu::decayed_count(access, (now_ms / 60_000) as u32, ctx.settings.lfu_decay_minutes);
     let text = format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{access} lru_seconds_idle:{idle_s} \
          lfu_freq:{frequency} lfu_access_time_minutes:{}",
@@ -195,12 +195,12 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `DEBUG LISTPACK key`
 fn listpack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.ks.key(args.get(2));
-    hold(ctx, &key);
+    ensure_key_locked(ctx, &key);
     let entry = ctx.ks.peek(&key).ok_or(CommandError::NoSuchKey)?;
     if generic::encoding(entry) != "listpack" {
         return Err(CommandError::err("Not a listpack encoded object."));
     }
-    let text = format!("A listpack of {} bytes", entry.plain_memory_usage());
+    let text = format!("A listpack of {} bytes", entry.uncompressed_memory_usage());
     ctx.reply.simple(&text);
     Ok(())
 }
@@ -221,12 +221,12 @@ fn digest_all(ctx: &mut Ctx<'_, '_>) {
     let now_ms = ctx.ks.now_ms();
     let mut digest = 0;
     for db in 0..DATABASES {
-        ctx.ks.select(db);
+        ctx.ks.select_db(db);
         ctx.ks.for_each_entry(|entry| {
             digest ^= digest_parts(&[&db.to_le_bytes(), entry.key(), &digest_value(entry, now_ms).to_le_bytes()]);
         });
     }
-    ctx.reply.simple(&digest_text(digest));
+    ctx.reply.simple(&digest_to_hex(digest));
 }
 
 /// `DEBUG DIGEST-VALUE key [key …]`
@@ -234,13 +234,13 @@ fn digest_values(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     ctx.reply.array(args.len() - 2);
     for bytes in args.from(2) {
         let key = ctx.ks.key(bytes);
-        hold(ctx, &key);
+        ensure_key_locked(ctx, &key);
         let digest = ctx.ks.peek(&key).map_or(0, |entry| digest_value(entry, ctx.ks.now_ms()));
-        ctx.reply.simple(&digest_text(digest));
+        ctx.reply.simple(&digest_to_hex(digest));
     }
 }
 
-fn digest_text(digest: u128) -> String {
+fn digest_to_hex(digest: u128) -> String {
     format!("{digest:0>DIGEST_DIGITS$x}")
 }
 
@@ -283,7 +283,7 @@ fn protocol(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::err("RESP2 is not supported by this command"));
         }
         b"push" => {
-            reply.push(2);
+            reply.push_message_header(2);
             reply.bulk(b"server-cpu-usage");
             reply.integer(42);
             reply.bulk(b"Some real reply following the push reply");
@@ -305,9 +305,9 @@ fn protocol(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// snapshot, but without a file. So the options have no effect.
 fn reload(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     for db in 0..DATABASES {
-        ctx.ks.select(db);
+        ctx.ks.select_db(db);
         for name in key_names(ctx) {
-            rebuild(ctx, &name)?;
+            dump_and_restore_key(ctx, &name)?;
         }
     }
     ctx.reply.ok();
@@ -320,15 +320,15 @@ fn key_names(ctx: &mut Ctx<'_, '_>) -> Vec<Box<[u8]>> {
     names
 }
 
-fn rebuild(ctx: &mut Ctx<'_, '_>, name: &[u8]) -> CommandResult {
+fn dump_and_restore_key(ctx: &mut Ctx<'_, '_>, name: &[u8]) -> CommandResult {
     let key = ctx.ks.key(name);
-    hold(ctx, &key);
+    ensure_key_locked(ctx, &key);
     let now_ms = ctx.ks.now_ms();
     // The key may have been deleted since the list of names was made.
     let Some(entry) = ctx.ks.peek(&key) else { return Ok(()) };
-    let access = entry.access();
+    let access = entry.access_clock();
     let Some(payload) = rdb::dump(entry.value(), now_ms) else { return Ok(()) };
-    let value = rdb::restore(&payload, &ctx.settings.encoding, rdb::Checks::ALL)?;
+    let value = rdb::restore(&payload, &ctx.settings.encoding, rdb::RestoreChecks::ALL)?;
     ctx.ks.put_restored(&key, value, Ttl::Keep);
     ctx.ks.set_access(&key, access);
     Ok(())

@@ -5,24 +5,23 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use rondache_protocol::resp::{value::split_value, writer::ReplyWriter};
-use rondache_request::{args::Args, encode::header, error::CommandResult};
+use rondache_protocol::resp::{value::split_first_reply, writer::ReplyWriter};
+use rondache_request::{args::Args, encode::parse_reply_header, error::CommandResult};
 use rondache_store::sample::HOT_KEYS_MAX;
 
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
-/// A database and a key.
-type Name = (usize, Vec<u8>);
+type DbAndKey = (usize, Vec<u8>);
 
 /// `HOTKEYS GET | RESET | HELP`
 pub(super) fn hotkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "get" => {
             let keys = ctx.node.store.sampler().hot_keys().into_iter();
             let rates = Vec::from_iter(keys.map(|key| ((key.db, key.name), key.reads_per_s)));
             match ctx.session.caller.is_node() {
-                true => write_part(&mut ctx.reply, &rates),
-                false => write(&mut ctx.reply, &rates),
+                true => write_partial_result(&mut ctx.reply, &rates),
+                false => write_hot_keys(&mut ctx.reply, &rates),
             }
         }
         "reset" => {
@@ -38,7 +37,7 @@ pub(super) fn hotkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn write(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
+fn write_hot_keys(reply: &mut ReplyWriter<'_>, rates: &[(DbAndKey, u64)]) {
     reply.array(rates.len());
     for ((db, key), rate) in rates {
         reply.map(3);
@@ -53,7 +52,7 @@ fn write(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
 
 /// Writes this node's partial result as one array: the maximum length of the merged reply, then key, database and rate
 /// of each hot key.
-fn write_part(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
+fn write_partial_result(reply: &mut ReplyWriter<'_>, rates: &[(DbAndKey, u64)]) {
     reply.array(1 + 3 * rates.len());
     reply.count(HOT_KEYS_MAX);
     for ((db, key), rate) in rates {
@@ -64,11 +63,11 @@ fn write_part(reply: &mut ReplyWriter<'_>, rates: &[(Name, u64)]) {
 }
 
 /// Writes the client's reply from the parts of all nodes.
-pub fn merge(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
-    let (mut sums, mut top_k) = (BTreeMap::<Name, u64>::new(), 0);
-    for (len_max, mut rest) in parts.iter().filter_map(|part| header(header(part)?.1)) {
+pub fn merge_partial_results(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
+    let (mut sums, mut top_k) = (BTreeMap::<DbAndKey, u64>::new(), 0);
+    for (len_max, mut rest) in parts.iter().filter_map(|part| parse_reply_header(parse_reply_header(part)?.1)) {
         top_k = top_k.max(len_max);
-        while let Some((name, rate)) = take_rate(&mut rest) {
+        while let Some((name, rate)) = parse_next_key_rate(&mut rest) {
             let sum = sums.entry(name).or_default();
             *sum = sum.saturating_add(rate);
         }
@@ -76,13 +75,13 @@ pub fn merge(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
     let mut rates = Vec::from_iter(sums);
     rates.sort_by_key(|(_, rate)| Reverse(*rate));
     rates.truncate(top_k as usize);
-    write(reply, &rates);
+    write_hot_keys(reply, &rates);
 }
 
-fn take_rate(part: &mut &[u8]) -> Option<(Name, u64)> {
-    let (key, rest) = split_value(part)?;
-    let (db, rest) = header(rest)?;
-    let (rate, rest) = header(rest)?;
+fn parse_next_key_rate(part: &mut &[u8]) -> Option<(DbAndKey, u64)> {
+    let (key, rest) = split_first_reply(part)?;
+    let (db, rest) = parse_reply_header(rest)?;
+    let (rate, rest) = parse_reply_header(rest)?;
     *part = rest;
-    Some(((db.try_into().ok()?, header(key)?.1.strip_suffix(b"\r\n")?.into()), rate.try_into().ok()?))
+    Some(((db.try_into().ok()?, parse_reply_header(key)?.1.strip_suffix(b"\r\n")?.into()), rate.try_into().ok()?))
 }

@@ -9,7 +9,7 @@ use std::{
 use rondache_config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size};
 use rondache_node::{
     Node,
-    clients::{client::ClientFacts, hub::channels::Kind},
+    clients::{client::ClientFacts, hub::channels::SubscriptionKind},
     report::stats::WorkerStats,
 };
 use rondache_request::{REDIS_VERSION, args::Args, error::CommandResult, table};
@@ -18,39 +18,39 @@ use tikv_jemalloc_ctl::{epoch, stats};
 
 use crate::handlers::{
     ctx::Ctx,
-    shield::rules::fields,
-    topology::{master_of, replica_members},
+    shield::rules::named_counters,
+    topology::{replica_members, reported_master_addr},
 };
 
 /// Writes one section.
-type Section = fn(&mut Report, &mut Ctx<'_, '_>);
+type SectionWriter = fn(&mut InfoText, &mut Ctx<'_, '_>);
 
 /// The sections in order: name, title, whether INFO shows it by default, and the function that writes it.
-const SECTIONS: [(&str, &str, bool, Section); 14] = [
-    ("server", "Server", true, server),
-    ("clients", "Clients", true, clients),
-    ("memory", "Memory", true, memory),
-    ("persistence", "Persistence", true, persistence),
-    ("stats", "Stats", true, stats),
-    ("shield", "Shield", true, shield),
-    ("replication", "Replication", true, replication),
-    ("cpu", "CPU", true, cpu),
-    ("modules", "Modules", true, modules),
-    ("commandstats", "Commandstats", false, commandstats),
-    ("errorstats", "Errorstats", true, errorstats),
-    ("latencystats", "Latencystats", false, latencystats),
-    ("cluster", "Cluster", true, cluster),
-    ("keyspace", "Keyspace", true, keyspace),
+const SECTIONS: [(&str, &str, bool, SectionWriter); 14] = [
+    ("server", "Server", true, server_section),
+    ("clients", "Clients", true, clients_section),
+    ("memory", "Memory", true, memory_section),
+    ("persistence", "Persistence", true, persistence_section),
+    ("stats", "Stats", true, stats_section),
+    ("shield", "Shield", true, shield_section),
+    ("replication", "Replication", true, replication_section),
+    ("cpu", "CPU", true, cpu_section),
+    ("modules", "Modules", true, modules_section),
+    ("commandstats", "Commandstats", false, commandstats_section),
+    ("errorstats", "Errorstats", true, errorstats_section),
+    ("latencystats", "Latencystats", false, latencystats_section),
+    ("cluster", "Cluster", true, cluster_section),
+    ("keyspace", "Keyspace", true, keyspace_section),
 ];
 
 /// The report's text.
 #[derive(Debug, Default)]
-struct Report {
+struct InfoText {
     text: String,
 }
 
-impl Report {
-    fn title(&mut self, title: &str) {
+impl InfoText {
+    fn begin_section(&mut self, title: &str) {
         let gap = if self.text.is_empty() { "" } else { "\r\n" };
         self.line(format_args!("{gap}# {title}"));
     }
@@ -60,7 +60,7 @@ impl Report {
     }
 
     /// Adds fields with the value 0 for Valkey features that do not exist here. Dashboards expect them.
-    fn zeros(&mut self, names: &str) {
+    fn add_zero_fields(&mut self, names: &str) {
         names.split(' ').for_each(|name| self.field(name, 0));
     }
 
@@ -70,19 +70,19 @@ impl Report {
     }
 }
 
-fn asks_for(args: &Args<'_>, word: &str) -> bool {
+fn is_section_requested(args: &Args<'_>, word: &str) -> bool {
     args.from(1).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// `INFO [section …]`
 pub(super) fn info(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let asked = |word: &str| asks_for(args, word);
+    let asked = |word: &str| is_section_requested(args, word);
     let is_all = asked("all") || asked("everything");
     let is_default = args.len() == 1 || asked("default");
-    let mut report = Report::default();
+    let mut report = InfoText::default();
     for (name, title, by_default, write) in SECTIONS {
         if is_all || is_default && by_default || asked(name) {
-            report.title(title);
+            report.begin_section(title);
             write(&mut report, ctx);
         }
     }
@@ -90,10 +90,9 @@ pub(super) fn info(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Seconds in a day.
-const DAY_S: u64 = 86_400;
+const SECONDS_PER_DAY: u64 = 86_400;
 
-fn server(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn server_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let settings = ctx.node.settings.load();
     let now_us = clock::unix_us();
     let uptime_s = (now_us / 1000).saturating_sub(ctx.node.started_ms) / 1000;
@@ -120,7 +119,7 @@ fn server(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("tcp_port", settings.main_addrs().first().map_or(0, std::net::SocketAddr::port));
     report.field("server_time_usec", now_us);
     report.field("uptime_in_seconds", uptime_s);
-    report.field("uptime_in_days", uptime_s / DAY_S);
+    report.field("uptime_in_days", uptime_s / SECONDS_PER_DAY);
     report.field("hz", &hz);
     report.field("configured_hz", &hz);
     // Redis's LRU clock: seconds in 24 bits.
@@ -132,7 +131,7 @@ fn server(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("worker_threads", settings.threads);
 }
 
-fn clients(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn clients_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let all = ctx.node.clients.all();
     let count = |of: &dyn Fn(&ClientFacts) -> bool| all.iter().filter(|client| of(&client.facts.lock())).count();
     let watched: usize = all.iter().map(|client| client.facts.lock().watched).sum();
@@ -145,7 +144,7 @@ fn clients(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("client_recent_max_input_buffer", received.unwrap_or(0));
     report.field("client_recent_max_output_buffer", waiting);
     report.field("blocked_clients", ctx.node.blocked_clients());
-    report.field("tracking_clients", ctx.node.hub.tracking.clients());
+    report.field("tracking_clients", ctx.node.hub.tracking.client_count());
     report.field("pubsub_clients", all.iter().filter(|client| client.is_subscribed()).count());
     report.field("watching_clients", count(&|facts| facts.watched > 0));
     report.field("clients_in_timeout_table", 0);
@@ -153,7 +152,7 @@ fn clients(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("total_blocking_keys", blocking_keys);
     report.field("total_blocking_keys_on_nokey", blocking_keys_on_nokey);
     let paused_ms = ctx.node.pause.remaining_ms(ctx.now_ms());
-    let actions = if ctx.node.pause.holds(false, ctx.now_ms()) { "all" } else { "write" };
+    let actions = if ctx.node.pause.delays_command(false, ctx.now_ms()) { "all" } else { "write" };
     report.field("paused_reason", paused_ms.map_or("none", |_| "client_pause"));
     report.field("paused_actions", paused_ms.map_or("none", |_| actions));
     report.field("paused_timeout_milliseconds", paused_ms.unwrap_or(0));
@@ -161,7 +160,7 @@ fn clients(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 
 /// Memory figures at one moment, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::handlers::server) struct Figures {
+pub(in crate::handlers::server) struct MemoryUsage {
     /// Allocated by the node's threads. `maxmemory` limits this figure.
     pub(in crate::handlers::server) used: u64,
     pub(in crate::handlers::server) peak: u64,
@@ -175,7 +174,7 @@ pub(in crate::handlers::server) struct Figures {
     pub(in crate::handlers::server) rss: u64,
 }
 
-impl Figures {
+impl MemoryUsage {
     pub(in crate::handlers::server) fn read(node: &Node) -> Self {
         // The allocator updates its figures only when the epoch advances. Without jemalloc they are 0.
         let _ = epoch::advance();
@@ -199,9 +198,9 @@ pub(in crate::handlers::server) fn ratio(of: u64, to: u64) -> f64 {
     if to == 0 { 0.0 } else { of as f64 / to as f64 }
 }
 
-fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let settings = ctx.node.settings.load();
-    let figures = Figures::read(ctx.node);
+    let figures = MemoryUsage::read(ctx.node);
     // Memory of the tables, without keys and values.
     let overhead = ctx.ks.db_sizes().iter().map(|size| size.table_bytes as u64).sum();
     let dataset = figures.used.saturating_sub(overhead);
@@ -213,7 +212,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     sized("used_memory_rss", figures.rss);
     sized("used_memory_peak", figures.peak);
     sized("maxmemory", settings.maxmemory_bytes);
-    sized("total_system_memory", os::machine_bytes().unwrap_or(0));
+    sized("total_system_memory", os::machine_memory_bytes().unwrap_or(0));
     report.field("used_memory_peak_perc", format_args!("{:.2}%", ratio(figures.used, figures.peak) * 100.0));
     report.field("used_memory_startup", ctx.node.startup_bytes.get().unwrap_or(&0));
     report.field("used_memory_overhead", overhead);
@@ -223,7 +222,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("allocator_active", figures.active);
     report.field("allocator_resident", figures.resident);
     let scripts = &ctx.node.scripts;
-    let (count, bytes) = scripts.texts.size();
+    let (count, bytes) = scripts.texts.count_and_bytes();
     let libraries = scripts.libraries.all();
     let [of_scripts, of_functions] =
         [rondache_script::Kind::Script, rondache_script::Kind::Function].map(|kind| scripts.interpreter_bytes(kind));
@@ -258,7 +257,8 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("mem_clients_normal", waiting);
     report.field("mem_clients_slaves", 0);
     report.field("mem_cluster_links", 0);
-    report.zeros("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
+    report
+        .add_zero_fields("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
     let (compaction, savings) = (&ctx.node.memory.compaction, ctx.node.store.savings());
     report.field("active_defrag_running", u8::from(compaction.is_defragmenting.load(Relaxed)));
@@ -276,7 +276,7 @@ fn memory(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 /// The kilobyte that Redis uses for rates in INFO.
 const KIB: f64 = 1024.0;
 
-fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let node = ctx.node;
     let sum = |of: &dyn Fn(&WorkerStats) -> u64| node.stats.sum(of);
     // The counts of the present batch are not in the worker's counters yet.
@@ -307,36 +307,36 @@ fn stats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("merged_reads", sum(&|worker| worker.merged_reads.get()));
     report.field("keyspace_hits", sum(&|worker| worker.hits.get()) + batch.hits);
     report.field("keyspace_misses", sum(&|worker| worker.misses.get()) + batch.misses);
-    report.field("pubsub_channels", node.hub.channels.len(Kind::Channel));
-    report.field("pubsub_patterns", node.hub.channels.len(Kind::Pattern));
-    report.field("pubsub_lost_messages", node.hub.broadcasts.lost());
-    report.field("pubsubshard_channels", node.hub.channels.len(Kind::Shard));
-    report.zeros(
+    report.field("pubsub_channels", node.hub.channels.len(SubscriptionKind::Channel));
+    report.field("pubsub_patterns", node.hub.channels.len(SubscriptionKind::Pattern));
+    report.field("pubsub_lost_messages", node.hub.broadcasts.lost_message_count());
+    report.field("pubsubshard_channels", node.hub.channels.len(SubscriptionKind::Shard));
+    report.add_zero_fields(
         "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys \
          active_defrag_misses active_defrag_key_hits active_defrag_key_misses total_active_defrag_time \
          current_active_defrag_time io_threaded_reads_processed io_threaded_writes_processed \
          io_threaded_freed_objects io_threaded_accept_processed io_threaded_poll_processed \
          io_threaded_total_prefetch_batches io_threaded_total_prefetch_entries",
     );
-    report.field("tracking_total_keys", node.hub.tracking.keys());
-    report.field("tracking_total_items", node.hub.tracking.items());
-    report.field("tracking_total_prefixes", node.hub.tracking.prefixes());
+    report.field("tracking_total_keys", node.hub.tracking.key_count());
+    report.field("tracking_total_items", node.hub.tracking.key_client_pair_count());
+    report.field("tracking_total_prefixes", node.hub.tracking.prefix_count());
     report.field("unexpected_error_replies", 0);
-    report.field("total_error_replies", errors(ctx));
+    report.field("total_error_replies", total_error_replies(ctx));
     report.field("total_reads_processed", sum(&|worker| worker.reads.get()));
     report.field("total_writes_processed", sum(&|worker| worker.writes.get()));
     for (reason, count) in node.records.log.counts() {
-        report.field(reason.counter(), count);
+        report.field(reason.info_counter_name(), count);
     }
 }
 
-fn errors(ctx: &Ctx<'_, '_>) -> u64 {
+fn total_error_replies(ctx: &Ctx<'_, '_>) -> u64 {
     ctx.node.stats.workers().iter().flat_map(|worker| worker.errors()).map(|(_, count)| count).sum()
 }
 
 /// There is no fork and no append-only file. Clients and dashboards expect their fields nevertheless.
-fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
-    let (snapshots, changes) = (&ctx.node.snapshots, ctx.node.changes());
+fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
+    let (snapshots, changes) = (&ctx.node.snapshots, ctx.node.key_change_count());
     report.field("loading", u8::from(snapshots.is_loading()));
     report.field("async_loading", 0);
     if snapshots.is_loading() {
@@ -367,7 +367,7 @@ fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("current_save_keys_total", while_saving(&snapshots.keys_total));
     report.field("aof_last_rewrite_time_sec", -1);
     report.field("aof_current_rewrite_time_sec", -1);
-    report.zeros(
+    report.add_zero_fields(
         "current_cow_peak current_cow_size current_cow_size_age current_fork_perc rdb_last_cow_size aof_rewrites \
          aof_rewrites_consecutive_failures aof_last_cow_size module_fork_in_progress module_fork_last_cow_size \
          slot_migration_fork_in_progress",
@@ -380,10 +380,10 @@ fn persistence(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 }
 
 /// Writes the replication section: this node's role and its replicas.
-fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn replication_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let status = ctx.node.cluster_status();
     let replica_members = replica_members(&status);
-    match master_of(ctx, &status) {
+    match reported_master_addr(ctx, &status) {
         Some(master) => {
             report.field("role", "slave");
             report.field("master_host", master.ip());
@@ -416,9 +416,9 @@ fn replication(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("replication_lag_ms", lag_ms.unwrap_or(0));
 }
 
-fn modules(_: &mut Report, _: &mut Ctx<'_, '_>) {}
+fn modules_section(_: &mut InfoText, _: &mut Ctx<'_, '_>) {}
 
-fn cluster(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn cluster_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let status = ctx.node.cluster_status();
     let alive = status.members.iter().filter(|member| !member.state.is_gone()).count();
     let moving = &status.rebalancing;
@@ -438,7 +438,7 @@ fn cluster(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("cluster_takeovers_cold", status.takeovers.cold);
 }
 
-fn cpu(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn cpu_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let [user, system] = os::processor_time().map(|time| time.as_secs_f64());
     // A node has no child processes.
     for (name, seconds) in [
@@ -456,7 +456,7 @@ fn cpu(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("used_active_time_main_thread", format_args!("{:.6}", busy_ns.unwrap_or(0) as f64 / 1e9));
 }
 
-fn commandstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn commandstats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let workers = ctx.node.stats.workers();
     for (slot, name) in table::counter_names() {
         let (mut calls, mut ns, mut rejected, mut failed) = (0, 0, 0, 0);
@@ -478,7 +478,7 @@ fn commandstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     }
 }
 
-fn errorstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn errorstats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let mut sum = BTreeMap::new();
     for (code, count) in ctx.node.stats.workers().iter().flat_map(|worker| worker.errors()) {
         *sum.entry(code).or_insert(0) += count;
@@ -488,10 +488,10 @@ fn errorstats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     }
 }
 
-fn latencystats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn latencystats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let settings = ctx.node.settings.load();
     for (slot, name) in table::counter_names() {
-        let Some(times) = ctx.node.stats.times_of(slot) else { continue };
+        let Some(times) = ctx.node.stats.latency_of_command(slot) else { continue };
         let percentiles: Vec<_> = settings
             .latency_percentiles
             .iter()
@@ -506,51 +506,52 @@ fn latencystats(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 // At the main port these are the keys of the whole cluster, like those of DBSIZE: the entry node adds up the reports
 // of all owners. At the redirect port they are the keys of this node, as in Redis Cluster.
 
-/// The section's title. The section must be the last of a report.
-const TITLE: &str = "# Keyspace\r\n";
+/// The title of the keyspace section. That section must come last in INFO, because merging replaces all text after this
+/// title.
+const KEYSPACE_TITLE: &str = "# Keyspace\r\n";
 
 /// The numbers of keys, of keys with a TTL, and of hashes with a field that has one.
-type Counts = [usize; 3];
+type DbKeyCounts = [usize; 3];
 
-fn keyspace(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn keyspace_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     for (db, size) in ctx.ks.db_sizes().iter().enumerate() {
-        write_keyspace(report, db, [size.keys, size.volatile, size.hashes_with_field_deadlines]);
+        write_keyspace_line(report, db, [size.keys, size.volatile, size.hashes_with_field_deadlines]);
     }
 }
 
-fn write_keyspace(report: &mut Report, db: usize, [keys, volatile, hashes]: Counts) {
+fn write_keyspace_line(report: &mut InfoText, db: usize, [keys, volatile, hashes]: DbKeyCounts) {
     if keys > 0 {
         // Computing the average TTL would require reading every key.
         report.line(format_args!("db{db}:keys={keys},expires={volatile},avg_ttl=0,keys_with_volatile_items={hashes}"));
     }
 }
 
-/// Whether a call of INFO includes this section.
-pub(crate) fn is_asked_for(args: &Args<'_>) -> bool {
-    args.len() == 1 || ["keyspace", "default", "all", "everything"].iter().any(|word| asks_for(args, word))
+/// Whether INFO with these arguments includes the keyspace section.
+pub(crate) fn includes_keyspace_section(args: &Args<'_>) -> bool {
+    args.len() == 1 || ["keyspace", "default", "all", "everything"].iter().any(|word| is_section_requested(args, word))
 }
 
-/// Returns the first report, with the keys of all `reports` added up.
-pub fn merge(reports: &[&str]) -> String {
-    let mut sizes: BTreeMap<usize, Counts> = BTreeMap::new();
-    let sections = reports.iter().filter_map(|report| report.split_once(TITLE));
-    for (db, counts) in sections.flat_map(|(_, section)| section.lines().filter_map(read)) {
+/// Returns the first INFO report, with its key counts replaced by the sums over all `reports`.
+pub fn merge_keyspace_sections(reports: &[&str]) -> String {
+    let mut sizes: BTreeMap<usize, DbKeyCounts> = BTreeMap::new();
+    let sections = reports.iter().filter_map(|report| report.split_once(KEYSPACE_TITLE));
+    for (db, counts) in sections.flat_map(|(_, section)| section.lines().filter_map(parse_keyspace_line)) {
         sizes.entry(db).or_default().iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
-    let own = reports.first().and_then(|report| report.split_once(TITLE)).map_or("", |(before, _)| before);
-    let mut merged = Report { text: format!("{own}{TITLE}") };
-    sizes.into_iter().for_each(|(db, counts)| write_keyspace(&mut merged, db, counts));
+    let own = reports.first().and_then(|report| report.split_once(KEYSPACE_TITLE)).map_or("", |(before, _)| before);
+    let mut merged = InfoText { text: format!("{own}{KEYSPACE_TITLE}") };
+    sizes.into_iter().for_each(|(db, counts)| write_keyspace_line(&mut merged, db, counts));
     merged.text
 }
 
-/// Parses the line of a database.
-fn read(line: &str) -> Option<(usize, Counts)> {
+/// Parses a line such as `db0:keys=3,expires=1,…`.
+fn parse_keyspace_line(line: &str) -> Option<(usize, DbKeyCounts)> {
     let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
     let count = |name| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok()).unwrap_or(0);
     Some((db.parse().ok()?, ["keys=", "expires=", "keys_with_volatile_items="].map(count)))
 }
 
-fn shield(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
+fn shield_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let now_ms = ctx.now_ms();
     let rules = &ctx.settings.shield;
     let reports: Vec<_> = rules.iter().map(|rule| (rule, rule.report(now_ms))).collect();
@@ -558,7 +559,8 @@ fn shield(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
     report.field("shield_loads", reports.iter().map(|(_, report)| report.loads).sum::<u64>());
     report.field("shield_loads_saved", reports.iter().map(|(_, report)| report.saved).sum::<u64>());
     for (index, (rule, counts)) in reports.iter().enumerate() {
-        let counts: Vec<String> = fields(counts).iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let counts: Vec<String> =
+            named_counters(counts).iter().map(|(name, value)| format!("{name}={value}")).collect();
         let name = format!("shield_rule{index}");
         report.field(&name, format_args!("prefix={},{}", show_prefix(&rule.prefix), counts.join(",")));
     }
@@ -566,7 +568,7 @@ fn shield(report: &mut Report, ctx: &mut Ctx<'_, '_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::merge;
+    use super::merge_keyspace_sections;
 
     #[test]
     fn first_report_gets_the_sum_of_all_keys() {
@@ -576,6 +578,6 @@ mod tests {
         let merged = "# Server\r\nport:1\r\n\r\n# Keyspace\r\n\
             db0:keys=5,expires=1,avg_ttl=0,keys_with_volatile_items=1\r\n\
             db9:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n";
-        assert_eq!(merge(&[own, other, "-ERR", ""]), merged);
+        assert_eq!(merge_keyspace_sections(&[own, other, "-ERR", ""]), merged);
     }
 }

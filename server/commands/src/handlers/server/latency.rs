@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use rondache_node::report::{histogram::Distribution, latency::Event};
+use rondache_node::report::{histogram::Distribution, latency::EventHistory};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -10,11 +10,11 @@ use rondache_request::{
 };
 use rondache_system::clock;
 
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
 /// `LATENCY DOCTOR | GRAPH event | HELP | HISTOGRAM [command …] | HISTORY event | LATEST | RESET [event …]`
 pub(super) fn latency(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "doctor" => doctor(ctx),
         "graph" => return graph(ctx, args),
         "histogram" => histogram(ctx, args),
@@ -40,12 +40,12 @@ pub(super) fn latency(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn event(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Option<Event> {
+fn requested_event(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Option<EventHistory> {
     ctx.node.latency.get(&String::from_utf8_lossy(args.get(2)))
 }
 
 fn history(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
-    let samples = event(ctx, args).map(|event| event.samples).unwrap_or_default();
+    let samples = requested_event(ctx, args).map(|event| event.samples).unwrap_or_default();
     ctx.reply.array(samples.len());
     for sample in samples {
         ctx.reply.array(2);
@@ -71,23 +71,23 @@ fn latest(ctx: &mut Ctx<'_, '_>) {
 
 fn graph(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let name = String::from_utf8_lossy(args.get(2)).into_owned();
-    let Some(event) = event(ctx, args) else {
+    let Some(event) = requested_event(ctx, args) else {
         return Err(CommandError::err(format_args!("No samples available for event '{name}'")));
     };
-    let text = drawn(&name, &event, clock::unix_ms() / 1000);
+    let text = render_graph(&name, &event, clock::unix_ms() / 1000);
     ctx.reply.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 /// One bar per sample, the oldest first. Its length is relative to the longest.
-fn drawn(name: &str, event: &Event, now_s: u64) -> String {
-    const WIDTH: u64 = 50;
+fn render_graph(name: &str, event: &EventHistory, now_s: u64) -> String {
+    const BAR_WIDTH_MAX: u64 = 50;
     let high = event.samples.iter().map(|sample| sample.ms).max().unwrap_or(0);
     let low = event.samples.iter().map(|sample| sample.ms).min().unwrap_or(0);
     let mut text =
         format!("{name} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n", event.max_ms, "-".repeat(80));
     for sample in &event.samples {
-        let bar = "#".repeat((sample.ms * WIDTH / high.max(1)) as usize);
+        let bar = "#".repeat((sample.ms * BAR_WIDTH_MAX / high.max(1)) as usize);
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{:>8} s ago {:>7} ms {bar}", now_s.saturating_sub(sample.time_s), sample.ms);
     }
@@ -112,13 +112,13 @@ fn doctor(ctx: &mut Ctx<'_, '_>) {
             "{kind}: {} times slow, {mean_ms} ms on average, {} ms at worst. {}",
             event.count,
             event.max_ms,
-            advice(kind)
+            advice_for_event(kind)
         );
     }
     ctx.reply.verbatim(*b"txt", text.as_bytes());
 }
 
-fn advice(kind: &str) -> &'static str {
+fn advice_for_event(kind: &str) -> &'static str {
     match kind {
         "command" => {
             "SLOWLOG GET names the commands. Large collections are better read in parts, with SCAN and its kin or with \
@@ -139,10 +139,10 @@ fn histogram(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
                 wanted.eq_ignore_ascii_case(name.as_bytes()) || wanted.eq_ignore_ascii_case(family.as_bytes())
             })
     };
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut count = 0;
     for (slot, name) in table::counter_names().filter(|(_, name)| is_wanted(name)) {
-        if let Some(times) = ctx.node.stats.times_of(slot) {
+        if let Some(times) = ctx.node.stats.latency_of_command(slot) {
             ctx.reply.bulk(name.as_bytes());
             write_distribution(ctx, &times);
             count += 1;
@@ -152,7 +152,7 @@ fn histogram(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
 }
 
 fn write_distribution(ctx: &mut Ctx<'_, '_>, times: &Distribution) {
-    let powers = times.powers_of_two_us();
+    let powers = times.cumulative_counts_by_power_of_two_us();
     ctx.reply.map(2);
     ctx.reply.bulk(b"calls");
     ctx.reply.integer(times.count() as i64);

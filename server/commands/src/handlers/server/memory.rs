@@ -7,18 +7,18 @@ use rondache_request::{
 };
 use tikv_jemalloc_ctl::stats_print;
 
-use super::info::{Figures, ratio};
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use super::info::{MemoryUsage, ratio};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
 /// MEMORY DOCTOR reports nothing if less memory is used.
 const DOCTOR_BYTES_MIN: u64 = 5 * 1024 * 1024;
 /// MEMORY DOCTOR reports fragmentation if resident memory exceeds used memory by this factor.
-const FRAGMENTATION_MAX: f64 = 1.4;
+const FRAGMENTATION_WARNING_RATIO: f64 = 1.4;
 /// MEMORY DOCTOR reports a high peak if it exceeds used memory by this factor.
-const PEAK_MAX: f64 = 1.5;
+const PEAK_WARNING_RATIO: f64 = 1.5;
 
 /// Fields of Valkey's MEMORY STATS that are 0 here: the part does not exist, or is not counted separately.
-const UNCOUNTED: [&str; 10] = [
+const ALWAYS_ZERO_FIELDS: [&str; 10] = [
     "replication.backlog",
     "replicas.repl.buffer",
     "clients.slaves",
@@ -33,7 +33,7 @@ const UNCOUNTED: [&str; 10] = [
 
 /// `MEMORY DOCTOR | HELP | MALLOC-STATS | PURGE | STATS | USAGE key [SAMPLES count]`
 pub(super) fn memory(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "doctor" => doctor(ctx),
         "malloc-stats" => return malloc_stats(ctx),
         // No effect: the allocator releases free pages by itself within a second.
@@ -67,7 +67,7 @@ fn usage(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     }
     let key = ctx.ks.key(args.get(2));
-    match ctx.ks.peek(&key).map(|entry| entry.plain_memory_usage()) {
+    match ctx.ks.peek(&key).map(|entry| entry.uncompressed_memory_usage()) {
         Some(bytes) => ctx.reply.count(bytes),
         None => ctx.reply.null(),
     }
@@ -85,7 +85,7 @@ fn malloc_stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 }
 
 fn stats(ctx: &mut Ctx<'_, '_>) {
-    let figures = Figures::read(ctx.node);
+    let figures = MemoryUsage::read(ctx.node);
     let sizes = ctx.ks.db_sizes();
     let overhead: u64 = sizes.iter().map(|size| size.table_bytes as u64).sum();
     let keys: u64 = sizes.iter().map(|size| size.keys as u64).sum();
@@ -96,7 +96,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ("total.allocated", figures.used),
         ("startup.allocated", ctx.node.startup_bytes.get().copied().unwrap_or(0)),
         ("clients.normal", waiting as u64),
-        ("lua.caches", ctx.node.scripts.texts.size().1 as u64),
+        ("lua.caches", ctx.node.scripts.texts.count_and_bytes().1 as u64),
         ("functions.caches", ctx.node.scripts.libraries.all().code_bytes() as u64),
         ("overhead.db.hashtable.lut", overhead),
         ("overhead.total", overhead),
@@ -119,8 +119,8 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ("rss-overhead.ratio", ratio(figures.rss, figures.resident)),
         ("fragmentation", ratio(figures.rss, figures.used)),
     ];
-    let open = ctx.reply.begin();
-    for (name, value) in integers.into_iter().chain(UNCOUNTED.map(|name| (name, 0))) {
+    let open = ctx.reply.begin_aggregate();
+    for (name, value) in integers.into_iter().chain(ALWAYS_ZERO_FIELDS.map(|name| (name, 0))) {
         ctx.reply.bulk(name.as_bytes());
         ctx.reply.integer(value as i64);
     }
@@ -128,7 +128,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ctx.reply.bulk(name.as_bytes());
         ctx.reply.double(value);
     }
-    let mut pairs = integers.len() + UNCOUNTED.len() + ratios.len();
+    let mut pairs = integers.len() + ALWAYS_ZERO_FIELDS.len() + ratios.len();
     for (db, size) in sizes.iter().enumerate().filter(|(_, size)| size.keys > 0) {
         ctx.reply.bulk(format!("db.{db}").as_bytes());
         ctx.reply.map(2);
@@ -143,20 +143,20 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
 }
 
 fn doctor(ctx: &mut Ctx<'_, '_>) {
-    let figures = Figures::read(ctx.node);
+    let figures = MemoryUsage::read(ctx.node);
     let settings = ctx.node.settings.load();
     let mut text = String::new();
     if figures.used < DOCTOR_BYTES_MIN {
         text.push_str("Too little memory is used to say anything about it.\n");
     } else {
-        if ratio(figures.peak, figures.used) > PEAK_MAX {
+        if ratio(figures.peak, figures.used) > PEAK_WARNING_RATIO {
             text.push_str(&format!(
                 "At its peak the node used {}, and now {}: what was freed goes back to the system within seconds.\n",
                 human_size(figures.peak),
                 human_size(figures.used)
             ));
         }
-        if ratio(figures.rss, figures.used) > FRAGMENTATION_MAX {
+        if ratio(figures.rss, figures.used) > FRAGMENTATION_WARNING_RATIO {
             text.push_str(&format!(
                 "The system counts {} for {} in use: pages are partly filled, as after many deletions.\n",
                 human_size(figures.rss),

@@ -14,14 +14,14 @@ use rondache_request::{
     REDIS_VERSION,
     args::Args,
     error::{CommandError, CommandResult},
-    keys::database,
+    keys::parse_db_index,
 };
 use rondache_store::{slots::SlotMask, util::number};
 use rondache_system::clock;
 
 use super::{
     ctx::{Ctx, HandlerList},
-    help, subcommand,
+    help, resolve_subcommand,
 };
 
 /// The handlers of this command family, by command name.
@@ -52,8 +52,8 @@ pub(super) const HANDLERS: HandlerList = &[
 
 /// `DBSIZE`
 fn dbsize(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    ctx.read_slots(|ctx, slots| match slots {
-        Some(slots) => ctx.reply.count(ctx.ks.len_in(slots)),
+    ctx.read_and_report_covered_slots(|ctx, slots| match slots {
+        Some(slots) => ctx.reply.count(ctx.ks.len_in_slots(slots)),
         None => ctx.reply.count(ctx.ks.len()),
     });
     Ok(())
@@ -64,7 +64,7 @@ fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     flush(ctx, args, None)?;
     // Start a snapshot now. Otherwise a crash would bring the flushed keys back from the previous one.
     if !ctx.settings.snapshots.points.is_empty() {
-        ctx.node.snapshots.request(&mut ctx.node.snapshots.state.lock());
+        ctx.node.snapshots.request_save(&mut ctx.node.snapshots.state.lock());
     }
     Ok(())
 }
@@ -82,15 +82,16 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
         2 if args.is(1, "async") => false,
         _ => return Err(CommandError::Syntax),
     };
-    let mut slots = ctx.named_slots().unwrap_or_else(SlotMask::all);
+    let mut slots = ctx.slots_requested_by_entry_node().unwrap_or_else(SlotMask::all);
     let flushed = ctx.ks.flush(db, &mut slots);
     let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
-    if ctx.ks.circumstances().write_id.is_some() && !is_whole {
+    if ctx.ks.command_context().write_id.is_some() && !is_whole {
         ctx.reply.bulk(slots.as_bytes());
     } else {
         ctx.reply.ok();
     }
-    // Free a whole database in the background even with SYNC, because its shard is still locked.
+    // A database that lives in a single slot is freed in the background even with SYNC, because its shard is still
+    // locked.
     if waits && !is_whole {
         drop(flushed);
     } else {
@@ -109,7 +110,7 @@ fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     index(1, "ERR invalid first DB index")?;
     index(2, "ERR invalid second DB index")?;
-    let (first, second) = (database(args, 1)?, database(args, 2)?);
+    let (first, second) = (parse_db_index(args, 1)?, parse_db_index(args, 2)?);
     ctx.ks.swap_databases(first, second);
     ctx.reply.ok();
     Ok(())
@@ -117,7 +118,7 @@ fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `MODULE LIST | HELP`
 fn module(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "list" => ctx.reply.array(0),
         _ => help::reply(ctx, args, &[("LIST", "List the modules. There are none.")]),
     }
@@ -147,13 +148,14 @@ fn time(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 
 /// `LOLWUT [VERSION version] [argument …]`
 fn lolwut(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    let text = format!("{}\nRondache ver. {} (Redis ver. {REDIS_VERSION})\n", shield(), env!("CARGO_PKG_VERSION"));
+    let text =
+        format!("{}\nRondache ver. {} (Redis ver. {REDIS_VERSION})\n", shield_ascii_art(), env!("CARGO_PKG_VERSION"));
     ctx.reply.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
 /// Draws a rondache: a round shield with a boss and rivets.
-fn shield() -> String {
+fn shield_ascii_art() -> String {
     const RADIUS: i32 = 8;
     let mut text = String::new();
     for y in -RADIUS..=RADIUS {

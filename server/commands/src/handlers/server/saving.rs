@@ -10,7 +10,11 @@ use crate::handlers::ctx::Ctx;
 /// `SAVE`
 pub(super) fn save(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.node.check_may_save()?;
-    ctx.node.snapshots.poll(ctx.session.client.id).ok_or(CommandError::Pending)?.map_err(CommandError::err)?;
+    ctx.node
+        .snapshots
+        .poll_save_finished(ctx.session.client.id)
+        .ok_or(CommandError::Pending)?
+        .map_err(CommandError::err)?;
     ctx.reply.ok();
     Ok(())
 }
@@ -25,12 +29,12 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if snapshots.state.lock().is_saving_for_others(client) {
         return Err(CommandError::err("Background save already in progress"));
     }
-    if ctx.waiting.is_atomic() {
-        snapshots.request(&mut snapshots.state.lock());
+    if ctx.waiting.is_in_transaction_or_script() {
+        snapshots.request_save(&mut snapshots.state.lock());
         ctx.reply.simple("Background saving scheduled");
     } else {
         // Reply only once the snapshot has begun, so that it contains no write from after the reply.
-        snapshots.poll_begin(client).ok_or(CommandError::Pending)?;
+        snapshots.poll_save_started(client).ok_or(CommandError::Pending)?;
         ctx.reply.simple("Background saving started");
     }
     Ok(())
@@ -58,7 +62,7 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     // keys change meanwhile.
     let saves = asks("save") || !asks("nosave") && !ctx.settings.snapshots.points.is_empty();
     if saves && ctx.node.check_may_save().is_ok() && !ctx.node.scripts.busy.is_busy() {
-        let saved = ctx.node.snapshots.poll(ctx.session.client.id).ok_or(CommandError::Pending)?;
+        let saved = ctx.node.snapshots.poll_save_finished(ctx.session.client.id).ok_or(CommandError::Pending)?;
         if saved.is_err() && !asks("force") {
             return Err(CommandError::err("Errors trying to SHUTDOWN. Check logs."));
         }

@@ -18,7 +18,7 @@ use super::reply_item;
 use crate::handlers::ctx::Ctx;
 
 /// The sets at the arguments from `from` on. `None` for a missing key.
-fn sets_of<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, from: usize) -> Result<Vec<Option<Cow<'k, Set>>>, WrongType> {
+fn read_sets<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, from: usize) -> Result<Vec<Option<Cow<'k, Set>>>, WrongType> {
     args.from(from).map(|bytes| ks.read_object::<Set>(&ks.key(bytes))).collect()
 }
 
@@ -59,17 +59,17 @@ fn difference(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
     result
 }
 
-type Combine = fn(&[Option<Cow<'_, Set>>], &EncodingLimits) -> Set;
+type SetOperation = fn(&[Option<Cow<'_, Set>>], &EncodingLimits) -> Set;
 
-fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: Combine) -> CommandResult {
-    let result = combine(&sets_of(ctx.ks, args, 1)?, &ctx.settings.encoding);
+fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: SetOperation) -> CommandResult {
+    let result = combine(&read_sets(ctx.ks, args, 1)?, &ctx.settings.encoding);
     ctx.reply.set(result.len());
     result.iter().for_each(|item| reply_item(&mut ctx.reply, item));
     Ok(())
 }
 
-fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: Combine) -> CommandResult {
-    let result = combine(&sets_of(ctx.ks, args, 2)?, &ctx.settings.encoding);
+fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: SetOperation) -> CommandResult {
+    let result = combine(&read_sets(ctx.ks, args, 2)?, &ctx.settings.encoding);
     store_result(ctx, args, result);
     Ok(())
 }
@@ -114,7 +114,7 @@ fn sets_to_intersect<'k>(
 }
 
 /// The members that all of `sets` contain. The smallest set must come first.
-fn common<'k>(sets: &'k [Cow<'k, Set>]) -> impl Iterator<Item = Item<'k>> {
+fn intersection<'k>(sets: &'k [Cow<'k, Set>]) -> impl Iterator<Item = Item<'k>> {
     let others = sets.get(1..).unwrap_or_default();
     let members = sets.first().into_iter().flat_map(|set| set.iter());
     members.filter(move |item| others.iter().all(|set| set.contains_item(*item)))
@@ -126,9 +126,9 @@ pub(super) fn sinter(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.set(0);
         return Ok(());
     };
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut found = 0;
-    for item in common(&sets) {
+    for item in intersection(&sets) {
         reply_item(&mut ctx.reply, item);
         found += 1;
     }
@@ -141,7 +141,7 @@ pub(super) fn sinterstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
     let mut result = Set::new();
     if let Some(sets) = sets_to_intersect(ctx.ks, args, 2..args.len())? {
         let mut digits = itoa::Buffer::new();
-        for item in common(&sets) {
+        for item in intersection(&sets) {
             result.add(item.as_bytes(&mut digits), &ctx.settings.encoding);
         }
     }
@@ -151,7 +151,7 @@ pub(super) fn sinterstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
 
 /// `SINTERCARD numkeys key [key …] [LIMIT limit]`
 pub(super) fn sintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let numkeys = args.integer_from(1, 1, "ERR numkeys should be greater than 0")?;
+    let numkeys = args.integer_at_least(1, 1, "ERR numkeys should be greater than 0")?;
     let keys_end = usize::try_from(numkeys)
         .ok()
         .filter(|&numkeys| numkeys <= args.len() - 2)
@@ -162,10 +162,11 @@ pub(super) fn sintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         if !args.is(at, "LIMIT") || at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
-        limit = args.integer_from(at + 1, 0, "ERR LIMIT can't be negative")?;
+        limit = args.integer_at_least(at + 1, 0, "ERR LIMIT can't be negative")?;
     }
     let count_max = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
-    let count = sets_to_intersect(ctx.ks, args, 2..keys_end)?.map_or(0, |sets| common(&sets).take(count_max).count());
+    let count =
+        sets_to_intersect(ctx.ks, args, 2..keys_end)?.map_or(0, |sets| intersection(&sets).take(count_max).count());
     ctx.reply.count(count);
     Ok(())
 }
@@ -178,26 +179,26 @@ fn store_result(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, result: Set) {
     let spans_slots = ctx.ks.records_effects() && args.from(2).any(|bytes| ctx.ks.key(bytes).slot != key.slot);
     if len == 0 {
         if ctx.ks.remove(&key) {
-            ctx.changed(&key, EventClass::GENERIC, "del");
-            ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+            ctx.notify_changed(&key, EventClass::GENERIC, "del");
+            ctx.ks.record_effect(&key, &[b"DEL", key.bytes]);
         }
     } else {
         if spans_slots {
-            record_members(ctx, &key, &result);
+            record_result_as_effects(ctx, &key, &result);
         }
         ctx.ks.put_object(&key, Object::Set(result), Ttl::Clear);
-        ctx.changed(&key, EventClass::SET, ctx.spec.name);
+        ctx.notify_changed(&key, EventClass::SET, ctx.spec.name);
     }
     ctx.reply.count(len);
 }
 
 /// The sources may belong to other slots, which this slot's replicas may not have. So the effect contains the members.
-fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, result: &Set) {
-    ctx.ks.effect(key, &[b"DEL", key.bytes]);
+fn record_result_as_effects(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, result: &Set) {
+    ctx.ks.record_effect(key, &[b"DEL", key.bytes]);
     let members: Vec<Vec<u8>> = result.iter().map(|item| item.to_vec()).collect();
     let words = [&b"SADD"[..], key.bytes];
     let effect: Vec<&[u8]> = words.into_iter().chain(members.iter().map(Vec::as_slice)).collect();
-    ctx.ks.effect(key, &effect);
+    ctx.ks.record_effect(key, &effect);
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use rondache_store::{
 
 use super::{
     ctx::{Ctx, HandlerList},
-    scan_args::{self, ScanArgs, Scanned},
+    scan_args::{self, ScanArgs, ScannedType},
 };
 
 /// The handlers of this command family, by command name.
@@ -52,7 +52,7 @@ fn sadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     drop(set);
     if added > 0 {
-        ctx.changed(&key, EventClass::SET, "sadd");
+        ctx.notify_changed(&key, EventClass::SET, "sadd");
     }
     ctx.reply.count(added);
     Ok(())
@@ -70,7 +70,7 @@ fn srem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         is_empty = set.is_empty();
     }
     if removed > 0 {
-        ctx.changed(&key, EventClass::SET, "srem");
+        ctx.notify_changed(&key, EventClass::SET, "srem");
         if is_empty {
             ctx.ks.remove_if_empty::<Set>(&key);
         }
@@ -143,19 +143,19 @@ fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.ks.kind(&destination).is_some_and(|kind| kind != Kind::Set) {
         return Err(WrongType.into());
     }
-    ctx.check_move(&source, ctx.session.db, destination.bytes, Some(member))?;
+    ctx.check_kept_memory_for_move(&source, ctx.session.db, destination.bytes, Some(member))?;
     if !ctx.ks.object_mut::<Set>(&source)?.is_some_and(|mut set| set.remove(member)) {
         ctx.reply.integer(0);
         return Ok(());
     }
-    ctx.changed(&source, EventClass::SET, "srem");
+    ctx.notify_changed(&source, EventClass::SET, "srem");
     ctx.ks.remove_if_empty::<Set>(&source);
     if ctx.ks.object_or_insert::<Set>(&destination)?.add(member, &ctx.settings.encoding) {
-        ctx.changed(&destination, EventClass::SET, "sadd");
+        ctx.notify_changed(&destination, EventClass::SET, "sadd");
     }
     if source.slot != destination.slot {
-        ctx.ks.effect(&source, &[b"SREM", source.bytes, member]);
-        ctx.ks.effect(&destination, &[b"SADD", destination.bytes, member]);
+        ctx.ks.record_effect(&source, &[b"SREM", source.bytes, member]);
+        ctx.ks.record_effect(&destination, &[b"SADD", destination.bytes, member]);
     }
     ctx.reply.integer(1);
     Ok(())
@@ -167,7 +167,7 @@ fn spop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         2 => pop_one(ctx, &key),
         3 => {
-            let count = args.integer_from(2, 0, "ERR value is out of range, must be positive")?;
+            let count = args.integer_at_least(2, 0, "ERR value is out of range, must be positive")?;
             pop_many(ctx, &key, usize::try_from(count).unwrap_or(usize::MAX))
         }
         _ => Err(CommandError::Syntax),
@@ -179,8 +179,8 @@ fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
         ctx.reply.null();
         return Ok(());
     };
-    ctx.ks.effect(key, &[b"SREM", key.bytes, &member]);
-    ctx.changed(key, EventClass::SET, "spop");
+    ctx.ks.record_effect(key, &[b"SREM", key.bytes, &member]);
+    ctx.notify_changed(key, EventClass::SET, "spop");
     ctx.ks.remove_if_empty::<Set>(key);
     ctx.reply.bulk(&member);
     Ok(())
@@ -199,9 +199,9 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         ctx.ks.remove(key);
         // Replicate SPOP, not DEL. Replicas would put a DEL in their change lists, and after a partition it would
         // delete the other side's set.
-        ctx.ks.effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
-        ctx.changed(key, EventClass::SET, "spop");
-        ctx.ks.event(key, EventClass::GENERIC, "del");
+        ctx.ks.record_effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
+        ctx.notify_changed(key, EventClass::SET, "spop");
+        ctx.ks.publish_event(key, EventClass::GENERIC, "del");
         return Ok(());
     }
     ctx.reply.set(count);
@@ -217,9 +217,9 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
     if wants_effect {
         let words = [&b"SREM"[..], key.bytes];
         let effect: Vec<&[u8]> = words.into_iter().chain(popped.iter().map(ByteStr::as_bytes)).collect();
-        ctx.ks.effect(key, &effect);
+        ctx.ks.record_effect(key, &effect);
     }
-    ctx.changed(key, EventClass::SET, "spop");
+    ctx.notify_changed(key, EventClass::SET, "spop");
     Ok(())
 }
 
@@ -234,13 +234,13 @@ fn srandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             }
             Ok(())
         }
-        3 => draw_many(ctx, &key, args.signed_count(2)?),
+        3 => reply_random_members(ctx, &key, args.signed_count(2)?),
         _ => Err(CommandError::Syntax),
     }
 }
 
 /// Writes `count` distinct members, or `|count|` members with repetitions if it is negative.
-fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> CommandResult {
+fn reply_random_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> CommandResult {
     let Some(set) = ctx.ks.read_object::<Set>(key)? else {
         ctx.reply.array(0);
         return Ok(());
@@ -257,7 +257,7 @@ fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> CommandResult 
         if let Some(item) = set.random(ctx.rng) {
             reply_item(&mut ctx.reply, item);
         }
-        if ctx.reply.is_cut() {
+        if ctx.reply.is_truncated() {
             break;
         }
     }
@@ -266,13 +266,13 @@ fn draw_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> CommandResult 
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 fn sscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let cursor = scan_args::cursor(args, 2)?;
+    let cursor = scan_args::parse_cursor(args, 2)?;
     let key = ctx.key(args, 1);
     let Some(set) = ctx.ks.read_object::<Set>(&key)? else {
-        scan_args::reply_nothing(&mut ctx.reply);
+        scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };
-    let options = ScanArgs::parse(args, 3, Scanned::Set)?;
+    let options = ScanArgs::parse(args, 3, ScannedType::Set)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut written = 0;
         let mut digits = itoa::Buffer::new();

@@ -1,6 +1,6 @@
 use crate::executor::harness::Harness;
 
-fn sorted(reply: &str) -> Vec<&str> {
+fn sorted_members(reply: &str) -> Vec<&str> {
     let mut members: Vec<&str> = reply.split(' ').filter(|member| !member.is_empty()).collect();
     members.sort_unstable();
     members
@@ -8,99 +8,99 @@ fn sorted(reply: &str) -> Vec<&str> {
 
 #[test]
 fn set_is_deleted_with_its_last_member() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     for emptying in ["SREM s a", "SPOP s", "SPOP s 3", "SMOVE s other a", "SINTERSTORE s s none"] {
-        node.call("SADD s a");
-        node.call(emptying);
-        assert_eq!(node.call("EXISTS s"), ":0", "{emptying}");
+        node.run_flattened("SADD s a");
+        node.run_flattened(emptying);
+        assert_eq!(node.run_flattened("EXISTS s"), ":0", "{emptying}");
     }
 }
 
 #[test]
 fn unions_intersections_and_differences_are_stored() {
-    let mut node = Harness::unjittered();
-    node.call("SADD a 1 2 3 x");
-    node.call("SADD b 2 3 4");
-    assert_eq!(node.call("SUNIONSTORE r a b"), ":5");
-    assert_eq!(node.call("SINTERSTORE r a b"), ":2");
-    assert_eq!(sorted(&node.call("SMEMBERS r")), ["2", "3"]);
-    assert_eq!(node.call("SDIFFSTORE a a b none"), ":2");
-    assert_eq!(sorted(&node.call("SMEMBERS a")), ["1", "x"]);
-    assert_eq!(node.call("SINTERCARD 2 b r LIMIT 1"), ":1");
-    assert_eq!(node.call("SINTERCARD 2 b none"), ":0");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("SADD a 1 2 3 x");
+    node.run_flattened("SADD b 2 3 4");
+    assert_eq!(node.run_flattened("SUNIONSTORE r a b"), ":5");
+    assert_eq!(node.run_flattened("SINTERSTORE r a b"), ":2");
+    assert_eq!(sorted_members(&node.run_flattened("SMEMBERS r")), ["2", "3"]);
+    assert_eq!(node.run_flattened("SDIFFSTORE a a b none"), ":2");
+    assert_eq!(sorted_members(&node.run_flattened("SMEMBERS a")), ["1", "x"]);
+    assert_eq!(node.run_flattened("SINTERCARD 2 b r LIMIT 1"), ":1");
+    assert_eq!(node.run_flattened("SINTERCARD 2 b none"), ":0");
 }
 
 #[test]
 fn stored_result_replaces_a_value_of_any_type() {
-    let mut node = Harness::unjittered();
-    node.call("SET r v");
-    node.call("SADD a 1");
-    assert_eq!(node.call("SUNIONSTORE r a"), ":1");
-    assert_eq!(node.call("TYPE r"), "+set");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("SET r v");
+    node.run_flattened("SADD a 1");
+    assert_eq!(node.run_flattened("SUNIONSTORE r a"), ":1");
+    assert_eq!(node.run_flattened("TYPE r"), "+set");
 }
 
 #[test]
 fn source_of_another_type_is_an_error_and_changes_nothing() {
-    let mut node = Harness::unjittered();
-    node.call("SET s v");
-    node.call("SADD r 1");
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("SET s v");
+    node.run_flattened("SADD r 1");
     for line in ["SINTERSTORE r none s", "SUNIONSTORE r none s", "SDIFFSTORE r none s", "SINTER s none", "SMOVE r s 1"]
     {
-        assert!(node.call(line).starts_with("-WRONGTYPE"), "{line}");
+        assert!(node.run_flattened(line).starts_with("-WRONGTYPE"), "{line}");
     }
-    assert_eq!(node.call("SMEMBERS r"), "1");
+    assert_eq!(node.run_flattened("SMEMBERS r"), "1");
 }
 
 #[test]
 fn effect_of_spop_contains_the_popped_members() {
-    let mut node = Harness::unjittered();
-    node.call("SADD s a b c");
-    node.effects();
-    let drawn = node.call("SPOP s");
-    let effects = node.effects();
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("SADD s a b c");
+    node.take_effects();
+    let drawn = node.run_flattened("SPOP s");
+    let effects = node.take_effects();
     assert_eq!(effects, [format!("SREM s {drawn}")]);
-    let drawn = node.call("SPOP s 1");
-    assert_eq!(node.effects(), [format!("SREM s {drawn}")]);
-    node.call("SPOP s 9");
-    assert_eq!(node.effects(), ["SPOP s 9"]);
-    node.call("SPOP s");
-    assert_eq!(node.effects(), Vec::<String>::new());
+    let drawn = node.run_flattened("SPOP s 1");
+    assert_eq!(node.take_effects(), [format!("SREM s {drawn}")]);
+    node.run_flattened("SPOP s 9");
+    assert_eq!(node.take_effects(), ["SPOP s 9"]);
+    node.run_flattened("SPOP s");
+    assert_eq!(node.take_effects(), Vec::<String>::new());
 }
 
 #[test]
 fn stored_result_is_recorded_with_its_members() {
-    let mut node = Harness::unjittered();
-    node.call("SADD a 1 2");
-    node.effects();
-    node.call("SUNIONSTORE faraway a");
-    assert_eq!(node.effects(), ["DEL faraway", "SADD faraway 1 2"]);
-    node.call("SUNIONSTORE {a}b a");
-    assert_eq!(node.effects(), ["SUNIONSTORE {a}b a"]);
-    node.call("SMOVE a faraway 1");
-    let mut effects = node.effects();
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("SADD a 1 2");
+    node.take_effects();
+    node.run_flattened("SUNIONSTORE faraway a");
+    assert_eq!(node.take_effects(), ["DEL faraway", "SADD faraway 1 2"]);
+    node.run_flattened("SUNIONSTORE {a}b a");
+    assert_eq!(node.take_effects(), ["SUNIONSTORE {a}b a"]);
+    node.run_flattened("SMOVE a faraway 1");
+    let mut effects = node.take_effects();
     effects.sort_unstable();
     assert_eq!(effects, ["SADD faraway 1", "SREM a 1"]);
 }
 
 #[test]
 fn negative_count_allows_repetitions() {
-    let mut node = Harness::unjittered();
-    node.call("SADD s a");
-    assert_eq!(node.call("SRANDMEMBER s -3"), "a a a");
-    assert_eq!(node.call("SRANDMEMBER s 3"), "a");
-    assert!(node.call("SRANDMEMBER s -9223372036854775808").starts_with("-ERR value is out of range"));
+    let mut node = Harness::without_ttl_jitter();
+    node.run_flattened("SADD s a");
+    assert_eq!(node.run_flattened("SRANDMEMBER s -3"), "a a a");
+    assert_eq!(node.run_flattened("SRANDMEMBER s 3"), "a");
+    assert!(node.run_flattened("SRANDMEMBER s -9223372036854775808").starts_with("-ERR value is out of range"));
 }
 
 #[test]
 fn scan_returns_every_member_once() {
-    let mut node = Harness::unjittered();
+    let mut node = Harness::without_ttl_jitter();
     for member in 0..300 {
-        node.call(&format!("SADD s m{member}"));
+        node.run_flattened(&format!("SADD s m{member}"));
     }
     let mut met = Vec::new();
     let mut cursor = "0".to_owned();
     loop {
-        let page = node.call(&format!("SSCAN s {cursor} COUNT 7 MATCH m*"));
+        let page = node.run_flattened(&format!("SSCAN s {cursor} COUNT 7 MATCH m*"));
         let mut words = page.split(' ').map(str::to_owned);
         cursor = words.next().unwrap_or_default();
         met.extend(words);

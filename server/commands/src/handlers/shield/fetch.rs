@@ -9,23 +9,22 @@ use rondache_request::{
     timeout::TimeoutReply,
 };
 use rondache_store::{
-    keyspace::{Ttl, shielded::Fetch},
-    shield::load::{Token, Verdict},
+    keyspace::{Ttl, shielded::FetchOptions},
+    shield::load::{ReadVerdict, Token},
 };
 
 use crate::handlers::{
     ctx::Ctx,
     expire_args::{ExpireForm, Expiry},
-    string::protected::{note_verdict, reply_found, store_as},
+    string::protected::{note_verdict, reply_value_and_get_deadline, store_with_shield_ttl},
 };
 
 /// The longest time for which RELEASE remembers that there is no value (ms). Such records are small, but `maxmemory`
 /// does not limit them.
-const ABSENT_MS_MAX: u64 = 3_600_000;
+const NEGATIVE_CACHE_TTL_MS_MAX: u64 = 3_600_000;
 
-/// Parses the options of FETCH.
-fn parse(args: &Args<'_>) -> Result<Fetch, CommandError> {
-    let mut fetch = Fetch::default();
+fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
+    let mut fetch = FetchOptions::default();
     let mut at = 2;
     while at < args.len() {
         if args.is(at, "RENEW") {
@@ -41,7 +40,7 @@ fn parse(args: &Args<'_>) -> Result<Fetch, CommandError> {
         if at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
-        let ms = args.integer_from(at + 1, 0, "ERR value is out of range, must be positive")?;
+        let ms = args.integer_at_least(at + 1, 0, "ERR value is out of range, must be positive")?;
         *option = Some(u32::try_from(ms).unwrap_or(u32::MAX));
         at += 2;
     }
@@ -64,21 +63,24 @@ fn parse(args: &Args<'_>) -> Result<Fetch, CommandError> {
 /// `LEASE` ends the lease of another client that got it longer ago.
 pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let fetch = parse(args)?;
+    let fetch = parse_fetch_options(args)?;
     ctx.ks.read(&key);
-    if !ctx.waiting.is_atomic() {
+    if !ctx.waiting.is_in_transaction_or_script() {
         ctx.require_owner(&key)?;
     }
-    let verdict = if ctx.waiting.is_atomic() { None } else { ctx.ks.fetch(&key, ctx.reader(), fetch) };
+    let verdict =
+        if ctx.waiting.is_in_transaction_or_script() { None } else { ctx.ks.fetch(&key, ctx.reading_client(), fetch) };
     note_verdict(ctx, &key, verdict);
     let (token, missing_ms) = match verdict {
-        Some(Verdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
-        Some(Verdict::Absent(ms)) => (None, ms),
-        Some(Verdict::Lease) => (ctx.ks.token(&key), ctx.settings.shield.of_fetched(key.bytes).times().lease_ms),
-        Some(Verdict::Value | Verdict::Nil) | None => (None, 0),
+        Some(ReadVerdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
+        Some(ReadVerdict::Absent(ms)) => (None, ms),
+        Some(ReadVerdict::Lease) => {
+            (ctx.ks.lease_token(&key), ctx.settings.shield.rule_for_fetch(key.bytes).effective_times().lease_ms)
+        }
+        Some(ReadVerdict::Value | ReadVerdict::Nil) | None => (None, 0),
     };
     ctx.reply.array(3);
-    let deadline_ms = reply_found(ctx, &key)?;
+    let deadline_ms = reply_value_and_get_deadline(ctx, &key)?;
     match token {
         Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}").as_bytes()),
         None => ctx.reply.null(),
@@ -100,16 +102,16 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let ttl = match args.len() {
         4 => Ttl::Clear,
         6 => {
-            let form = ExpireForm::of(args.get(4)).ok_or(CommandError::Syntax)?;
+            let form = ExpireForm::from_option_name(args.get(4)).ok_or(CommandError::Syntax)?;
             let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(5), ctx.now_ms())?;
             Ttl::At(ctx.jittered_deadline_ms(&key, expiry))
         }
         _ => return Err(CommandError::Syntax),
     };
-    let protected = token_of(args).and_then(|token| ctx.ks.fill_with_token(&key, token, ttl));
+    let protected = parse_token(args).and_then(|token| ctx.ks.fill_with_token(&key, token, ttl));
     match protected {
         Some(protected) => {
-            store_as(ctx, &key, args, 3, protected);
+            store_with_shield_ttl(ctx, &key, args, 3, protected);
             ctx.reply.ok();
         }
         None => ctx.reply.null(),
@@ -134,19 +136,20 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         3 => None,
         5 if args.is(3, "ABSENT") => {
-            let seconds = args.integer_from(4, 1, "ERR invalid expire time in 'release' command")?;
-            Some(seconds.unsigned_abs().saturating_mul(1000).min(ABSENT_MS_MAX))
+            let seconds = args.integer_at_least(4, 1, "ERR invalid expire time in 'release' command")?;
+            Some(seconds.unsigned_abs().saturating_mul(1000).min(NEGATIVE_CACHE_TTL_MS_MAX))
         }
         _ => return Err(CommandError::Syntax),
     };
     // At most an hour, so the cast is lossless.
-    let is_valid = token_of(args).is_some_and(|token| ctx.ks.release_lease(&key, token, absent_ms.map(|ms| ms as u32)));
+    let is_valid =
+        parse_token(args).is_some_and(|token| ctx.ks.release_lease(&key, token, absent_ms.map(|ms| ms as u32)));
     ctx.reply.integer(i64::from(is_valid));
     Ok(())
 }
 
 /// Parses the token in the second argument. Returns `None` if it is malformed.
-fn token_of(args: &Args<'_>) -> Option<Token> {
+fn parse_token(args: &Args<'_>) -> Option<Token> {
     let text = args.get(2);
     let is_token = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
     is_token.then(|| u64::from_str_radix(std::str::from_utf8(text).ok()?, 16).ok()).flatten().map(Token)

@@ -1,13 +1,14 @@
-//! INVALIDATE: deletes the keys of a prefix. Each call does one step, and is repeated until the node's walk has ended.
+//! INVALIDATE: deletes the keys with a prefix. Each run of the handler scans some keys. It runs again until this node's
+//! scan is complete.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use rondache_config::shield::check_no_pattern;
+use rondache_config::shield::check_no_wildcard;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
-use rondache_store::{keyspace::invalidation::Invalidation, slots::SlotMask};
+use rondache_store::{keyspace::invalidation::PrefixInvalidation, slots::SlotMask};
 
 use crate::handlers::ctx::Ctx;
 
@@ -17,26 +18,31 @@ const ABANDONED_AFTER_MS: u64 = 60_000;
 /// `INVALIDATE prefix`: replies with the number of deleted keys.
 pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (prefix, now_ms) = (args.get(1), ctx.now_ms());
-    check_no_pattern(prefix).map_err(CommandError::err)?;
+    check_no_wildcard(prefix).map_err(CommandError::err)?;
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
     }
     // Nothing is read from a client between two steps, so its count of received bytes identifies the request.
     let client = &ctx.session.client;
-    let id =
-        ctx.ks.circumstances().write_id.map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));
+    let id = ctx
+        .ks
+        .command_context()
+        .write_id
+        .map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));
     let walks = &ctx.node.invalidations;
     walks.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
     let begun = walks.remove(&id).map(|(_, (walk, _))| walk).filter(|walk| walk.prefix() == prefix);
-    let mut walk = begun.unwrap_or_else(|| Invalidation::new(prefix, ctx.named_slots().unwrap_or_else(SlotMask::all)));
-    if !ctx.ks.invalidate(&mut walk) {
+    let mut walk = begun.unwrap_or_else(|| {
+        PrefixInvalidation::new(prefix, ctx.slots_requested_by_entry_node().unwrap_or_else(SlotMask::all))
+    });
+    if !ctx.ks.invalidate_prefix_step(&mut walk) {
         walks.insert(id, (walk, now_ms));
         return Err(CommandError::Pending);
     }
-    if ctx.ks.circumstances().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {
-        ctx.reply.bulk(&[walk.slots().as_bytes(), &walk.deleted().to_le_bytes()].concat());
+    if ctx.ks.command_context().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {
+        ctx.reply.bulk(&[walk.covered_slots().as_bytes(), &walk.deleted_count().to_le_bytes()].concat());
     } else {
-        ctx.reply.count(walk.deleted() as usize);
+        ctx.reply.count(walk.deleted_count() as usize);
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! SHIELD: manages the rules that protect keys, and reports their statistics.
 
-use rondache_config::shield::{check_no_pattern, check_prefix, check_version, options_shown, replaced, set_option};
+use rondache_config::shield::{
+    check_cluster_supports_rules, check_no_wildcard, check_prefix_len, formatted_options, rebuild_rules, set_option,
+};
 use rondache_node::peers::catalog::{Kind, SHIELD_RULES};
 use rondache_request::{
     args::Args,
@@ -11,11 +13,11 @@ use rondache_store::shield::{
     tally::Report,
 };
 
-use crate::handlers::{ctx::Ctx, help, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
 /// `SHIELD SET | GET | LIST | DEL | STATS | HELP`
 pub(super) fn shield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "set" => return set(ctx, args),
         "get" => get(ctx, args),
         "list" => list(ctx),
@@ -45,13 +47,13 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let prefix = args.get(2);
-    check_prefix(prefix).and_then(|()| check_no_pattern(prefix)).map_err(CommandError::err)?;
+    check_prefix_len(prefix).and_then(|()| check_no_wildcard(prefix)).map_err(CommandError::err)?;
     let mut options = Options::default();
     for at in (3..args.len()).step_by(2) {
         let [name, value] = [at, at + 1].map(|index| String::from_utf8_lossy(args.get(index)));
         set_option(&mut options, &name, &value).map_err(CommandError::err)?;
     }
-    change(ctx, |rules| {
+    update_rules(ctx, |rules| {
         let others = rules.iter().map(|rule| (rule.prefix.clone(), rule.options));
         others.chain([(prefix.into(), options)]).collect()
     })?;
@@ -62,9 +64,9 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SHIELD DEL prefix`: replies with the number of removed rules.
 fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let prefix = args.get(2);
-    let exists = ctx.node.settings.load().shield.of_prefix(prefix).is_some();
+    let exists = ctx.node.settings.load().shield.by_exact_prefix(prefix).is_some();
     if exists {
-        change(ctx, |rules| {
+        update_rules(ctx, |rules| {
             let others = rules.iter().filter(|rule| *rule.prefix != *prefix);
             others.map(|rule| (rule.prefix.clone(), rule.options)).collect()
         })?;
@@ -74,16 +76,16 @@ fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Changes the rules of the whole cluster.
-fn change(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Options)>) -> CommandResult {
+fn update_rules(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Options)>) -> CommandResult {
     ctx.node.check_catalog_change()?;
     ctx.node
         .settings
         .update(|settings| {
-            settings.shield = replaced(change(&settings.shield), &settings.shield)?;
-            check_version(&settings.shield, settings.cluster.version).map_err(str::to_owned)
+            settings.shield = rebuild_rules(change(&settings.shield), &settings.shield)?;
+            check_cluster_supports_rules(&settings.shield, settings.cluster.version).map_err(str::to_owned)
         })
         .map_err(|refusal: String| CommandError::err(refusal))?;
-    ctx.node.cluster.catalog.note(&[(Kind::Setting, SHIELD_RULES.to_owned())], &ctx.node.settings);
+    ctx.node.cluster.catalog.record_and_broadcast(&[(Kind::Setting, SHIELD_RULES.to_owned())], &ctx.node.settings);
     Ok(())
 }
 
@@ -91,7 +93,7 @@ fn change(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Opti
 fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have
     // changed the rules.
-    match ctx.node.settings.load().shield.of(args.get(2)) {
+    match ctx.node.settings.load().shield.matching_rule(args.get(2)) {
         Some(rule) => write_rule(ctx, rule),
         None => ctx.reply.null(),
     }
@@ -105,7 +107,7 @@ fn list(ctx: &mut Ctx<'_, '_>) {
 
 /// Writes a rule's prefix and options in the syntax of `SHIELD SET`.
 fn write_rule(ctx: &mut Ctx<'_, '_>, rule: &Rule) {
-    let options: Vec<_> = options_shown(&rule.options).collect();
+    let options: Vec<_> = formatted_options(&rule.options).collect();
     ctx.reply.array(1 + 2 * options.len());
     ctx.reply.bulk(&rule.prefix);
     for (name, value) in options {
@@ -119,20 +121,20 @@ fn stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     let settings = ctx.node.settings.load();
     let now_ms = ctx.now_ms();
     if args.len() > 2 {
-        return match settings.shield.of_prefix(args.get(2)) {
-            Some(rule) => write_report(ctx, &rule.report(now_ms)),
+        return match settings.shield.by_exact_prefix(args.get(2)) {
+            Some(rule) => write_rule_stats(ctx, &rule.report(now_ms)),
             None => ctx.reply.null(),
         };
     }
     ctx.reply.map(settings.shield.len());
     for rule in settings.shield.iter() {
         ctx.reply.bulk(&rule.prefix);
-        write_report(ctx, &rule.report(now_ms));
+        write_rule_stats(ctx, &rule.report(now_ms));
     }
 }
 
-fn write_report(ctx: &mut Ctx<'_, '_>, report: &Report) {
-    let fields = fields(report);
+fn write_rule_stats(ctx: &mut Ctx<'_, '_>, report: &Report) {
+    let fields = named_counters(report);
     ctx.reply.map(fields.len());
     for (name, value) in fields {
         ctx.reply.bulk(name.as_bytes());
@@ -141,7 +143,7 @@ fn write_report(ctx: &mut Ctx<'_, '_>, report: &Report) {
 }
 
 /// The counters with their names, as INFO shows them, too.
-pub(crate) fn fields(report: &Report) -> [(&'static str, u64); 12] {
+pub(crate) fn named_counters(report: &Report) -> [(&'static str, u64); 12] {
     [
         ("hits", report.hits),
         ("loads", report.loads),

@@ -1,29 +1,28 @@
 //! Replies to clients of a protected key, with a clock that the tests set.
 
-use rondache_store::shield::load::{PROBE_MS, SHOWN_MS};
+use rondache_store::shield::load::{EXISTENCE_SHOWN_GRACE_MS, LONE_HOLDER_WAIT_MS};
 
 use crate::executor::harness::{Harness, NOW_MS};
 
 const NIL: &str = "$-1|";
-const WAITS: &str = "(blocked)";
-const PENDING: &str = "(pending)";
+const BLOCKED_REPLY: &str = "(blocked)";
+const PENDING_REPLY: &str = "(pending)";
 
-/// A node that protects the keys of `page:`. `options` differ from the defaults.
-fn shielded(options: &str) -> Harness {
-    let mut harness = Harness::unjittered();
+/// A node with a shield rule for the prefix `page:`. `options` is appended to its `SHIELD SET` command.
+fn node_with_shield_rule(options: &str) -> Harness {
+    let mut harness = Harness::without_ttl_jitter();
     assert_eq!(harness.run(format!("SHIELD SET page: JITTER 0 {options}").trim_end()), "+OK|");
     harness
 }
 
-/// Runs a command as a new client.
-fn as_other(harness: &mut Harness, line: &str) -> String {
+fn run_as_new_client(harness: &mut Harness, line: &str) -> String {
     harness.switch_client();
     harness.run(line)
 }
 
-/// Runs a command until it has its reply.
-fn finish(harness: &mut Harness, line: &str) -> String {
-    (0..10_000).map(|_| harness.run(line)).find(|reply| reply != PENDING).expect("it ends")
+/// Repeats a command while it is pending, and returns its final reply.
+fn run_to_completion(harness: &mut Harness, line: &str) -> String {
+    (0..10_000).map(|_| harness.run(line)).find(|reply| reply != PENDING_REPLY).expect("it ends")
 }
 
 /// The rest of the key's TTL in ms.
@@ -33,11 +32,11 @@ fn ttl_ms(harness: &mut Harness, key: &str) -> i64 {
 
 #[test]
 fn one_client_loads_a_missing_key_while_the_others_wait() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     assert_eq!(harness.run("GET page:1"), NIL);
-    assert_eq!(as_other(&mut harness, "GET page:1"), WAITS);
-    assert_eq!(as_other(&mut harness, "GET other:1"), NIL, "it has no rule");
-    assert_eq!(as_other(&mut harness, "GET other:1"), NIL);
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), BLOCKED_REPLY);
+    assert_eq!(run_as_new_client(&mut harness, "GET other:1"), NIL, "it has no rule");
+    assert_eq!(run_as_new_client(&mut harness, "GET other:1"), NIL);
     harness.run("SET page:1 v EX 100");
     assert_eq!(harness.run("GET page:1"), "$1|v|");
     assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000);
@@ -45,13 +44,13 @@ fn one_client_loads_a_missing_key_while_the_others_wait() {
 
 #[test]
 fn one_client_loads_a_due_key_while_the_others_get_the_old_value() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 89_999;
     assert_eq!(harness.run("GET page:1"), "$3|old|");
     harness.now_ms += 1;
     assert_eq!(harness.run("GET page:1"), NIL);
-    assert_eq!(as_other(&mut harness, "GET page:1"), "$3|old|");
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), "$3|old|");
     assert_eq!(harness.run("MGET page:1 page:2"), "*2|$3|old|$-1|");
     harness.run("SET page:1 new EX 100");
     assert_eq!(harness.run("GET page:1"), "$3|new|");
@@ -60,38 +59,38 @@ fn one_client_loads_a_due_key_while_the_others_get_the_old_value() {
 
 #[test]
 fn lease_that_brings_nothing_passes_to_one_other_client() {
-    let mut harness = shielded("EARLY 10s LEASE 1s");
+    let mut harness = node_with_shield_rule("EARLY 10s LEASE 1s");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
     assert_eq!(harness.run("GET page:1"), NIL);
     harness.now_ms += 999;
-    assert_eq!(as_other(&mut harness, "GET page:1"), "$3|old|");
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), "$3|old|");
     harness.now_ms += 1;
     assert_eq!(harness.run("GET page:1"), NIL);
-    assert_eq!(as_other(&mut harness, "GET page:1"), "$3|old|");
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), "$3|old|");
 }
 
 #[test]
 fn nobody_waits_for_a_key_that_is_never_filled() {
-    let mut harness = shielded("LEASE 1s");
+    let mut harness = node_with_shield_rule("LEASE 1s");
     assert_eq!(harness.run("GET page:1"), NIL);
-    assert_eq!(as_other(&mut harness, "GET page:1"), WAITS);
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), BLOCKED_REPLY);
     for _ in 0..5 {
         harness.now_ms += 1000;
-        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
-        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
+        assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
+        assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
     }
     harness.now_ms += 4000;
     assert_eq!(harness.run("GET page:1"), NIL);
-    assert_eq!(as_other(&mut harness, "GET page:1"), WAITS, "it was forgotten");
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), BLOCKED_REPLY, "it was forgotten");
 }
 
 #[test]
 fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, NIL]);
-    assert_eq!(harness.run("GET page:1"), WAITS);
-    harness.now_ms += u64::from(PROBE_MS);
+    assert_eq!(harness.run("GET page:1"), BLOCKED_REPLY);
+    harness.now_ms += u64::from(LONE_HOLDER_WAIT_MS);
     assert_eq!(harness.run("GET page:1"), NIL, "it is alone, and would wait for itself");
     harness.run("SET page:2 old EX 100");
     harness.now_ms += 95_000;
@@ -104,10 +103,10 @@ fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
     for deletion in
         ["DEL page:1", "UNLINK page:1", "GETDEL page:1", "EXPIRE page:1 0", "INVALIDATE page:", "SET page:1 new XX"]
     {
-        let mut harness = shielded("");
+        let mut harness = node_with_shield_rule("");
         harness.run("GET page:1");
         harness.now_ms += 500;
-        finish(&mut harness, deletion);
+        run_to_completion(&mut harness, deletion);
         harness.now_ms += 500;
         harness.run("SET page:1 old EX 100");
         let life_ms = ttl_ms(&mut harness, "page:1");
@@ -119,13 +118,13 @@ fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
         harness.now_ms += 1999;
         assert_eq!(harness.run("GET page:1"), "$3|old|");
         harness.now_ms += 1;
-        assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, "$3|old|"]);
+        assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, "$3|old|"]);
     }
 }
 
 #[test]
 fn value_that_was_loaded_after_the_last_change_keeps_its_ttl() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 5000;
     harness.run("DEL page:1");
@@ -138,7 +137,7 @@ fn value_that_was_loaded_after_the_last_change_keeps_its_ttl() {
 
 #[test]
 fn locks_keep_their_ttl_and_are_never_due() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:lock 1 NX EX 100");
     harness.run("SETNX page:flag 1");
     harness.eval("return redis.call('SET', KEYS[1], '1', 'EX', '100')", "1 page:script");
@@ -154,11 +153,11 @@ fn locks_keep_their_ttl_and_are_never_due() {
 
 #[test]
 fn set_nx_replaces_a_due_value_that_a_client_is_loading() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
     assert_eq!(harness.run("SET page:1 new NX EX 100"), NIL);
-    harness.now_ms += u64::from(SHOWN_MS);
+    harness.now_ms += u64::from(EXISTENCE_SHOWN_GRACE_MS);
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(harness.run("SET page:1 new NX EX 100"), "+OK|");
     assert_eq!(harness.run("GET page:1"), "$3|new|");
@@ -166,7 +165,7 @@ fn set_nx_replaces_a_due_value_that_a_client_is_loading() {
 
 #[test]
 fn reads_in_transactions_and_scripts_are_plain() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
     let script = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}";
@@ -180,7 +179,7 @@ fn reads_in_transactions_and_scripts_are_plain() {
 
 #[test]
 fn commands_that_change_a_key_return_its_value_although_it_is_due() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
     assert_eq!(harness.run("SET page:1 new GET"), "$3|old|");
@@ -192,17 +191,17 @@ fn commands_that_change_a_key_return_its_value_although_it_is_due() {
 
 #[test]
 fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     harness.run("GET page:1");
     harness.run("DEL page:1");
-    harness.effects();
+    harness.take_effects();
     harness.run("SET page:1 old EX 100");
     harness.run("SET page:lock 1 NX EX 100");
     let deadline_ms = NOW_MS + ttl_ms(&mut harness, "page:1") as u64;
-    let mut replica = shielded("");
+    let mut replica = node_with_shield_rule("");
     harness.run("SET page:2 v EX 5");
     assert_eq!(
-        harness.effects(),
+        harness.take_effects(),
         [
             format!("SET page:1 old PXAT {deadline_ms} MARKS 2"),
             format!("SET page:lock 1 PXAT {} MARKS 1", NOW_MS + 100_000),
@@ -211,7 +210,7 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
     );
     harness.run("GET page:3");
     harness.run("DEL page:3");
-    harness.effects();
+    harness.take_effects();
     harness.run("SET page:3 old EX 100");
     harness.replicate_to(&mut replica);
     replica.role = rondache_store::keyspace::ExpiryRole::Owner;
@@ -222,10 +221,10 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
 
 #[test]
 fn token_stores_a_value_once_for_its_own_key() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     for key in ["page:1", "other:1"] {
-        let token = token(&mut harness, key);
-        assert_eq!(as_other(&mut harness, &format!("FETCH {key}")), WAITS);
+        let token = fetch_lease_token(&mut harness, key);
+        assert_eq!(run_as_new_client(&mut harness, &format!("FETCH {key}")), BLOCKED_REPLY);
         assert_eq!(harness.run(&format!("FILL {key}2 {token} v EX 100")), NIL, "a token of another key");
         for forged in ["0000000000000000", "x", "+00000000000000f", ""] {
             assert_eq!(harness.run(&format!("FILL {key} {forged} v EX 100")), NIL);
@@ -237,8 +236,8 @@ fn token_stores_a_value_once_for_its_own_key() {
 }
 
 /// Gets a lease for the key with FETCH, and returns its token.
-fn token(harness: &mut Harness, key: &str) -> String {
-    let reply = harness.call(&format!("FETCH {key} RENEW"));
+fn fetch_lease_token(harness: &mut Harness, key: &str) -> String {
+    let reply = harness.run_flattened(&format!("FETCH {key} RENEW"));
     let token = reply.split(' ').find(|word| word.len() == 16).map(str::to_owned);
     token.unwrap_or_else(|| panic!("no token: {reply}"))
 }
@@ -246,9 +245,9 @@ fn token(harness: &mut Harness, key: &str) -> String {
 #[test]
 fn change_makes_a_token_void() {
     for change in ["DEL K", "SET K new", "SETEX K 100 new", "MSET K new", "GETDEL K", "FLUSHALL"] {
-        let mut harness = shielded("");
+        let mut harness = node_with_shield_rule("");
         for key in ["page:1", "other:1"] {
-            let token = token(&mut harness, key);
+            let token = fetch_lease_token(&mut harness, key);
             harness.run(&change.replace('K', key));
             assert_eq!(harness.run(&format!("FILL {key} {token} old EX 100")), NIL, "{change} {key}");
             assert_ne!(harness.run(&format!("GET {key}")), "$3|old|");
@@ -258,11 +257,11 @@ fn change_makes_a_token_void() {
 
 #[test]
 fn released_key_is_loaded_by_the_next_client() {
-    let mut harness = shielded("");
-    let first = token(&mut harness, "page:1");
+    let mut harness = node_with_shield_rule("");
+    let first = fetch_lease_token(&mut harness, "page:1");
     assert_eq!(harness.run("RELEASE page:1 0123456789abcdef"), ":0|");
     assert_eq!(harness.run(&format!("RELEASE page:1 {first}")), ":1|");
-    let second = token(&mut harness, "page:1");
+    let second = fetch_lease_token(&mut harness, "page:1");
     assert_ne!(first, second);
     assert_eq!(harness.run(&format!("RELEASE page:1 {second} ABSENT 30")), ":1|");
     assert_eq!(harness.run("FETCH page:1"), "*3|$-1|$-1|:30000|");
@@ -271,25 +270,25 @@ fn released_key_is_loaded_by_the_next_client() {
 
 #[test]
 fn client_with_tokens_ends_a_lease_that_lasts_too_long_for_it() {
-    let mut harness = shielded("");
-    let first = token(&mut harness, "page:1");
+    let mut harness = node_with_shield_rule("");
+    let first = fetch_lease_token(&mut harness, "page:1");
     harness.now_ms += 1000;
     assert_eq!(harness.run("FETCH page:1 WAIT 0 LEASE 1001"), "*3|$-1|$-1|:0|");
     let reply = harness.run("FETCH page:1 WAIT 0 LEASE 1000");
     assert!(reply.starts_with("*3|$-1|$16|"), "{reply}");
     harness.now_ms += 7000;
     assert_eq!(harness.run(&format!("FILL page:1 {first} v")), "+OK|", "the key has not changed");
-    assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
+    assert!(harness.run_flattened("SHIELD STATS page:").contains("lease_ms :16000"));
 }
 
 #[test]
 fn rules_are_shown_in_the_words_that_set_them() {
-    let mut harness = shielded("WAIT 1s LOADS 20");
+    let mut harness = node_with_shield_rule("WAIT 1s LOADS 20");
     let rule = "page: EARLY 10s WAIT 1s LEASE auto STALE 0ms LOADS 20 JITTER 0 LAG 0ms";
-    assert_eq!(harness.call("SHIELD GET page:7"), rule);
-    assert_eq!(harness.call("SHIELD LIST"), rule);
+    assert_eq!(harness.run_flattened("SHIELD GET page:7"), rule);
+    assert_eq!(harness.run_flattened("SHIELD LIST"), rule);
     assert_eq!(harness.run("SHIELD GET pag"), NIL);
-    assert_eq!(harness.call("CONFIG GET shield-rules"), "shield-rules page: WAIT 1s LOADS 20 JITTER 0");
+    assert_eq!(harness.run_flattened("CONFIG GET shield-rules"), "shield-rules page: WAIT 1s LOADS 20 JITTER 0");
     for line in [
         "SHIELD SET a: EARLY",
         "SHIELD SET a: EARLY x",
@@ -305,14 +304,14 @@ fn rules_are_shown_in_the_words_that_set_them() {
 
 #[test]
 fn counters_show_what_the_shield_saves() {
-    let mut harness = shielded("EARLY 10s");
+    let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("GET page:1");
     harness.now_ms += 40;
     harness.run("SET page:1 v EX 100");
     harness.now_ms += 95_000;
     harness.run("GET page:1");
-    (0..5).for_each(|_| drop(as_other(&mut harness, "GET page:1")));
-    let stats = harness.call("SHIELD STATS page:");
+    (0..5).for_each(|_| drop(run_as_new_client(&mut harness, "GET page:1")));
+    let stats = harness.run_flattened("SHIELD STATS page:");
     for field in ["loads :2", "loads_saved :5", "loading :1", "load_p50_ms :4"] {
         assert!(stats.contains(field), "{field} is not in {stats}");
     }
@@ -321,9 +320,9 @@ fn counters_show_what_the_shield_saves() {
 }
 
 #[test]
-fn doubt_of_two_loaders_costs_one_load() {
-    let mut harness = shielded("WAIT 0");
-    assert_eq!([harness.run("MGET page:1"), as_other(&mut harness, "MGET page:1")], ["*1|$-1|"; 2]);
+fn conflicting_loads_cause_one_reload() {
+    let mut harness = node_with_shield_rule("WAIT 0");
+    assert_eq!([harness.run("MGET page:1"), run_as_new_client(&mut harness, "MGET page:1")], ["*1|$-1|"; 2]);
     harness.now_ms += 1400;
     harness.run("SET page:1 a EX 300");
     harness.run("SET page:1 b EX 300");
@@ -332,7 +331,7 @@ fn doubt_of_two_loaders_costs_one_load() {
     harness.now_ms += 1400;
     harness.run("SET page:1 c EX 300");
     assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
-    assert!(harness.call("SHIELD STATS page:").contains("nils_without_lease :1"));
+    assert!(harness.run_flattened("SHIELD STATS page:").contains("nils_without_lease :1"));
 }
 
 #[test]
@@ -345,7 +344,7 @@ fn writes_that_no_load_can_have_overtaken_keep_their_ttl() {
         [vec!["HGETALL page:1"], replace("HSET page:1 f v")].concat(),
         vec!["DEL page:1", "HGETALL page:1", "HSET page:1 a 1", "HSET page:1 b 2", "EXPIRE page:1 300"],
     ] {
-        let mut harness = shielded("");
+        let mut harness = node_with_shield_rule("");
         lines.iter().for_each(|line| drop(harness.run(line)));
         assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000, "{lines:?}");
     }
@@ -356,7 +355,7 @@ fn every_read_of_a_missing_key_may_begin_a_load() {
     let strings = ["GETEX page:1 EX 300", "EXISTS page:1", "STRLEN page:1"].map(|read| (read, "SET page:1 old"));
     let hashes = ["HMGET page:1 f", "HGETALL page:1", "EXISTS page:1"].map(|read| (read, "HSET page:1 f old"));
     for (read, write) in strings.into_iter().chain(hashes) {
-        let (mut harness, mut replica) = (shielded(""), shielded(""));
+        let (mut harness, mut replica) = (node_with_shield_rule(""), node_with_shield_rule(""));
         [read, "DEL page:1", write, "EXPIRE page:1 300"].iter().for_each(|line| drop(harness.run(line)));
         harness.replicate_to(&mut replica);
         assert_eq!([ttl_ms(&mut harness, "page:1"), ttl_ms(&mut replica, "page:1")], [9000; 2], "{read}");
@@ -364,20 +363,20 @@ fn every_read_of_a_missing_key_may_begin_a_load() {
 }
 
 #[test]
-fn lease_follows_the_loads_of_hashes() {
-    let mut harness = shielded("");
+fn lease_duration_adapts_to_hash_load_times() {
+    let mut harness = node_with_shield_rule("");
     for (pause_ms, line) in
         [(0, "HGETALL page:1"), (7000, "HGETALL page:1"), (1000, "HSET page:1 a 1"), (9000, "HSET page:1 b 2")]
     {
         harness.now_ms += pause_ms;
         harness.run(line);
     }
-    assert!(harness.call("SHIELD STATS page:").contains("lease_ms :16000"));
+    assert!(harness.run_flattened("SHIELD STATS page:").contains("lease_ms :16000"));
 }
 
 #[test]
 fn read_of_a_missing_field_may_begin_a_load() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     ["HSET page:1 a 1", "HGET page:1 b", "DEL page:1", "HSET page:1 b old"]
         .iter()
         .for_each(|line| drop(harness.run(line)));
@@ -387,14 +386,14 @@ fn read_of_a_missing_field_may_begin_a_load() {
 #[test]
 fn value_that_the_origin_has_lost_does_not_come_back() {
     let mut harness = with_stale_value();
-    let token = token(&mut harness, "page:1");
+    let token = fetch_lease_token(&mut harness, "page:1");
     assert_eq!(harness.run(&format!("RELEASE page:1 {token} ABSENT 1")), ":1|");
     assert_eq!([harness.run("FETCH page:1"), harness.run("DBSIZE")], ["*3|$-1|$-1|:1000|", ":1|"]);
 }
 
 #[test]
 fn lock_that_follows_exists_is_never_due() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     assert_eq!([harness.run("EXISTS page:1"), harness.run("SET page:1 me NX EX 100")], [":0|", "+OK|"]);
     harness.now_ms += 99_000;
     assert_eq!(harness.run("GET page:1"), "$2|me|");
@@ -402,41 +401,50 @@ fn lock_that_follows_exists_is_never_due() {
 
 #[test]
 fn getex_is_a_get_and_renews_no_value_that_it_hides() {
-    let mut harness = shielded("");
-    assert_eq!([harness.run("GETEX page:1 EX 100"), as_other(&mut harness, "GETEX page:1 EX 100")], [NIL, PENDING]);
+    let mut harness = node_with_shield_rule("");
+    assert_eq!(
+        [harness.run("GETEX page:1 EX 100"), run_as_new_client(&mut harness, "GETEX page:1 EX 100")],
+        [NIL, PENDING_REPLY]
+    );
     harness.run("SET page:1 old EX 100");
     harness.now_ms += 95_000;
     assert_eq!((harness.run("GETEX page:1 EX 100").as_str(), ttl_ms(&mut harness, "page:1")), (NIL, 5000));
-    assert_eq!(as_other(&mut harness, "GETEX page:1"), "$3|old|");
+    assert_eq!(run_as_new_client(&mut harness, "GETEX page:1"), "$3|old|");
 }
 
 #[test]
 fn mget_waits_unless_it_has_got_a_lease() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     assert_eq!(harness.run("GET page:1"), NIL);
-    assert_eq!(as_other(&mut harness, "MGET other page:1"), PENDING);
-    assert_eq!(as_other(&mut harness, "MGET page:2 page:1"), "*2|$-1|$-1|");
+    assert_eq!(run_as_new_client(&mut harness, "MGET other page:1"), PENDING_REPLY);
+    assert_eq!(run_as_new_client(&mut harness, "MGET page:2 page:1"), "*2|$-1|$-1|");
     harness.switch_client();
     assert_eq!([harness.run("CLIENT CAPA shared"), harness.run("GET page:1")], ["+OK|", NIL]);
 }
 
 #[test]
 fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
-    let mut harness = shielded("LOADS 1");
+    let mut harness = node_with_shield_rule("LOADS 1");
     harness.run("GET page:real");
     harness.now_ms += 5;
     harness.run("SET page:real v");
-    assert_eq!([harness.run("GET page:absent"), as_other(&mut harness, "GET page:absent")], [NIL, WAITS]);
+    assert_eq!(
+        [harness.run("GET page:absent"), run_as_new_client(&mut harness, "GET page:absent")],
+        [NIL, BLOCKED_REPLY]
+    );
     harness.now_ms += 110;
-    assert_eq!([as_other(&mut harness, "GET page:absent"), harness.run("GET page:2")], [NIL, NIL]);
+    assert_eq!([run_as_new_client(&mut harness, "GET page:absent"), harness.run("GET page:2")], [NIL, NIL]);
     harness.now_ms += 1000;
     harness.run("DEL page:absent");
-    assert_eq!([harness.run("GET page:absent"), as_other(&mut harness, "GET page:absent")], [NIL, WAITS]);
+    assert_eq!(
+        [harness.run("GET page:absent"), run_as_new_client(&mut harness, "GET page:absent")],
+        [NIL, BLOCKED_REPLY]
+    );
 }
 
 /// A node whose key `page:1` has just become stale.
 fn with_stale_value() -> Harness {
-    let mut harness = shielded("STALE 5m");
+    let mut harness = node_with_shield_rule("STALE 5m");
     harness.run("SET page:1 old EX 5");
     harness.run("SET page:lock me NX EX 5");
     harness.now_ms += 5000;
@@ -447,8 +455,8 @@ fn with_stale_value() -> Harness {
 fn stale_value_serves_all_but_one_client_for_each_lease() {
     let mut harness = with_stale_value();
     for _ in 0..100 {
-        assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
-        assert_eq!(as_other(&mut harness, "MGET page:1"), "*1|$3|old|");
+        assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
+        assert_eq!(run_as_new_client(&mut harness, "MGET page:1"), "*1|$3|old|");
         assert_eq!([harness.run("GETEX page:1 EX 100"), harness.run("GET page:1")], ["$3|old|"; 2]);
         for (line, reply) in
             [("EXISTS page:1", ":1|"), ("TTL page:1", ":0|"), ("PTTL page:1", ":1|"), ("KEYS *", "*1|$6|page:1|")]
@@ -458,7 +466,7 @@ fn stale_value_serves_all_but_one_client_for_each_lease() {
         assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), "$3|old|");
         harness.now_ms += 3000;
     }
-    assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, NIL]);
+    assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, NIL]);
     assert_eq!(harness.run("DBSIZE"), ":0|");
 }
 
@@ -468,8 +476,12 @@ fn any_deletion_ends_a_stale_value() {
         ["DEL page:1", "GETDEL page:1", "DELIFEQ page:1 old", "EXPIRE page:1 0", "INVALIDATE page:1", "RENAME page:1 x"]
     {
         let mut harness = with_stale_value();
-        finish(&mut harness, write);
-        assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, WAITS], "{write}");
+        run_to_completion(&mut harness, write);
+        assert_eq!(
+            [harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")],
+            [NIL, BLOCKED_REPLY],
+            "{write}"
+        );
     }
 }
 
@@ -480,32 +492,35 @@ fn locks_and_values_in_doubt_are_never_stale() {
     harness.now_ms += 4000;
     for line in ["GET page:2", "GET page:lock"] {
         assert_eq!(harness.run(line), NIL);
-        assert!([NIL, WAITS].contains(&as_other(&mut harness, line).as_str()), "{line}");
+        assert!([NIL, BLOCKED_REPLY].contains(&run_as_new_client(&mut harness, line).as_str()), "{line}");
     }
 }
 
 #[test]
 fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
     for db in [0, 9] {
-        let mut harness = shielded("");
+        let mut harness = node_with_shield_rule("");
         harness.run(&format!("SELECT {db}"));
         (0..3000).for_each(|number| drop(harness.run(&format!("MSET gone:{number} v"))));
         ["SADD gone:set a", "SET gon v", "GET page:1"].iter().for_each(|line| drop(harness.run(line)));
-        let (token, other) = (token(&mut harness, "gone:new"), token(&mut harness, "other"));
-        assert_eq!([harness.run("INVALIDATE gone:"), finish(&mut harness, "INVALIDATE gone:")], [PENDING, ":3001|"]);
+        let (token, other) = (fetch_lease_token(&mut harness, "gone:new"), fetch_lease_token(&mut harness, "other"));
+        assert_eq!(
+            [harness.run("INVALIDATE gone:"), run_to_completion(&mut harness, "INVALIDATE gone:")],
+            [PENDING_REPLY, ":3001|"]
+        );
         assert_eq!(harness.run(&format!("FILL gone:new {token} old")), NIL);
         assert_eq!(harness.run(&format!("FILL other {other} v")), "+OK|");
         harness.run("SET page:1 v EX 100");
         assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000, "it has another prefix");
-        assert_eq!(harness.effects().iter().filter(|effect| effect.starts_with("DEL gone:")).count(), 3001);
+        assert_eq!(harness.take_effects().iter().filter(|effect| effect.starts_with("DEL gone:")).count(), 3001);
         assert_eq!(harness.run("DBSIZE"), ":3|");
         assert!(["INVALIDATE gone:*", "INVALIDATE "].iter().all(|line| harness.run(line).starts_with("-ERR ")));
     }
 }
 
-/// Commands that show whether `page:1` exists. If one of the first [`DIRECT`] shows the key, the next GET must not hide
-/// it.
-const COMPARED: [&str; 17] = [
+/// Commands that show whether `page:1` exists. If one of the first `DIRECT_CHECK_COUNT` finds the key, the next GET
+/// must return its value.
+const EXISTENCE_CHECKS: [&str; 17] = [
     "EXISTS page:1",
     "TYPE page:1",
     "STRLEN page:1",
@@ -524,14 +539,15 @@ const COMPARED: [&str; 17] = [
     "INVALIDATE page:",
     "HLEN page:1",
 ];
-const DIRECT: usize = 7;
+const DIRECT_CHECK_COUNT: usize = 7;
 
-/// Compares with a node without rules, whose keys live longer by `STALE`.
+/// Compares the replies with those of a node without shield rules, on which each TTL is longer by `STALE`.
 #[test]
 fn key_exists_for_all_reads_and_deletions_or_for_none() {
     for seed in 0..4 {
         let (mut random, stale_ms) = (fastrand::Rng::with_seed(seed), seed % 2 * 2000);
-        let mut nodes = [shielded(&format!("EARLY 1s WAIT 0 STALE {stale_ms}ms")), Harness::unjittered()];
+        let mut nodes =
+            [node_with_shield_rule(&format!("EARLY 1s WAIT 0 STALE {stale_ms}ms")), Harness::without_ttl_jitter()];
         for _ in 0..100 {
             for (node, ttl_ms) in nodes.iter_mut().zip([5000, 5000 + stale_ms]) {
                 node.now_ms += 100_000;
@@ -539,37 +555,41 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
                 node.now_ms += 3000;
             }
             for _ in 0..5 {
-                let (pause_ms, index) = (random.u64(..2000), random.usize(..COMPARED.len()));
+                let (pause_ms, index) = (random.u64(..2000), random.usize(..EXISTENCE_CHECKS.len()));
                 nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
-                for line in COMPARED[index].split('|') {
-                    let [seen, wanted] = nodes.each_mut().map(|node| finish(node, line));
+                for line in EXISTENCE_CHECKS[index].split('|') {
+                    let [seen, wanted] = nodes.each_mut().map(|node| run_to_completion(node, line));
                     assert_eq!(seen, wanted, "{line}, seed {seed}");
                 }
-                let pause_ms = random.u64(..u64::from(SHOWN_MS));
+                let pause_ms = random.u64(..u64::from(EXISTENCE_SHOWN_GRACE_MS));
                 nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
-                for (read, may_load) in [("GET page:1", index >= DIRECT), ("MGET page:1", false)] {
-                    let [seen, wanted] = nodes.each_mut().map(|node| as_other(node, read));
-                    assert!(seen == wanted || may_load && seen == NIL, "{read} after {}, seed {seed}", COMPARED[index]);
+                for (read, may_load) in [("GET page:1", index >= DIRECT_CHECK_COUNT), ("MGET page:1", false)] {
+                    let [seen, wanted] = nodes.each_mut().map(|node| run_as_new_client(node, read));
+                    assert!(
+                        seen == wanted || may_load && seen == NIL,
+                        "{read} after {}, seed {seed}",
+                        EXISTENCE_CHECKS[index]
+                    );
                 }
             }
         }
     }
 }
 
-/// Compares with a node without the key, which is also what a replica has.
+/// A write to a stale key must behave as on a node without the key, because on a replica the key has expired.
 #[test]
 fn no_write_builds_on_a_stale_value() {
     let writes = "INCR K|INCRBYFLOAT K 1|APPEND K x|SETRANGE K 1 x|SETBIT K 1 1|BITFIELD K INCRBY u8 0 1|PFADD K a|\
                   SET K v KEEPTTL|SET K v NX|SET K v XX|GETSET K v|EXPIRE K 9|PERSIST K|RENAME K b|COPY K b|MOVE K 1|\
                   BITOP NOT b K|LPUSH K a|EVAL return(redis.call('INCR',KEYS[1])) 1 K";
     for write in writes.split('|').map(|write| format!("{write} ").replace(" K ", " page:1 ")) {
-        let mut nodes = [with_stale_value(), Harness::unjittered()];
-        nodes[0].effects();
+        let mut nodes = [with_stale_value(), Harness::without_ttl_jitter()];
+        nodes[0].take_effects();
         for line in [write.trim(), "STRLEN page:1", "TTL page:1", "EXISTS b"] {
-            let [seen, wanted] = nodes.each_mut().map(|node| finish(node, line));
+            let [seen, wanted] = nodes.each_mut().map(|node| run_to_completion(node, line));
             assert_eq!(seen, wanted, "{line} after {write}");
         }
-        assert!(nodes[0].effects().contains(&"DEL page:1".to_owned()), "{write}");
+        assert!(nodes[0].take_effects().contains(&"DEL page:1".to_owned()), "{write}");
     }
 }
 
@@ -582,33 +602,33 @@ fn client_that_always_asks_first_loads_a_stale_key_after_one_lease() {
             harness.now_ms += 1000;
         }
         assert_eq!(harness.run("EXISTS page:1"), ":0|");
-        assert!(harness.effects().contains(&"DEL page:1".to_owned()));
+        assert!(harness.take_effects().contains(&"DEL page:1".to_owned()));
     }
 }
 
-/// Loads a key with GET and SET in the given time.
-fn load(harness: &mut Harness, key: &str, load_ms: u64) {
-    assert_eq!(as_other(harness, &format!("GET {key}")), NIL);
+/// Simulates a load from the origin: a GET that misses, a pause of `load_ms`, and a SET.
+fn simulate_load(harness: &mut Harness, key: &str, load_ms: u64) {
+    assert_eq!(run_as_new_client(harness, &format!("GET {key}")), NIL);
     harness.now_ms += load_ms;
     harness.run(&format!("SET {key} v EX 300"));
 }
 
 #[test]
 fn default_wait_is_short_and_slow_loads_bring_advice_instead() {
-    let mut harness = shielded("");
-    assert_eq!([harness.run("GET page:1"), as_other(&mut harness, "GET page:1")], [NIL, WAITS]);
+    let mut harness = node_with_shield_rule("");
+    assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, BLOCKED_REPLY]);
     harness.now_ms += 100;
-    assert_eq!(as_other(&mut harness, "GET page:1"), NIL);
-    load(&mut harness, "page:2", 600);
-    assert!(harness.node().cluster_status_with(0).hints.is_empty());
-    (0..4).for_each(|_| assert_eq!(as_other(&mut harness, "GET page:3"), NIL));
-    assert!(harness.node().cluster_status_with(0).hints[0].remedy.contains("WAIT 1200ms"));
+    assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
+    simulate_load(&mut harness, "page:2", 600);
+    assert!(harness.node().cluster_status_with_own_stats(0).hints.is_empty());
+    (0..4).for_each(|_| assert_eq!(run_as_new_client(&mut harness, "GET page:3"), NIL));
+    assert!(harness.node().cluster_status_with_own_stats(0).hints[0].remedy.contains("WAIT 1200ms"));
 }
 
 #[test]
 fn exceptionally_slow_load_is_in_doubt_without_a_longer_lease() {
-    let mut harness = shielded("");
-    (0..20).for_each(|number| load(&mut harness, &format!("page:{number}"), 5));
+    let mut harness = node_with_shield_rule("");
+    (0..20).for_each(|number| simulate_load(&mut harness, &format!("page:{number}"), 5));
     harness.run("GET page:slow");
     harness.run("DEL page:slow");
     harness.now_ms += 31_000;
@@ -619,20 +639,20 @@ fn exceptionally_slow_load_is_in_doubt_without_a_longer_lease() {
 #[test]
 fn load_that_begins_within_lag_after_a_change_is_in_doubt() {
     let loads: [fn(&mut Harness); 3] = [
-        |harness| load(harness, "page:1", 0),
+        |harness| simulate_load(harness, "page:1", 0),
         |harness| {
             ["HGETALL page:1", "HSET page:1 f v", "EXPIRE page:1 300"].iter().for_each(|line| drop(harness.run(line)))
         },
         |harness| {
-            let token = token(harness, "page:1");
+            let token = fetch_lease_token(harness, "page:1");
             harness.run(&format!("FILL page:1 {token} v EX 300"));
         },
     ];
     for change in ["DEL page:1", "RELEASE page:1 ALL", "SET page:1 new PX 1", "INVALIDATE page:", "FLUSHDB"] {
         let certain_ms = if change == "FLUSHDB" { 23_000 } else { 20_000 };
         for (load, pause_ms) in loads.into_iter().flat_map(|load| [500, 19_999, certain_ms].map(|ms| (load, ms))) {
-            let mut harness = shielded("LAG 20s");
-            finish(&mut harness, change);
+            let mut harness = node_with_shield_rule("LAG 20s");
+            run_to_completion(&mut harness, change);
             harness.now_ms += pause_ms;
             load(&mut harness);
             let wanted_ms = if pause_ms < certain_ms { 9000..=29_000 } else { 320_000..=323_000 };
@@ -644,24 +664,24 @@ fn load_that_begins_within_lag_after_a_change_is_in_doubt() {
 
 #[test]
 fn lag_costs_one_load_for_each_lease_and_only_for_changed_keys() {
-    let mut harness = shielded("LAG 5s");
-    finish(&mut harness, "INVALIDATE page:1");
-    ["page:1", "page:2"].iter().for_each(|key| load(&mut harness, key, 0));
+    let mut harness = node_with_shield_rule("LAG 5s");
+    run_to_completion(&mut harness, "INVALIDATE page:1");
+    ["page:1", "page:2"].iter().for_each(|key| simulate_load(&mut harness, key, 0));
     assert_eq!(ttl_ms(&mut harness, "page:2"), 300_000);
-    let token = token(&mut harness, "page:10");
+    let token = fetch_lease_token(&mut harness, "page:10");
     harness.run(&format!("RELEASE page:10 {token} ABSENT 300"));
     harness.now_ms += 2999;
     assert_eq!([harness.run("GET page:1"), harness.run("FETCH page:10")], ["$1|v|", "*3|$-1|$-1|:1|"]);
     harness.now_ms += 1;
-    load(&mut harness, "page:1", 0);
+    simulate_load(&mut harness, "page:1", 0);
     harness.now_ms += 3000;
-    load(&mut harness, "page:1", 5);
+    simulate_load(&mut harness, "page:1", 5);
     assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
 }
 
 #[test]
 fn lag_is_refused_while_old_nodes_may_be_members() {
-    let mut harness = shielded("");
+    let mut harness = node_with_shield_rule("");
     let lowered = harness.node().settings.update(|settings| {
         settings.cluster.version = 1;
         Ok::<_, ()>(())

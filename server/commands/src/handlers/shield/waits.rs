@@ -1,4 +1,5 @@
-//! What all commands have in common with the shield: how a read waits, and what the shield learns from other commands.
+//! The shield's hooks for all commands: how a read waits for a load, and how commands report their reads and writes to
+//! the shield.
 //!
 //! Only a single read is blocked. The keys of an MGET or a pipeline may be at several nodes. One node may give the
 //! client a lease, and the client must then not wait for its other keys. So such a read is *pending*: it is not
@@ -6,7 +7,7 @@
 //! a task of its own.
 
 use rondache_protocol::{
-    bus::forward::Patience,
+    bus::forward::LoadWaitMode,
     command::{Flags, Group, KeyAccess, for_each_key, keys_of},
 };
 use rondache_request::{
@@ -16,7 +17,7 @@ use rondache_request::{
 };
 use rondache_store::{key::Key, keyspace::shielded::ReadingClient};
 
-use crate::handlers::ctx::{BlockSpec, Ctx, Waiting};
+use crate::handlers::ctx::{BlockSpec, BlockingContext, Ctx};
 
 impl Ctx<'_, '_> {
     /// The longest wait for a load (ms). It is half of the request deadline, at which an entry node gives up.
@@ -24,18 +25,18 @@ impl Ctx<'_, '_> {
         self.settings.cluster.request_deadline_ms / 2
     }
 
-    /// The client of the running read.
-    pub(crate) fn reader(&self) -> ReadingClient {
-        let reader = self.ks.circumstances().reader;
+    /// Describes the reading client to the shield, including whether it may still wait for a load.
+    pub(crate) fn reading_client(&self) -> ReadingClient {
+        let reader = self.ks.command_context().reader;
         let has_waited_enough =
             self.session.read_wait.is_over || u64::from(reader.waited_ms) >= self.load_wait_ms_max();
-        if has_waited_enough { ReadingClient { patience: Patience::None, ..reader } } else { reader }
+        if has_waited_enough { ReadingClient { patience: LoadWaitMode::None, ..reader } } else { reader }
     }
 
     /// Whether the read has already waited for a load.
     #[inline]
-    pub(crate) fn has_waited(&self) -> bool {
-        self.waiting == Waiting::Served || self.ks.circumstances().reader.waited_ms > 0
+    pub(crate) fn has_waited_for_load(&self) -> bool {
+        self.waiting == BlockingContext::Served || self.ks.command_context().reader.waited_ms > 0
     }
 
     /// Lets the client wait for a value that another client is loading. The handler must return the result.
@@ -43,8 +44,8 @@ impl Ctx<'_, '_> {
     /// # Errors
     /// [`CommandError::Pending`], if the read is one of several.
     pub(crate) fn wait_for_load(&mut self, key: &Key<'_>, wait_ms: u32, on_timeout: TimeoutReply) -> CommandResult {
-        self.ks.forget_lookups(0, 1);
-        if self.ks.circumstances().reader.patience != Patience::Blocks {
+        self.ks.subtract_hits_and_misses(0, 1);
+        if self.ks.command_context().reader.patience != LoadWaitMode::Blocks {
             return Err(CommandError::Pending);
         }
         self.blocked = Some(BlockSpec {
@@ -53,7 +54,7 @@ impl Ctx<'_, '_> {
             on_timeout,
             wakes_on_delete: true,
             resolved: None,
-            load: self.ks.begin_wait(key),
+            load: self.ks.begin_wait_for_load(key),
             until: None,
         });
         Ok(())
@@ -84,26 +85,26 @@ impl Ctx<'_, '_> {
     /// hash may be the end of such a load. A client that has found a key may rely on its value.
     #[inline]
     pub(crate) fn report_to_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
-        let has_missed = self.ks.take_missed();
+        let has_missed = self.ks.take_miss_flag();
         let is_read = || self.spec.flags & (Flags::READONLY | Flags::SHIELDED) == Flags::READONLY;
         match self.spec.group {
-            Group::Hash if changed => self.ks.protect_hash(&self.key(args, 1)),
-            Group::Hash if has_missed && is_read() => return self.note_reads(args, true),
-            Group::String | Group::Generic if is_read() => return self.note_reads(args, has_missed),
+            Group::Hash if changed => self.ks.finish_protected_hash_write(&self.key(args, 1)),
+            Group::Hash if has_missed && is_read() => return self.note_protected_reads(args, true),
+            Group::String | Group::Generic if is_read() => return self.note_protected_reads(args, has_missed),
             _ => {}
         }
         Ok(())
     }
 
     #[cold]
-    fn note_reads(&mut self, args: &Args<'_>, has_missed: bool) -> CommandResult {
+    fn note_protected_reads(&mut self, args: &Args<'_>, has_missed: bool) -> CommandResult {
         for found in keys_of(self.spec, args.len(), |index| args.get(index)).unwrap_or_default() {
             let key = self.key(args, found.index);
-            if self.settings.shield.protecting(key.bytes).is_none() {
+            if self.settings.shield.protecting_rule(key.bytes).is_none() {
                 continue;
             }
             let is_missed = has_missed && (self.spec.group == Group::Hash || !self.ks.exists(&key));
-            if (is_missed || self.ks.note_shown(&key)) && !self.waiting.is_atomic() {
+            if (is_missed || self.ks.note_existence_shown(&key)) && !self.waiting.is_in_transaction_or_script() {
                 self.require_owner(&key)?;
             }
             if is_missed {

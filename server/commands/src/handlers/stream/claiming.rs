@@ -7,39 +7,39 @@ use rondache_request::{
 };
 use rondache_store::{
     key::Key,
-    types::stream::{ConsumerKey, Group, Id, Log, Pending},
+    types::stream::{ConsumerKey, Group, Id, Log, PendingEntry},
 };
 
 use super::{
-    entries::{reply_all, reply_entry},
-    no_group, note_change,
+    entries::{reply_entries, reply_entry},
+    no_key_or_group_error, note_metadata_change,
 };
 use crate::handlers::{ctx::Ctx, stream};
 
 /// XAUTOCLAIM looks at up to this many entries for each one that it may return.
-const ATTEMPTS_FACTOR: usize = 10;
+const AUTOCLAIM_ATTEMPTS_PER_ENTRY: usize = 10;
 
 /// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
 /// [LASTID id]`
 pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
-    let missing = || no_group(key.bytes, args.get(2), "");
+    let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
-    let min_idle_ms = min_idle_ms(args, "XCLAIM")?;
+    let min_idle_ms = parse_min_idle_ms(args, "XCLAIM")?;
     let ids: Vec<Id> = args.from(5).map_while(|text| Id::parse(text, 0)).collect();
     let options = ClaimOptions::parse(args, 5 + ids.len(), now_ms)?;
-    let mut claim = Claim::begin(group, args.get(3), now_ms);
+    let mut claim = ClaimingConsumer::begin(group, args.get(3), now_ms);
     if options.last_id > claim.group.last_id {
         claim.group.last_id = options.last_id;
         claim.changes += 1;
     }
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut claimed = 0;
     for id in ids {
         let pending = claim.group.pending(id).copied();
         let Some(entry) = log.get(id) else {
-            claim.forget(id);
+            claim.remove_from_pending(id);
             continue;
         };
         let deliveries = match pending {
@@ -49,7 +49,7 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             None => continue,
         };
         let deliveries = options.deliveries.unwrap_or(deliveries.saturating_add(u64::from(!options.only_ids)));
-        claim.take(id, options.delivered_ms, deliveries);
+        claim.claim_entry(id, options.delivered_ms, deliveries);
         match options.only_ids {
             true => ctx.reply.bulk(id.text().as_bytes()),
             false => reply_entry(&mut ctx.reply, &entry),
@@ -58,39 +58,39 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     ctx.reply.end_array(open, claimed);
     let (is_new, changes) = (claim.is_new, claim.changes);
-    record(ctx, &key, is_new, changes);
+    record_claim_changes(ctx, &key, is_new, changes);
     Ok(())
 }
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let min_idle_ms = min_idle_ms(args, "XAUTOCLAIM")?;
-    let start = stream::first(args.get(5))?;
-    let (count, only_ids) = auto_options(args)?;
+    let min_idle_ms = parse_min_idle_ms(args, "XAUTOCLAIM")?;
+    let start = stream::parse_range_start(args.get(5))?;
+    let (count, only_ids) = parse_xautoclaim_options(args)?;
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
-    let missing = || no_group(key.bytes, args.get(2), "");
+    let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
-    let mut claim = Claim::begin(group, args.get(3), now_ms);
-    let found = claim.take_idle(log, start, count, min_idle_ms, only_ids);
+    let mut claim = ClaimingConsumer::begin(group, args.get(3), now_ms);
+    let found = claim.claim_idle_entries(log, start, count, min_idle_ms, only_ids);
     ctx.reply.array(3);
     ctx.reply.bulk(found.next.unwrap_or(Id::MIN).text().as_bytes());
     if only_ids {
         reply_ids(&mut ctx.reply, &found.claimed);
     } else {
-        reply_all(&mut ctx.reply, found.claimed.iter().filter_map(|id| log.get(*id)));
+        reply_entries(&mut ctx.reply, found.claimed.iter().filter_map(|id| log.get(*id)));
     }
     reply_ids(&mut ctx.reply, &found.removed);
     let (is_new, changes) = (claim.is_new, claim.changes);
-    record(ctx, &key, is_new, changes);
+    record_claim_changes(ctx, &key, is_new, changes);
     Ok(())
 }
 
 /// Reports what a claim has changed. The effect is the command itself: a replica has the same group and time.
-fn record(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
+fn record_claim_changes(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
     ctx.ks.count_changes(key, changes);
     if is_new {
-        note_change(ctx, key, "xgroup-createconsumer");
+        note_metadata_change(ctx, key, "xgroup-createconsumer");
     }
 }
 
@@ -100,14 +100,14 @@ fn reply_ids(reply: &mut ReplyWriter<'_>, ids: &[Id]) {
 }
 
 /// Parses `min-idle-time`. A negative value counts as 0.
-fn min_idle_ms(args: &Args<'_>, command: &str) -> Result<u64, CommandError> {
+fn parse_min_idle_ms(args: &Args<'_>, command: &str) -> Result<u64, CommandError> {
     let min_idle_ms =
         args.integer(4).map_err(|_| CommandError::err(format_args!("Invalid min-idle-time argument for {command}")))?;
     Ok(u64::try_from(min_idle_ms).unwrap_or(0))
 }
 
 /// A consumer that takes over pending entries.
-struct Claim<'g> {
+struct ClaimingConsumer<'g> {
     group: &'g mut Group,
     consumer: ConsumerKey,
     /// Whether the consumer was created by this command.
@@ -116,14 +116,14 @@ struct Claim<'g> {
     changes: u64,
 }
 
-impl<'g> Claim<'g> {
+impl<'g> ClaimingConsumer<'g> {
     fn begin(group: &'g mut Group, consumer: &[u8], now_ms: u64) -> Self {
         let (consumer, is_new) = group.find_or_add_consumer(consumer, now_ms);
         Self { group, consumer, is_new, now_ms, changes: 0 }
     }
 
-    fn take(&mut self, id: Id, delivered_ms: u64, deliveries: u64) {
-        self.group.assign(id, Pending { consumer: self.consumer, delivered_ms, deliveries });
+    fn claim_entry(&mut self, id: Id, delivered_ms: u64, deliveries: u64) {
+        self.group.assign_pending(id, PendingEntry { consumer: self.consumer, delivered_ms, deliveries });
         if let Some(consumer) = self.group.consumer_mut(self.consumer) {
             consumer.active_ms = Some(self.now_ms);
         }
@@ -131,14 +131,22 @@ impl<'g> Claim<'g> {
     }
 
     /// Removes an entry from the pending list because it was deleted from the stream.
-    fn forget(&mut self, id: Id) {
+    fn remove_from_pending(&mut self, id: Id) {
         self.changes += u64::from(self.group.acknowledge(id));
     }
 
     /// Claims up to `count` pending entries from `start` on that have been idle for at least `min_idle_ms`.
-    fn take_idle(&mut self, log: &Log, start: Id, count: usize, min_idle_ms: u64, only_ids: bool) -> Found {
-        let mut found = Found::default();
-        let (mut attempts, mut left, mut from) = (count.saturating_mul(ATTEMPTS_FACTOR), count, Some(start));
+    fn claim_idle_entries(
+        &mut self,
+        log: &Log,
+        start: Id,
+        count: usize,
+        min_idle_ms: u64,
+        only_ids: bool,
+    ) -> AutoClaimResult {
+        let mut found = AutoClaimResult::default();
+        let (mut attempts, mut left, mut from) =
+            (count.saturating_mul(AUTOCLAIM_ATTEMPTS_PER_ENTRY), count, Some(start));
         loop {
             let next = from.and_then(|from| self.group.pending_from(from).next());
             found.next = next.map(|(id, _)| id);
@@ -146,10 +154,10 @@ impl<'g> Claim<'g> {
             let (idle_ms, deliveries) = (self.now_ms.saturating_sub(pending.delivered_ms), pending.deliveries);
             (attempts, from) = (attempts - 1, id.next());
             if log.get(id).is_none() {
-                self.forget(id);
+                self.remove_from_pending(id);
                 found.removed.push(id);
             } else if idle_ms >= min_idle_ms {
-                self.take(id, self.now_ms, deliveries.saturating_add(u64::from(!only_ids)));
+                self.claim_entry(id, self.now_ms, deliveries.saturating_add(u64::from(!only_ids)));
                 found.claimed.push(id);
             } else {
                 continue;
@@ -159,9 +167,8 @@ impl<'g> Claim<'g> {
     }
 }
 
-/// The result of XAUTOCLAIM.
 #[derive(Default)]
-struct Found {
+struct AutoClaimResult {
     claimed: Vec<Id>,
     /// Entries that are not in the stream any more, and were pending until now.
     removed: Vec<Id>,
@@ -170,7 +177,7 @@ struct Found {
 }
 
 /// The options of XAUTOCLAIM: the largest number of entries, and whether only their ids are returned.
-fn auto_options(args: &Args<'_>) -> Result<(usize, bool), CommandError> {
+fn parse_xautoclaim_options(args: &Args<'_>) -> Result<(usize, bool), CommandError> {
     const COUNT_MAX: usize = i64::MAX as usize / size_of::<Id>();
     let (mut count, mut only_ids, mut at) = (100, false, 6);
     while at < args.len() {
@@ -231,7 +238,7 @@ impl ClaimOptions {
                 options.deliveries = u64::try_from(number(at, "RETRYCOUNT")?).ok();
             } else if args.is(at, "lastid") && has_value {
                 at += 1;
-                options.last_id = stream::exact(args.get(at), 0)?;
+                options.last_id = stream::parse_id(args.get(at), 0)?;
             } else {
                 let option = String::from_utf8_lossy(args.get(at));
                 return Err(CommandError::err(format_args!("Unrecognized XCLAIM option '{option}'")));

@@ -17,11 +17,11 @@ pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut removed = 0;
     if let Some(stream) = ctx.ks.stream_mut(&key)? {
-        let ids = stream::list(args, 2)?;
+        let ids = stream::parse_id_list(args, 2)?;
         removed = ids.into_iter().filter(|id| stream.log.remove(*id)).count();
     }
     if removed > 0 {
-        ctx.changed(&key, EventClass::STREAM, "xdel");
+        ctx.notify_changed(&key, EventClass::STREAM, "xdel");
     }
     ctx.reply.count(removed);
     Ok(())
@@ -29,26 +29,26 @@ pub(super) fn xdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
 pub(super) fn xdelex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    for_each_id(ctx, args, 2, remove)
+    delete_each_id(ctx, args, 2, delete_entry)
 }
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]`
 pub(super) fn xackdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    for_each_id(ctx, args, 3, |stream, id, mode| {
+    delete_each_id(ctx, args, 3, |stream, id, mode| {
         if !stream.group_mut(args.get(2)).is_some_and(|(group, _)| group.acknowledge(id)) {
-            return Outcome::Missing;
+            return DeleteOutcome::Missing;
         }
-        match remove(stream, id, mode) {
-            Outcome::Missing | Outcome::Removed => Outcome::Removed,
-            Outcome::Needed => Outcome::Needed,
+        match delete_entry(stream, id, mode) {
+            DeleteOutcome::Missing | DeleteOutcome::Removed => DeleteOutcome::Removed,
+            DeleteOutcome::Needed => DeleteOutcome::Needed,
         }
     })
 }
 
 /// How a removal treats the consumer groups.
 #[derive(Clone, Copy)]
-enum Mode {
-    /// `KEEPREF`: the entry stays pending where it is pending.
+enum GroupRefPolicy {
+    /// `KEEPREF`: the entry is deleted, but its id stays in the groups' pending lists.
     KeepPending,
     /// `DELREF`: the entry is acknowledged in all groups.
     Acknowledge,
@@ -58,33 +58,33 @@ enum Mode {
 
 /// The outcome for an id, with its number in the reply.
 #[derive(Clone, Copy)]
-enum Outcome {
+enum DeleteOutcome {
     Missing = -1,
     Removed = 1,
     /// The entry stays, because a group needs it.
     Needed = 2,
 }
 
-fn remove(stream: &mut Stream, id: Id, mode: Mode) -> Outcome {
+fn delete_entry(stream: &mut Stream, id: Id, mode: GroupRefPolicy) -> DeleteOutcome {
     match mode {
-        Mode::IfAcknowledged if stream.is_needed(id) => return Outcome::Needed,
-        Mode::Acknowledge => stream.acknowledge_in_all_groups(id),
-        Mode::KeepPending | Mode::IfAcknowledged => {}
+        GroupRefPolicy::IfAcknowledged if stream.is_needed_by_any_group(id) => return DeleteOutcome::Needed,
+        GroupRefPolicy::Acknowledge => stream.acknowledge_in_all_groups(id),
+        GroupRefPolicy::KeepPending | GroupRefPolicy::IfAcknowledged => {}
     }
-    if stream.log.remove(id) { Outcome::Removed } else { Outcome::Missing }
+    if stream.log.remove(id) { DeleteOutcome::Removed } else { DeleteOutcome::Missing }
 }
 
-fn for_each_id(
+fn delete_each_id(
     ctx: &mut Ctx<'_, '_>,
     args: &Args<'_>,
     mode_at: usize,
-    apply: impl Fn(&mut Stream, Id, Mode) -> Outcome,
+    apply: impl Fn(&mut Stream, Id, GroupRefPolicy) -> DeleteOutcome,
 ) -> CommandResult {
-    let (mode, ids) = parse(args, mode_at)?;
+    let (mode, ids) = parse_policy_and_ids(args, mode_at)?;
     let key = ctx.key(args, 1);
     ctx.reply.array(ids.len());
     let Some(stream) = ctx.ks.stream_mut(&key)? else {
-        ids.iter().for_each(|_| ctx.reply.integer(Outcome::Missing as i64));
+        ids.iter().for_each(|_| ctx.reply.integer(DeleteOutcome::Missing as i64));
         return Ok(());
     };
     let pending = |stream: &Stream| stream.groups().map(|(_, group)| group.pending_len()).sum::<usize>();
@@ -95,13 +95,17 @@ fn for_each_id(
     let (has_removed, acknowledged) = (stream.log.len() < len_before, pending_before - pending(stream));
     ctx.ks.count_changes(&key, acknowledged as u64);
     if has_removed {
-        ctx.changed(&key, EventClass::STREAM, "xdel");
+        ctx.notify_changed(&key, EventClass::STREAM, "xdel");
     }
     Ok(())
 }
 
-fn parse(args: &Args<'_>, mode_at: usize) -> Result<(Mode, Vec<Id>), CommandError> {
-    let modes = [("keepref", Mode::KeepPending), ("delref", Mode::Acknowledge), ("acked", Mode::IfAcknowledged)];
+fn parse_policy_and_ids(args: &Args<'_>, mode_at: usize) -> Result<(GroupRefPolicy, Vec<Id>), CommandError> {
+    let modes = [
+        ("keepref", GroupRefPolicy::KeepPending),
+        ("delref", GroupRefPolicy::Acknowledge),
+        ("acked", GroupRefPolicy::IfAcknowledged),
+    ];
     let mode = modes.into_iter().find(|(word, _)| args.is(mode_at, word)).map(|(_, mode)| mode);
     let at = mode_at + usize::from(mode.is_some());
     if !args.is(at, "ids") {
@@ -110,6 +114,6 @@ fn parse(args: &Args<'_>, mode_at: usize) -> Result<(Mode, Vec<Id>), CommandErro
     match args.integer(at + 1)? {
         ..=0 => Err(CommandError::err("The IDs argument must be a positive integer")),
         count if usize::try_from(count) != Ok(args.from(at + 2).len()) => Err(CommandError::Syntax),
-        _ => Ok((mode.unwrap_or(Mode::KeepPending), stream::list(args, at + 2)?)),
+        _ => Ok((mode.unwrap_or(GroupRefPolicy::KeepPending), stream::parse_id_list(args, at + 2)?)),
     }
 }

@@ -14,7 +14,7 @@ use rondache_store::{
     },
 };
 
-use super::{NewId, note_change};
+use super::{RequestedId, note_metadata_change};
 use crate::handlers::{ctx::Ctx, stream};
 
 /// The largest sum of an entry's fields and values in bytes.
@@ -25,12 +25,12 @@ const NODES_TRIMMED_MAX: usize = 100;
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value …]`
 pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let options = AddOptions::parse(args, true, &ctx.settings.encoding)?;
+    let options = AddOrTrimOptions::parse(args, true, &ctx.settings.encoding)?;
     let fields_at = options.id_at + 1;
     if args.len() < fields_at + 2 || !(args.len() - fields_at).is_multiple_of(2) {
         return Err(CommandError::Arity("xadd".into()));
     }
-    if options.id == NewId::Exactly(Id::MIN) {
+    if options.id == RequestedId::Exactly(Id::MIN) {
         return Err(CommandError::err("The ID specified in XADD must be greater than 0-0"));
     }
     if args.from(fields_at).map(<[u8]>::len).sum::<usize>() > ENTRY_LEN_MAX {
@@ -45,12 +45,12 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let log = &mut ctx.ks.stream_or_insert(&key)?.log;
     let id = options.id.resolve(log.last_id, now_ms)?;
     let pairs = (fields_at..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));
-    log.append(id, pairs, ctx.settings.encoding.stream_node());
+    log.append(id, pairs, ctx.settings.encoding.stream_node_limit());
     let trimmed = options.trim.map_or(0, |trim| log.trim(trim));
     let len = log.len();
-    ctx.changed(&key, EventClass::STREAM, "xadd");
+    ctx.notify_changed(&key, EventClass::STREAM, "xadd");
     if trimmed > 0 {
-        ctx.ks.event(&key, EventClass::STREAM, "xtrim");
+        ctx.ks.publish_event(&key, EventClass::STREAM, "xtrim");
     }
     let id = id.text();
     if ctx.ks.records_effects() {
@@ -61,7 +61,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         words.push(id.as_bytes());
         words.extend(args.from(fields_at));
-        ctx.ks.effect(&key, &words);
+        ctx.ks.record_effect(&key, &words);
     }
     ctx.reply.bulk(id.as_bytes());
     Ok(())
@@ -69,7 +69,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]`
 pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let options = AddOptions::parse(args, false, &ctx.settings.encoding)?;
+    let options = AddOrTrimOptions::parse(args, false, &ctx.settings.encoding)?;
     let key = ctx.key(args, 1);
     let Some((trim, stream)) = options.trim.zip(ctx.ks.stream_mut(&key)?) else {
         ctx.reply.integer(0);
@@ -77,53 +77,53 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     };
     let (trimmed, len) = (stream.log.trim(trim), stream.log.len());
     if trimmed > 0 {
-        ctx.changed(&key, EventClass::STREAM, "xtrim");
+        ctx.notify_changed(&key, EventClass::STREAM, "xtrim");
         // Replicate an exact trim. An approximate one depends on the boundaries of stream nodes, which differ between
         // replicas.
         let mut digits = itoa::Buffer::new();
-        ctx.ks.effect(&key, &[b"XTRIM", key.bytes, b"MAXLEN", b"=", digits.format(len).as_bytes()]);
+        ctx.ks.record_effect(&key, &[b"XTRIM", key.bytes, b"MAXLEN", b"=", digits.format(len).as_bytes()]);
     }
     ctx.reply.count(trimmed);
     Ok(())
 }
 
 /// The options of XADD and XTRIM.
-struct AddOptions {
+struct AddOrTrimOptions {
     trim: Option<Trim>,
     /// `NOMKSTREAM`: do not create a missing stream.
     needs_stream: bool,
-    id: NewId,
+    id: RequestedId,
     id_at: usize,
 }
 
-impl AddOptions {
+impl AddOrTrimOptions {
     /// Parses the options. `adds` is set for XADD, where an id follows them.
     fn parse(args: &Args<'_>, adds: bool, limits: &EncodingLimits) -> Result<Self, CommandError> {
         let (mut keep, mut only_nodes, mut limit) = (None, false, None);
-        let (mut needs_stream, mut id, mut at) = (false, NewId::Now, 2);
+        let (mut needs_stream, mut id, mut at) = (false, RequestedId::Now, 2);
         while at < args.len() {
             let has_value = at + 1 < args.len();
             if adds && args.get(at) == b"*" {
                 break;
             } else if has_value && (args.is(at, "maxlen") || args.is(at, "minid")) {
                 if keep.is_some() {
-                    return Err(syntax("MAXLEN and MINID options at the same time are not compatible"));
+                    return Err(syntax_error("MAXLEN and MINID options at the same time are not compatible"));
                 }
                 let is_marked = at + 2 < args.len() && matches!(args.get(at + 1), b"=" | b"~");
                 only_nodes = is_marked && args.get(at + 1) == b"~";
                 let value_at = at + 1 + usize::from(is_marked);
                 keep = Some(match args.is(at, "maxlen") {
-                    true => Keep::Last(not_negative(args, value_at, "MAXLEN")?),
-                    false => Keep::From(stream::exact(args.get(value_at), 0)?),
+                    true => Keep::Last(parse_non_negative(args, value_at, "MAXLEN")?),
+                    false => Keep::From(stream::parse_id(args.get(value_at), 0)?),
                 });
                 at = value_at;
             } else if has_value && args.is(at, "limit") {
                 at += 1;
-                limit = Some(not_negative(args, at, "LIMIT")?);
+                limit = Some(parse_non_negative(args, at, "LIMIT")?);
             } else if adds && args.is(at, "nomkstream") {
                 needs_stream = true;
             } else if adds {
-                id = NewId::parse(args.get(at))?;
+                id = RequestedId::parse(args.get(at))?;
                 break;
             } else {
                 return Err(CommandError::Syntax);
@@ -131,16 +131,16 @@ impl AddOptions {
             at += 1;
         }
         if keep.is_none() && limit.is_some_and(|limit| limit > 0) {
-            return Err(syntax("LIMIT cannot be used without specifying a trimming strategy"));
+            return Err(syntax_error("LIMIT cannot be used without specifying a trimming strategy"));
         }
         if keep.is_none() && !adds {
-            return Err(syntax("XTRIM must be called with a trimming strategy"));
+            return Err(syntax_error("XTRIM must be called with a trimming strategy"));
         }
         if limit.is_some() && !only_nodes {
-            return Err(syntax("LIMIT cannot be used without the special ~ option"));
+            return Err(syntax_error("LIMIT cannot be used without the special ~ option"));
         }
         let max = match limit {
-            None if only_nodes => trimmed_max(limits),
+            None if only_nodes => default_trim_limit(limits),
             None | Some(0) => usize::MAX,
             Some(limit) => limit,
         };
@@ -149,17 +149,17 @@ impl AddOptions {
     }
 }
 
-fn syntax(text: &str) -> CommandError {
+fn syntax_error(text: &str) -> CommandError {
     CommandError::err(format_args!("syntax error, {text}"))
 }
 
-fn not_negative(args: &Args<'_>, index: usize, option: &str) -> Result<usize, CommandError> {
+fn parse_non_negative(args: &Args<'_>, index: usize, option: &str) -> Result<usize, CommandError> {
     usize::try_from(args.integer(index)?)
         .map_err(|_| CommandError::err(format_args!("The {option} argument must be >= 0.")))
 }
 
 /// The largest number of entries that a trim with `~` removes, if it has no LIMIT.
-fn trimmed_max(limits: &EncodingLimits) -> usize {
+fn default_trim_limit(limits: &EncodingLimits) -> usize {
     match limits.stream_node_max_entries.saturating_mul(NODES_TRIMMED_MAX) {
         0 => 10_000,
         max => max.min(1_000_000),
@@ -176,16 +176,16 @@ pub(super) fn xlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
 pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let last_id = stream::exact(args.get(2), 0)?;
+    let last_id = stream::parse_id(args.get(2), 0)?;
     let (mut added, mut max_removed_id) = (None, Id::MIN);
     for at in (3..args.len()).step_by(2) {
         if at + 1 < args.len() && args.is(at, "entriesadded") {
             let positive = u64::try_from(args.integer(at + 1)?);
             added = Some(positive.map_err(|_| CommandError::err("entries_added must be positive"))?);
         } else if at + 1 < args.len() && args.is(at, "maxdeletedid") {
-            max_removed_id = stream::exact(args.get(at + 1), 0)?;
+            max_removed_id = stream::parse_id(args.get(at + 1), 0)?;
             if last_id < max_removed_id {
-                return Err(too_small("ID", "provided max_deleted_entry_id"));
+                return Err(xsetid_too_small_error("ID", "provided max_deleted_entry_id"));
             }
         } else {
             return Err(CommandError::Syntax);
@@ -196,58 +196,58 @@ pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if last_id < log.max_removed_id {
         return Err(CommandError::err("The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }
-    if log.last_entry().is_some_and(|last| last_id < last) {
-        return Err(too_small("ID", "target stream top item"));
+    if log.last_entry_id().is_some_and(|last| last_id < last) {
+        return Err(xsetid_too_small_error("ID", "target stream top item"));
     }
     if !log.is_empty() && added.is_some_and(|added| added < log.len() as u64) {
-        return Err(too_small("entries_added", "target stream length"));
+        return Err(xsetid_too_small_error("entries_added", "target stream length"));
     }
     log.last_id = last_id;
     log.added = added.unwrap_or(log.added);
     if max_removed_id != Id::MIN {
         log.max_removed_id = max_removed_id;
     }
-    note_change(ctx, &key, "xsetid");
+    note_metadata_change(ctx, &key, "xsetid");
     ctx.reply.ok();
     Ok(())
 }
 
-fn too_small(what: &str, than: &str) -> CommandError {
+fn xsetid_too_small_error(what: &str, than: &str) -> CommandError {
     CommandError::err(format_args!("The {what} specified in XSETID is smaller than the {than}"))
 }
 
 /// `XRANGE key start end [COUNT count]`
 pub(super) fn xrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    range(ctx, args, false)
+    reply_range(ctx, args, false)
 }
 
 /// `XREVRANGE key end start [COUNT count]`
 pub(super) fn xrevrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    range(ctx, args, true)
+    reply_range(ctx, args, true)
 }
 
-fn range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, is_reversed: bool) -> CommandResult {
-    let ids = if is_reversed { stream::range(args, 3, 2)? } else { stream::range(args, 2, 3)? };
+fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, is_reversed: bool) -> CommandResult {
+    let ids = if is_reversed { stream::parse_id_range(args, 3, 2)? } else { stream::parse_id_range(args, 2, 3)? };
     let mut count = usize::MAX;
     for at in (4..args.len()).step_by(2) {
         if at + 1 == args.len() || !args.is(at, "count") {
             return Err(CommandError::Syntax);
         }
-        count = stream::count(args, at + 1)?;
+        count = stream::parse_count(args, at + 1)?;
     }
     let key = ctx.key(args, 1);
     match ctx.ks.read_stream(&key)? {
         None => ctx.reply.raw(shared::EMPTY_ARRAY),
         Some(_) if count == 0 => ctx.reply.null_array(),
-        Some(stream) if is_reversed => reply_all(&mut ctx.reply, stream.log.range_back(ids).take(count)),
-        Some(stream) => reply_all(&mut ctx.reply, stream.log.range(ids).take(count)),
+        Some(stream) if is_reversed => reply_entries(&mut ctx.reply, stream.log.range_back(ids).take(count)),
+        Some(stream) => reply_entries(&mut ctx.reply, stream.log.range(ids).take(count)),
     }
     Ok(())
 }
 
 /// Writes an array of entries.
-pub(super) fn reply_all<'a>(reply: &mut ReplyWriter<'_>, entries: impl Iterator<Item = Entry<'a>>) {
-    let open = reply.begin();
+pub(super) fn reply_entries<'a>(reply: &mut ReplyWriter<'_>, entries: impl Iterator<Item = Entry<'a>>) {
+    let open = reply.begin_aggregate();
     let count = entries.map(|entry| reply_entry(reply, &entry)).count();
     reply.end_array(open, count);
 }
@@ -265,14 +265,14 @@ pub(super) fn reply_entry(reply: &mut ReplyWriter<'_>, entry: &Entry<'_>) {
 }
 
 /// Writes a deleted entry: its id, and nil in place of its fields.
-pub(super) fn reply_removed(reply: &mut ReplyWriter<'_>, id: Id) {
+pub(super) fn reply_deleted_entry(reply: &mut ReplyWriter<'_>, id: Id) {
     reply.array(2);
     reply.bulk(id.text().as_bytes());
     reply.null_array();
 }
 
 /// Writes the header of a stream in the reply of XREAD and XREADGROUP. Its entries follow.
-pub(super) fn reply_name(reply: &mut ReplyWriter<'_>, key: &Key<'_>) {
+pub(super) fn reply_stream_header(reply: &mut ReplyWriter<'_>, key: &Key<'_>) {
     // In RESP3 the streams are a map.
     if !reply.is_resp3() {
         reply.array(2);

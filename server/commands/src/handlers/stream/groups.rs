@@ -10,8 +10,8 @@ use rondache_store::{
     types::stream::{Group, Id},
 };
 
-use super::{no_group, no_such_group, note_change};
-use crate::handlers::{ctx::Ctx, help, stream, subcommand};
+use super::{no_key_or_group_error, no_such_group_error, note_metadata_change};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand, stream};
 
 /// `XACK key group id [id …]`
 pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -19,7 +19,7 @@ pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let mut acknowledged = 0;
     let stream = ctx.ks.stream_mut(&key)?;
     if let Some((group, _)) = stream.and_then(|stream| stream.group_mut(args.get(2))) {
-        let ids = stream::list(args, 3)?;
+        let ids = stream::parse_id_list(args, 3)?;
         acknowledged = ids.into_iter().filter(|id| group.acknowledge(*id)).count();
     }
     ctx.ks.count_changes(&key, acknowledged as u64);
@@ -29,7 +29,7 @@ pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `XGROUP CREATE | CREATECONSUMER | DELCONSUMER | DESTROY | SETID key group …`, `XGROUP HELP`
 pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let spec = subcommand(ctx.spec, args)?;
+    let spec = resolve_subcommand(ctx.spec, args)?;
     if spec.name == "help" {
         help::reply(
             ctx,
@@ -50,45 +50,45 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let options = GroupOptions::parse(args, spec.name)?;
     let (key, name, now_ms) = (ctx.key(args, 2), args.get(3), ctx.now_ms());
     let Some(stream) = ctx.ks.stream_mut(&key)? else {
-        return if options.makes_stream { create(ctx, args, &key, &options) } else { Err(needs_key()) };
+        return if options.makes_stream { create(ctx, args, &key, &options) } else { Err(missing_key_error()) };
     };
     let last_id = stream.log.last_id;
     match (spec.name, stream.group_mut(name)) {
         ("create", _) => return create(ctx, args, &key, &options),
         ("destroy", None) => ctx.reply.integer(0),
-        (_, None) => return Err(no_such_group(key.bytes, name)),
+        (_, None) => return Err(no_such_group_error(key.bytes, name)),
         ("destroy", Some(_)) => {
             stream.remove_group(name);
             // Wake the group's blocked consumers, so that they get an error.
-            ctx.changed(&key, EventClass::STREAM, "xgroup-destroy");
+            ctx.notify_changed(&key, EventClass::STREAM, "xgroup-destroy");
             ctx.reply.integer(1);
         }
         ("createconsumer", Some((group, _))) => {
-            let is_new = group.create(args.get(4), now_ms).is_some();
+            let is_new = group.create_consumer(args.get(4), now_ms).is_some();
             if is_new {
-                note_change(ctx, &key, "xgroup-createconsumer");
+                note_metadata_change(ctx, &key, "xgroup-createconsumer");
             }
             ctx.reply.integer(i64::from(is_new));
         }
         ("delconsumer", Some((group, _))) => {
-            let removed = group.remove(args.get(4));
+            let removed = group.remove_consumer(args.get(4));
             if removed.is_some() {
-                note_change(ctx, &key, "xgroup-delconsumer");
+                note_metadata_change(ctx, &key, "xgroup-delconsumer");
             }
             ctx.reply.count(removed.unwrap_or(0));
         }
         (_, Some((group, _))) => {
             let id = args.get(4);
-            group.last_id = if id == b"$" { last_id } else { stream::any(id, 0)? };
+            group.last_id = if id == b"$" { last_id } else { stream::parse_id_or_min_max(id, 0)? };
             group.entries_read = options.entries_read;
-            note_change(ctx, &key, "xgroup-setid");
+            note_metadata_change(ctx, &key, "xgroup-setid");
             ctx.reply.ok();
         }
     }
     Ok(())
 }
 
-fn needs_key() -> CommandError {
+fn missing_key_error() -> CommandError {
     CommandError::err(
         "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option \
          to create an empty stream automatically.",
@@ -99,7 +99,7 @@ fn needs_key() -> CommandError {
 fn create(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, key: &Key<'_>, options: &GroupOptions) -> CommandResult {
     let exact = match args.get(4) {
         b"$" => None,
-        id => Some(stream::exact(id, 0)?),
+        id => Some(stream::parse_id(id, 0)?),
     };
     let is_new = !ctx.ks.exists(key);
     let stream = ctx.ks.stream_or_insert(key)?;
@@ -108,9 +108,9 @@ fn create(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, key: &Key<'_>, options: &Group
         return Err(CommandError::coded("BUSYGROUP Consumer Group name already exists"));
     }
     if is_new {
-        ctx.ks.touched(key);
+        ctx.ks.signal_modified(key);
     }
-    note_change(ctx, key, "xgroup-create");
+    note_metadata_change(ctx, key, "xgroup-create");
     ctx.reply.ok();
     Ok(())
 }
@@ -139,7 +139,7 @@ impl GroupOptions {
                     ),
                 };
             } else {
-                return Err(wrong_arguments(args));
+                return Err(wrong_arguments_error(args));
             }
             at += 1;
         }
@@ -148,7 +148,7 @@ impl GroupOptions {
 }
 
 /// The error for invalid options of a subcommand.
-pub(super) fn wrong_arguments(args: &Args<'_>) -> CommandError {
+pub(super) fn wrong_arguments_error(args: &Args<'_>) -> CommandError {
     let [name, subcommand] = [0, 1].map(|index| String::from_utf8_lossy(args.get(index)));
     CommandError::err(format_args!(
         "unknown subcommand or wrong number of arguments for '{subcommand}'. Try {} HELP.",
@@ -166,7 +166,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
     let stream = ctx.ks.read_stream(&key)?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
-    let group = group.ok_or_else(|| no_group(key.bytes, args.get(2), ""))?;
+    let group = group.ok_or_else(|| no_key_or_group_error(key.bytes, args.get(2), ""))?;
     let reply = &mut ctx.reply;
     let Some(query) = query else {
         let ends = group.pending_from(Id::MIN).next().map(|(id, _)| id).zip(group.last_pending());
@@ -180,7 +180,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         };
         reply.bulk(first.text().as_bytes());
         reply.bulk(last.text().as_bytes());
-        let open = reply.begin();
+        let open = reply.begin_aggregate();
         let mut consumers = 0;
         for consumer in group.consumers().filter(|consumer| consumer.pending_len() > 0) {
             reply.array(2);
@@ -191,7 +191,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         reply.end_array(open, consumers);
         return Ok(());
     };
-    let open = reply.begin();
+    let open = reply.begin_aggregate();
     let mut count = 0;
     query.for_each(group, now_ms, |id, consumer, idle_ms, deliveries| {
         reply.array(4);
@@ -223,15 +223,15 @@ impl<'a> PendingQuery<'a> {
             }
             at = 5;
         }
-        let count = stream::count(args, at + 2)?;
-        let ids = stream::range(args, at, at + 1)?;
+        let count = stream::parse_count(args, at + 2)?;
+        let ids = stream::parse_id_range(args, at, at + 1)?;
         Ok(Self { ids, min_idle_ms, count, consumer: (at + 3 < args.len()).then(|| args.get(at + 3)) })
     }
 
     /// Calls `visit` with the id of each entry, its consumer, the time since its last delivery, and the number of
     /// deliveries.
     fn for_each(&self, group: &Group, now_ms: u64, mut visit: impl FnMut(Id, &[u8], u64, u64)) {
-        let owner = self.consumer.map(|name| group.find(name).and_then(|key| group.consumer(key)));
+        let owner = self.consumer.map(|name| group.find_consumer(name).and_then(|key| group.consumer(key)));
         let from = *self.ids.start();
         // The entries of one consumer are found without reading those of the others.
         let all = owner.is_none().then(|| group.pending_from(from).map(|(id, _)| id));

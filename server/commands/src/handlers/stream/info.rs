@@ -8,18 +8,18 @@ use rondache_request::{
 use rondache_store::types::stream::{Consumer, Entry, Group, Id, Log, Stream};
 
 use super::{
-    entries::{reply_all, reply_entry},
-    groups::wrong_arguments,
-    no_such_group,
+    entries::{reply_entries, reply_entry},
+    groups::wrong_arguments_error,
+    no_such_group_error,
 };
-use crate::handlers::{ctx::Ctx, help, stream, subcommand};
+use crate::handlers::{ctx::Ctx, help, resolve_subcommand, stream};
 
 /// `XINFO STREAM FULL` returns this many entries of each kind, unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
 
 /// `XINFO CONSUMERS key group`, `XINFO GROUPS key`, `XINFO STREAM key [FULL [COUNT count]]`, `XINFO HELP`
 pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let spec = subcommand(ctx.spec, args)?;
+    let spec = resolve_subcommand(ctx.spec, args)?;
     if spec.name == "help" {
         help::reply(
             ctx,
@@ -37,7 +37,7 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let reply = &mut ctx.reply;
     match spec.name {
         "consumers" => {
-            let group = stream.group(args.get(3)).ok_or_else(|| no_such_group(key.bytes, args.get(3)))?;
+            let group = stream.group(args.get(3)).ok_or_else(|| no_such_group_error(key.bytes, args.get(3)))?;
             reply.array(group.consumers_len());
             group.consumers().for_each(|consumer| describe_consumer(reply, consumer, now_ms));
         }
@@ -45,103 +45,103 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             reply.array(stream.groups().len());
             for (name, group) in stream.groups() {
                 reply.map(6);
-                field(reply, "name").bulk(name);
-                field(reply, "consumers").count(group.consumers_len());
-                field(reply, "pending").count(group.pending_len());
-                describe_progress(reply, group, &stream.log);
+                begin_field(reply, "name").bulk(name);
+                begin_field(reply, "consumers").count(group.consumers_len());
+                begin_field(reply, "pending").count(group.pending_len());
+                describe_group_progress(reply, group, &stream.log);
             }
         }
-        _ => match full_count(args)? {
-            None => describe(reply, stream),
-            Some(count) => describe_fully(reply, stream, count),
+        _ => match parse_full_option(args)? {
+            None => describe_stream(reply, stream),
+            Some(count) => describe_stream_fully(reply, stream, count),
         },
     }
     Ok(())
 }
 
-/// The number of entries that FULL returns. `None`: there is no FULL.
-fn full_count(args: &Args<'_>) -> Result<Option<usize>, CommandError> {
+/// The largest number of entries that `XINFO STREAM key FULL` returns. `None` if the FULL option is not given.
+fn parse_full_option(args: &Args<'_>) -> Result<Option<usize>, CommandError> {
     match args.len() {
         3 => Ok(None),
         4 if args.is(3, "full") => Ok(Some(COUNT_DEFAULT)),
         6 if args.is(3, "full") && args.is(4, "count") => match args.integer(5)? {
             ..0 => Ok(Some(COUNT_DEFAULT)),
             0 => Ok(Some(usize::MAX)),
-            _ => stream::count(args, 5).map(Some),
+            _ => stream::parse_count(args, 5).map(Some),
         },
-        _ => Err(wrong_arguments(args)),
+        _ => Err(wrong_arguments_error(args)),
     }
 }
 
 /// Writes the name of a field. Its value must follow.
-fn field<'r, 'w>(reply: &'r mut ReplyWriter<'w>, name: &str) -> &'r mut ReplyWriter<'w> {
+fn begin_field<'r, 'w>(reply: &'r mut ReplyWriter<'w>, name: &str) -> &'r mut ReplyWriter<'w> {
     reply.bulk(name.as_bytes());
     reply
 }
 
 fn id_field(reply: &mut ReplyWriter<'_>, name: &str, id: Id) {
-    field(reply, name).bulk(id.text().as_bytes());
+    begin_field(reply, name).bulk(id.text().as_bytes());
 }
 
 fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now_ms: u64) {
     let inactive_ms = consumer.active_ms.map_or(-1, |active_ms| now_ms as i64 - active_ms as i64);
     reply.map(4);
-    field(reply, "name").bulk(consumer.name());
-    field(reply, "pending").count(consumer.pending_len());
-    field(reply, "idle").integer(now_ms.saturating_sub(consumer.seen_ms) as i64);
-    field(reply, "inactive").integer(inactive_ms);
+    begin_field(reply, "name").bulk(consumer.name());
+    begin_field(reply, "pending").count(consumer.pending_len());
+    begin_field(reply, "idle").integer(now_ms.saturating_sub(consumer.seen_ms) as i64);
+    begin_field(reply, "inactive").integer(inactive_ms);
 }
 
 /// Writes the three fields that show how far a group has read.
-fn describe_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log) {
+fn describe_group_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log) {
     id_field(reply, "last-delivered-id", group.last_id);
     for (name, count) in [("entries-read", group.entries_read.map(|read| read as i64)), ("lag", group.lag(log))] {
         match count {
-            Some(count) => field(reply, name).integer(count),
-            None => field(reply, name).null(),
+            Some(count) => begin_field(reply, name).integer(count),
+            None => begin_field(reply, name).null(),
         }
     }
 }
 
 /// Writes the seven fields that XINFO STREAM returns both with and without FULL.
-fn describe_log(reply: &mut ReplyWriter<'_>, log: &Log) {
-    field(reply, "length").count(log.len());
+fn write_common_stream_fields(reply: &mut ReplyWriter<'_>, log: &Log) {
+    begin_field(reply, "length").count(log.len());
     // The entries are not in a radix tree here, but their nodes correspond to its keys.
-    field(reply, "radix-tree-keys").count(log.nodes().len());
-    field(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
+    begin_field(reply, "radix-tree-keys").count(log.nodes().len());
+    begin_field(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
     id_field(reply, "last-generated-id", log.last_id);
     id_field(reply, "max-deleted-entry-id", log.max_removed_id);
-    field(reply, "entries-added").integer(log.added as i64);
-    id_field(reply, "recorded-first-entry-id", log.first_entry().unwrap_or(Id::MIN));
+    begin_field(reply, "entries-added").integer(log.added as i64);
+    id_field(reply, "recorded-first-entry-id", log.first_entry_id().unwrap_or(Id::MIN));
 }
 
-fn describe(reply: &mut ReplyWriter<'_>, stream: &Stream) {
+fn describe_stream(reply: &mut ReplyWriter<'_>, stream: &Stream) {
     let log = &stream.log;
     reply.map(10);
-    describe_log(reply, log);
-    field(reply, "groups").count(stream.groups().len());
+    write_common_stream_fields(reply, log);
+    begin_field(reply, "groups").count(stream.groups().len());
     entry_field(reply, "first-entry", log.iter().next());
     entry_field(reply, "last-entry", log.range_back(Id::MIN..=Id::MAX).next());
 }
 
 fn entry_field(reply: &mut ReplyWriter<'_>, name: &str, entry: Option<Entry<'_>>) {
     match entry {
-        Some(entry) => reply_entry(field(reply, name), &entry),
-        None => field(reply, name).null(),
+        Some(entry) => reply_entry(begin_field(reply, name), &entry),
+        None => begin_field(reply, name).null(),
     }
 }
 
-fn describe_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
+fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
     reply.map(9);
-    describe_log(reply, &stream.log);
-    reply_all(field(reply, "entries"), stream.log.iter().take(count));
-    field(reply, "groups").array(stream.groups().len());
+    write_common_stream_fields(reply, &stream.log);
+    reply_entries(begin_field(reply, "entries"), stream.log.iter().take(count));
+    begin_field(reply, "groups").array(stream.groups().len());
     for (name, group) in stream.groups() {
         reply.map(7);
-        field(reply, "name").bulk(name);
-        describe_progress(reply, group, &stream.log);
-        field(reply, "pel-count").count(group.pending_len());
-        field(reply, "pending").array(group.pending_len().min(count));
+        begin_field(reply, "name").bulk(name);
+        describe_group_progress(reply, group, &stream.log);
+        begin_field(reply, "pel-count").count(group.pending_len());
+        begin_field(reply, "pending").array(group.pending_len().min(count));
         for (id, pending) in group.pending_from(Id::MIN).take(count) {
             reply.array(4);
             reply.bulk(id.text().as_bytes());
@@ -149,7 +149,7 @@ fn describe_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
             reply.integer(pending.delivered_ms as i64);
             reply.integer(pending.deliveries as i64);
         }
-        field(reply, "consumers").array(group.consumers_len());
+        begin_field(reply, "consumers").array(group.consumers_len());
         for consumer in group.consumers() {
             describe_consumer_fully(reply, group, consumer, count);
         }
@@ -158,11 +158,11 @@ fn describe_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
 
 fn describe_consumer_fully(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consumer, count: usize) {
     reply.map(5);
-    field(reply, "name").bulk(consumer.name());
-    field(reply, "seen-time").integer(consumer.seen_ms as i64);
-    field(reply, "active-time").integer(consumer.active_ms.map_or(-1, |active_ms| active_ms as i64));
-    field(reply, "pel-count").count(consumer.pending_len());
-    field(reply, "pending").array(consumer.pending_len().min(count));
+    begin_field(reply, "name").bulk(consumer.name());
+    begin_field(reply, "seen-time").integer(consumer.seen_ms as i64);
+    begin_field(reply, "active-time").integer(consumer.active_ms.map_or(-1, |active_ms| active_ms as i64));
+    begin_field(reply, "pel-count").count(consumer.pending_len());
+    begin_field(reply, "pending").array(consumer.pending_len().min(count));
     for (id, pending) in consumer.pending_from(Id::MIN).take(count).filter_map(|id| Some((id, group.pending(id)?))) {
         reply.array(3);
         reply.bulk(id.text().as_bytes());

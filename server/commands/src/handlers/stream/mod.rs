@@ -41,28 +41,29 @@ pub(super) const HANDLERS: HandlerList = &[
 ];
 
 /// Reports a change that only concerns consumer groups, or the counters of the stream.
-fn note_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
+fn note_metadata_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
     ctx.ks.count_changes(key, 1);
-    ctx.ks.event(key, EventClass::STREAM, event);
+    ctx.ks.publish_event(key, EventClass::STREAM, event);
 }
 
 /// The error for a missing consumer group. `behind` is appended to the text.
-fn no_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
+fn no_key_or_group_error(key: &[u8], group: &[u8], behind: &str) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{behind}").into())
 }
 
 /// The error for a missing consumer group, as XGROUP and XINFO word it.
-fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
+fn no_such_group_error(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }
 
-const INVALID: CommandError = CommandError::coded("ERR Invalid stream ID specified as stream command argument");
+const INVALID_ID_ERROR: CommandError =
+    CommandError::coded("ERR Invalid stream ID specified as stream command argument");
 
-/// The id of a new entry.
+/// The id argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NewId {
+enum RequestedId {
     /// `*`: the present time.
     Now,
     /// `ms-*`: the next sequence number for this time.
@@ -71,12 +72,12 @@ enum NewId {
     Exactly(Id),
 }
 
-impl NewId {
+impl RequestedId {
     fn parse(text: &[u8]) -> Result<Self, CommandError> {
         match text.strip_suffix(b"-*") {
             // The text before `-*` must be a plain time, without a sequence number.
-            Some(ms) if !ms.contains(&b'-') => exact(ms, 0).map(|id| Self::At(id.ms)),
-            _ => exact(text, 0).map(Self::Exactly),
+            Some(ms) if !ms.contains(&b'-') => parse_id(ms, 0).map(|id| Self::At(id.ms)),
+            _ => parse_id(text, 0).map(Self::Exactly),
         }
     }
 
@@ -98,48 +99,48 @@ impl NewId {
 }
 
 /// Parses an id. If it has no sequence number, `missing_seq` is used.
-fn exact(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
-    Id::parse(text, missing_seq).ok_or(INVALID)
+fn parse_id(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+    Id::parse(text, missing_seq).ok_or(INVALID_ID_ERROR)
 }
 
 /// Parses an id, or `-` or `+` for the lowest and the highest one.
-fn any(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+fn parse_id_or_min_max(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
     match text {
         b"-" => Ok(Id::MIN),
         b"+" => Ok(Id::MAX),
-        _ => exact(text, missing_seq),
+        _ => parse_id(text, missing_seq),
     }
 }
 
 /// Parses the start of a range. A leading `(` makes it exclusive.
-fn first(text: &[u8]) -> Result<Id, CommandError> {
+fn parse_range_start(text: &[u8]) -> Result<Id, CommandError> {
     match text.strip_prefix(b"(") {
-        Some(text) => exact(text, 0)?.next().ok_or(CommandError::coded("ERR invalid start ID for the interval")),
-        None => any(text, 0),
+        Some(text) => parse_id(text, 0)?.next().ok_or(CommandError::coded("ERR invalid start ID for the interval")),
+        None => parse_id_or_min_max(text, 0),
     }
 }
 
 /// Parses the end of a range. A leading `(` makes it exclusive.
-fn last(text: &[u8]) -> Result<Id, CommandError> {
+fn parse_range_end(text: &[u8]) -> Result<Id, CommandError> {
     match text.strip_prefix(b"(") {
         Some(text) => {
-            exact(text, u64::MAX)?.previous().ok_or(CommandError::coded("ERR invalid end ID for the interval"))
+            parse_id(text, u64::MAX)?.previous().ok_or(CommandError::coded("ERR invalid end ID for the interval"))
         }
-        None => any(text, u64::MAX),
+        None => parse_id_or_min_max(text, u64::MAX),
     }
 }
 
 /// Parses a range of ids from two arguments.
-fn range(args: &Args<'_>, first_at: usize, last_at: usize) -> Result<RangeInclusive<Id>, CommandError> {
-    Ok(first(args.get(first_at))?..=last(args.get(last_at))?)
+fn parse_id_range(args: &Args<'_>, first_at: usize, last_at: usize) -> Result<RangeInclusive<Id>, CommandError> {
+    Ok(parse_range_start(args.get(first_at))?..=parse_range_end(args.get(last_at))?)
 }
 
 /// Parses all arguments from `from` on as ids.
-fn list(args: &Args<'_>, from: usize) -> Result<Vec<Id>, CommandError> {
-    args.from(from).map(|text| exact(text, 0)).collect()
+fn parse_id_list(args: &Args<'_>, from: usize) -> Result<Vec<Id>, CommandError> {
+    args.from(from).map(|text| parse_id(text, 0)).collect()
 }
 
 /// Parses a limit for the number of entries. A negative one counts as 0.
-fn count(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
+fn parse_count(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
     Ok(usize::try_from(args.integer(index)?).unwrap_or(0))
 }

@@ -17,12 +17,12 @@ use rondache_request::{
 };
 use rondache_store::{
     key::Key,
-    types::stream::{ConsumerKey, Group, Id, Log, Pending},
+    types::stream::{ConsumerKey, Group, Id, Log, PendingEntry},
 };
 
 use super::{
-    entries::{reply_all, reply_entry, reply_name, reply_removed},
-    no_group, note_change,
+    entries::{reply_deleted_entry, reply_entries, reply_entry, reply_stream_header},
+    no_key_or_group_error, note_metadata_change,
 };
 use crate::handlers::{
     ctx::{BlockSpec, Ctx},
@@ -31,83 +31,83 @@ use crate::handlers::{
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
 pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = Request::parse(args, false, ctx.now_ms())?;
+    let request = ReadRequest::parse(args, false, ctx.now_ms())?;
     let mut resolved = Vec::new();
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut served = 0;
     for index in request.keys.clone() {
         let key = ctx.key(args, index);
         let log = ctx.ks.read_stream(&key)?.map(|stream| &stream.log);
-        let after = match args.get(request.id_at(index)) {
+        let after = match args.get(request.id_index_for_key(index)) {
             b"$" => {
                 let last_id = log.map_or(Id::MIN, |log| log.last_id);
-                resolved.push((request.id_at(index), last_id.text()));
+                resolved.push((request.id_index_for_key(index), last_id.text()));
                 last_id
             }
-            // The last entry, or the next one if there is none.
+            // `+` reads the last entry. If the stream is empty, it reads the next entry that is added.
             b"+" => log.and_then(|log| log.last_id.previous()).unwrap_or(Id::MIN),
             b">" => {
                 return Err(CommandError::err(
                     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
                 ));
             }
-            id => stream::exact(id, 0)?,
+            id => stream::parse_id(id, 0)?,
         };
         if let Some((log, from)) = log.zip(after.next())
-            && log.last_entry().is_some_and(|last| last >= from)
+            && log.last_entry_id().is_some_and(|last| last >= from)
         {
-            reply_name(&mut ctx.reply, &key);
-            reply_all(&mut ctx.reply, log.range(from..=Id::MAX).take(request.count));
+            reply_stream_header(&mut ctx.reply, &key);
+            reply_entries(&mut ctx.reply, log.range(from..=Id::MAX).take(request.count));
             served += 1;
         }
     }
     if served > 0 {
-        end_streams(&mut ctx.reply, open, served);
+        end_streams_reply(&mut ctx.reply, open, served);
         return Ok(());
     }
     let resolved = (!resolved.is_empty()).then(|| {
         let resolved_at = |at| resolved.iter().find(|(index, _)| *index == at).map(|(_, id)| id.as_bytes());
         OwnedArgs::from_parts(args.from(0).enumerate().map(|(at, arg)| resolved_at(at).unwrap_or(arg)))
     });
-    request.wait(ctx, args, resolved);
+    request.block_or_reply_null(ctx, args, resolved);
     Ok(())
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key …] id [id …]`
 pub(super) fn xreadgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = Request::parse(args, true, ctx.now_ms())?;
+    let request = ReadRequest::parse(args, true, ctx.now_ms())?;
     let mut wanted = Vec::with_capacity(request.keys.len());
     for index in request.keys.clone() {
         let key = ctx.key(args, index);
         let stream = ctx.ks.stream_mut(&key)?;
         if stream.and_then(|stream| stream.group_mut(request.group)).is_none() {
-            return Err(no_group(key.bytes, request.group, " in XREADGROUP with GROUP option"));
+            return Err(no_key_or_group_error(key.bytes, request.group, " in XREADGROUP with GROUP option"));
         }
-        wanted.push(match args.get(request.id_at(index)) {
-            b">" => Wanted::New,
-            id @ (b"$" | b"+") => return Err(meaningless(id)),
-            id => Wanted::Pending(stream::exact(id, 0)?),
+        wanted.push(match args.get(request.id_index_for_key(index)) {
+            b">" => RequestedEntries::New,
+            id @ (b"$" | b"+") => return Err(meaningless_id_error(id)),
+            id => RequestedEntries::Pending(stream::parse_id(id, 0)?),
         });
     }
-    let open = ctx.reply.begin();
+    let open = ctx.reply.begin_aggregate();
     let mut served = 0;
     for (index, wanted) in request.keys.clone().zip(wanted) {
         let key = ctx.key(args, index);
-        served += usize::from(request.read_for_group(ctx, &key, args.get(request.id_at(index)), wanted)?);
+        served += usize::from(request.read_for_group(ctx, &key, args.get(request.id_index_for_key(index)), wanted)?);
     }
     match served {
-        0 => request.wait(ctx, args, None),
-        _ => end_streams(&mut ctx.reply, open, served),
+        0 => request.block_or_reply_null(ctx, args, None),
+        _ => end_streams_reply(&mut ctx.reply, open, served),
     }
     Ok(())
 }
 
 /// Ends the list of streams with entries. In RESP3 it is a map.
-fn end_streams(reply: &mut ReplyWriter<'_>, open: OpenAggregate, count: usize) {
+fn end_streams_reply(reply: &mut ReplyWriter<'_>, open: OpenAggregate, count: usize) {
     if reply.is_resp3() { reply.end_map(open, count) } else { reply.end_array(open, count) }
 }
 
-fn meaningless(id: &[u8]) -> CommandError {
+fn meaningless_id_error(id: &[u8]) -> CommandError {
     CommandError::err(format_args!(
         "The {} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
          specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set.",
@@ -117,7 +117,7 @@ fn meaningless(id: &[u8]) -> CommandError {
 
 /// Which entries a consumer wants.
 #[derive(Clone, Copy)]
-enum Wanted {
+enum RequestedEntries {
     /// Entries that were not yet delivered to any consumer of the group.
     New,
     /// The consumer's own pending entries after this id.
@@ -125,7 +125,7 @@ enum Wanted {
 }
 
 /// The options of XREAD and XREADGROUP.
-struct Request<'a> {
+struct ReadRequest<'a> {
     /// Whether it is an XREADGROUP. Otherwise group and consumer are empty.
     is_group: bool,
     group: &'a [u8],
@@ -139,7 +139,7 @@ struct Request<'a> {
     keys: Range<usize>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> ReadRequest<'a> {
     fn parse(args: &Args<'a>, is_group: bool, now_ms: u64) -> Result<Self, CommandError> {
         let mut request = Self {
             is_group,
@@ -158,11 +158,12 @@ impl<'a> Request<'a> {
                 at += 2;
             } else if args.is(at, "count") && behind > 0 {
                 // 0 means no limit.
-                request.count = Some(stream::count(args, at + 1)?).filter(|count| *count > 0).unwrap_or(usize::MAX);
+                request.count =
+                    Some(stream::parse_count(args, at + 1)?).filter(|count| *count > 0).unwrap_or(usize::MAX);
                 at += 2;
             } else if args.is(at, "streams") && behind > 0 {
                 if !behind.is_multiple_of(2) {
-                    return Err(unbalanced(is_group));
+                    return Err(unbalanced_streams_error(is_group));
                 }
                 request.keys = at + 1..at + 1 + behind / 2;
             } else if args.is(at, "group") && behind > 1 {
@@ -176,7 +177,7 @@ impl<'a> Request<'a> {
                 return Err(CommandError::Syntax);
             }
             if !is_group && (has_group || request.no_ack) {
-                return Err(only_for_groups(if has_group { "GROUP" } else { "NOACK" }));
+                return Err(xreadgroup_only_error(if has_group { "GROUP" } else { "NOACK" }));
             }
         }
         if request.keys.is_empty() {
@@ -189,14 +190,14 @@ impl<'a> Request<'a> {
     }
 
     /// The argument index of the id that belongs to the key at `key_at`.
-    fn id_at(&self, key_at: usize) -> usize {
+    fn id_index_for_key(&self, key_at: usize) -> usize {
         key_at + self.keys.len()
     }
 
     /// Blocks the client if it gave `BLOCK`, and replies with nil otherwise.
-    fn wait(self, ctx: &mut Ctx<'_, '_>, args: &Args<'_>, resolved: Option<OwnedArgs>) {
+    fn block_or_reply_null(self, ctx: &mut Ctx<'_, '_>, args: &Args<'_>, resolved: Option<OwnedArgs>) {
         let Some(timeout_ms) = self.timeout_ms else { return ctx.reply.null_array() };
-        ctx.block_as(BlockSpec {
+        ctx.block_with_spec(BlockSpec {
             keys: self.keys.map(|index| args.get(index).into()).collect(),
             timeout_ms,
             on_timeout: TimeoutReply::NullArray,
@@ -208,37 +209,39 @@ impl<'a> Request<'a> {
         });
     }
 
-    /// Sends the entries of one stream to the consumer. `id` is the argument for it. Returns whether the stream is part
-    /// of the reply.
+    /// Writes the requested entries of one stream to the reply. `id` is that stream's id argument. Returns whether the
+    /// stream is part of the reply.
     fn read_for_group(
         &self,
         ctx: &mut Ctx<'_, '_>,
         key: &Key<'_>,
         id: &[u8],
-        wanted: Wanted,
+        wanted: RequestedEntries,
     ) -> Result<bool, CommandError> {
         // Consumers that have waited for longer come first.
-        let is_behind_others = self.timeout_ms.is_some() && ctx.must_queue_for(key);
+        let is_behind_others = self.timeout_ms.is_some() && ctx.must_yield_to_earlier_waiters(key);
         let now_ms = ctx.now_ms();
         let stream = ctx.ks.stream_mut(key)?;
         let Some((group, log)) = stream.and_then(|stream| stream.group_mut(self.group)) else { return Ok(false) };
         let is_served = match wanted {
-            Wanted::New => !is_behind_others && log.last_entry().is_some_and(|last| last > group.last_id),
-            Wanted::Pending(_) => true,
+            RequestedEntries::New => !is_behind_others && log.last_entry_id().is_some_and(|last| last > group.last_id),
+            RequestedEntries::Pending(_) => true,
         };
         let (consumer, is_new) = group.find_or_add_consumer(self.consumer, now_ms);
-        let mut read = Read::default();
+        let mut read = GroupReadResult::default();
         if is_served {
-            reply_name(&mut ctx.reply, key);
-            let open = ctx.reply.begin();
+            reply_stream_header(&mut ctx.reply, key);
+            let open = ctx.reply.begin_aggregate();
             read = match wanted {
-                Wanted::New => self.deliver(&mut ctx.reply, group, log, consumer, now_ms),
-                Wanted::Pending(after) => self.repeat(&mut ctx.reply, group, log, consumer, after, now_ms),
+                RequestedEntries::New => self.deliver_new_entries(&mut ctx.reply, group, log, consumer, now_ms),
+                RequestedEntries::Pending(after) => {
+                    self.redeliver_pending_entries(&mut ctx.reply, group, log, consumer, after, now_ms)
+                }
             };
             ctx.reply.end_array(open, read.entries);
         }
         if is_new {
-            note_change(ctx, key, "xgroup-createconsumer");
+            note_metadata_change(ctx, key, "xgroup-createconsumer");
         }
         if read.has_changed {
             ctx.ks.count_changes(key, 1);
@@ -247,40 +250,40 @@ impl<'a> Request<'a> {
             let mut words: Vec<&[u8]> = vec![b"XREADGROUP", b"GROUP", self.group, self.consumer, b"COUNT", count];
             words.extend(self.no_ack.then_some(&b"NOACK"[..]));
             words.extend([b"STREAMS", key.bytes, id]);
-            ctx.ks.effect(key, &words);
+            ctx.ks.record_effect(key, &words);
         } else if is_new {
-            ctx.ks.effect(key, &[b"XGROUP", b"CREATECONSUMER", key.bytes, self.group, self.consumer]);
+            ctx.ks.record_effect(key, &[b"XGROUP", b"CREATECONSUMER", key.bytes, self.group, self.consumer]);
         }
         Ok(is_served)
     }
 
     /// Sends the entries that were not yet delivered to any consumer of the group.
-    fn deliver(
+    fn deliver_new_entries(
         &self,
         reply: &mut ReplyWriter<'_>,
         group: &mut Group,
         log: &Log,
         consumer: ConsumerKey,
         now_ms: u64,
-    ) -> Read {
+    ) -> GroupReadResult {
         let from = group.last_id.next().unwrap_or(Id::MAX);
         let mut entries = 0;
         for entry in log.range(from..=Id::MAX).take(self.count) {
             group.advance(log, entry.id);
             reply_entry(reply, &entry);
             if !self.no_ack {
-                group.assign(entry.id, Pending { consumer, delivered_ms: now_ms, deliveries: 1 });
+                group.assign_pending(entry.id, PendingEntry { consumer, delivered_ms: now_ms, deliveries: 1 });
             }
             entries += 1;
         }
         if let Some(consumer) = group.consumer_mut(consumer).filter(|_| !self.no_ack) {
             consumer.active_ms = Some(now_ms);
         }
-        Read { entries, has_changed: true }
+        GroupReadResult { entries, has_changed: true }
     }
 
     /// Sends the consumer's pending entries again.
-    fn repeat(
+    fn redeliver_pending_entries(
         &self,
         reply: &mut ReplyWriter<'_>,
         group: &mut Group,
@@ -288,7 +291,7 @@ impl<'a> Request<'a> {
         consumer: ConsumerKey,
         after: Id,
         now_ms: u64,
-    ) -> Read {
+    ) -> GroupReadResult {
         let pending = after.next().zip(group.consumer(consumer)).map(|(from, consumer)| consumer.pending_from(from));
         let ids: Vec<Id> = pending.into_iter().flatten().take(self.count).collect();
         let mut has_changed = false;
@@ -296,32 +299,32 @@ impl<'a> Request<'a> {
             match log.get(*id) {
                 Some(entry) => {
                     reply_entry(reply, &entry);
-                    group.deliver_again(*id, now_ms);
+                    group.record_redelivery(*id, now_ms);
                     has_changed = true;
                 }
-                None => reply_removed(reply, *id),
+                None => reply_deleted_entry(reply, *id),
             }
         }
-        Read { entries: ids.len(), has_changed }
+        GroupReadResult { entries: ids.len(), has_changed }
     }
 }
 
 /// The result of XREADGROUP for one stream.
 #[derive(Default)]
-struct Read {
+struct GroupReadResult {
     /// The number of entries in the reply.
     entries: usize,
     /// Whether the read has changed the group's state.
     has_changed: bool,
 }
 
-fn unbalanced(is_group: bool) -> CommandError {
+fn unbalanced_streams_error(is_group: bool) -> CommandError {
     let (name, id) = if is_group { ("xreadgroup", '>') } else { ("xread", '$') };
     CommandError::err(format_args!(
         "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
     ))
 }
 
-fn only_for_groups(option: &str) -> CommandError {
+fn xreadgroup_only_error(option: &str) -> CommandError {
     CommandError::err(format_args!("The {option} option is only supported by XREADGROUP. You called XREAD instead."))
 }

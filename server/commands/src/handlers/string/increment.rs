@@ -12,34 +12,34 @@ use rondache_store::{
 
 use super::{
     peek_string,
-    set::{Condition, SetOptions, TtlOption},
+    set::{SetCondition, SetOptions, TtlOption},
 };
 use crate::handlers::ctx::Ctx;
 
 /// `INCR key`
 pub(super) fn incr(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    add(ctx, args, 1)
+    increment_by(ctx, args, 1)
 }
 
 /// `DECR key`
 pub(super) fn decr(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    add(ctx, args, -1)
+    increment_by(ctx, args, -1)
 }
 
 /// `INCRBY key increment`
 pub(super) fn incrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let increment = args.integer(2)?;
-    add(ctx, args, increment)
+    increment_by(ctx, args, increment)
 }
 
 /// `DECRBY key decrement`
 pub(super) fn decrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let increment = args.integer(2)?.checked_neg().ok_or(CommandError::coded("ERR decrement would overflow"))?;
-    add(ctx, args, increment)
+    increment_by(ctx, args, increment)
 }
 
 #[inline]
-fn add(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, increment: i64) -> CommandResult {
+fn increment_by(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, increment: i64) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut sum = increment;
     let mut text = itoa::Buffer::new();
@@ -50,7 +50,7 @@ fn add(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, increment: i64) -> CommandResult 
         }
         Ok(text.format(sum))
     })?;
-    ctx.changed(&key, EventClass::STRING, "incrby");
+    ctx.notify_changed(&key, EventClass::STRING, "incrby");
     ctx.reply.integer(sum);
     Ok(())
 }
@@ -71,9 +71,9 @@ pub(super) fn incrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
         sum.write(&mut text);
         Ok(text.as_slice())
     })?;
-    ctx.changed(&key, EventClass::STRING, "incrbyfloat");
+    ctx.notify_changed(&key, EventClass::STRING, "incrbyfloat");
     // Record the result, so that replicas do not depend on equal floating-point arithmetic.
-    ctx.ks.effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
+    ctx.ks.record_effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
     ctx.reply.bulk(&text);
     Ok(())
 }
@@ -89,14 +89,14 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let old = peek_string(ctx.ks, &key)?.map(|old| Number::parse(&old.joined(), is_float)).transpose()?;
     let zero = if is_float { Number::Float(LongDouble::ZERO) } else { Number::Integer(0) };
     let sum = match (options.condition, old) {
-        (Condition::Absent, Some(_)) | (Condition::Present, None) => None,
+        (SetCondition::Absent, Some(_)) | (SetCondition::Present, None) => None,
         _ => old.unwrap_or(zero).checked_add(increment),
     };
     if let Some(sum) = sum {
         let text = sum.text();
         ctx.ks.map_string(&key, |_| Ok::<_, CommandError>(&text))?;
-        ctx.changed(&key, EventClass::STRING, if is_float { "incrbyfloat" } else { "incrby" });
-        ctx.ks.effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
+        ctx.notify_changed(&key, EventClass::STRING, if is_float { "incrbyfloat" } else { "incrby" });
+        ctx.ks.record_effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
         if let Some(expiry) = expiry {
             let deadline_ms = ctx.deadline_ms(expiry);
             ctx.expire_at(&key, deadline_ms);
@@ -120,10 +120,10 @@ fn parse_increx<'a>(args: &Args<'a>) -> Result<(SetOptions<'a>, Number), Command
             increment = Some(Number::parse(operand.ok_or(CommandError::Syntax)?, is_float)?);
             at += 2;
         } else {
-            at += 1 + options.take(args.get(at), operand).ok_or(CommandError::Syntax)?;
+            at += 1 + options.parse_option(args.get(at), operand).ok_or(CommandError::Syntax)?;
         }
     }
-    if !options.are_basic() || options.ttl == TtlOption::Keep {
+    if !options.has_only_nx_xx_or_ttl() || options.ttl == TtlOption::Keep {
         return Err(CommandError::Syntax);
     }
     Ok((options, increment.unwrap_or(Number::Integer(1))))

@@ -59,7 +59,7 @@ pub(super) fn lcs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.count(lcs::length(&a, &b, table_bytes_max)?);
         return Ok(());
     }
-    let found = lcs::solve(&a, &b, table_bytes_max)?;
+    let found = lcs::longest_common_subsequence(&a, &b, table_bytes_max)?;
     drop((a, b));
     if options.idx {
         write_matches(ctx, &found, &options);

@@ -22,7 +22,7 @@ use rondache_store::{
     string::StringRef,
 };
 
-use self::set::{SetOptions, holds, store, store_with};
+use self::set::{SetOptions, condition_holds, store, store_with_options};
 use super::{
     byte_range,
     ctx::{Ctx, HandlerList},
@@ -70,7 +70,7 @@ pub(super) fn peek_string<'k>(ks: &'k Keyspace<'_>, key: &Key<'_>) -> Result<Opt
     }
 }
 
-/// The sum of an offset (or a length) and a length, after a check of the limit.
+/// Returns `offset + len`, the length that a string needs for a write, if it is within the limit.
 ///
 /// # Errors
 /// The string would be longer than `proto-max-bulk-len` allows.
@@ -101,7 +101,7 @@ fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandErr
 }
 
 /// Writes the string at a key, or nil, for a command that also changes the key. Bypasses the shield.
-fn reply_old(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
+fn reply_old_value(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
     match ctx.ks.read_string(key)? {
         Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
         None => ctx.reply.null(),
@@ -112,10 +112,10 @@ fn reply_old(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
 /// `GETDEL key`
 fn getdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    reply_old(ctx, &key)?;
+    reply_old_value(ctx, &key)?;
     if ctx.ks.remove(&key) {
-        ctx.changed(&key, EventClass::GENERIC, "del");
-        ctx.ks.effect(&key, &[b"DEL", key.bytes]);
+        ctx.notify_changed(&key, EventClass::GENERIC, "del");
+        ctx.ks.record_effect(&key, &[b"DEL", key.bytes]);
     }
     Ok(())
 }
@@ -137,13 +137,13 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         TtlChange::None | TtlChange::Persist => None,
     };
     if expiry.is_some_and(|expiry| ctx.deadline_ms(expiry) <= ctx.now_ms()) {
-        reply_old(ctx, &key)?;
+        reply_old_value(ctx, &key)?;
         ctx.delete_as_expired(&key);
         return Ok(());
     }
     let has_value = reply_string(ctx, &key)?;
     if expiry.is_some() && !has_value {
-        ctx.ks.note_absent(&key);
+        ctx.ks.record_write_to_absent(&key);
     }
     let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key).filter(|_| has_value) else { return Ok(()) };
     if let Some(expiry) = expiry {
@@ -154,8 +154,8 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         && ctx.ks.allowed_deadline_ms(&key, None).is_none()
     {
         ctx.ks.set_deadline(&key, None);
-        ctx.changed(&key, EventClass::GENERIC, "persist");
-        ctx.ks.effect(&key, &[b"PERSIST", key.bytes]);
+        ctx.notify_changed(&key, EventClass::GENERIC, "persist");
+        ctx.ks.record_effect(&key, &[b"PERSIST", key.bytes]);
     }
     Ok(())
 }
@@ -166,7 +166,9 @@ fn getrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let value = ctx.ks.read_string(&key)?.unwrap_or_default();
     let part = match byte_range::resolve(start, end, value.len()) {
-        Some(range) if !byte_range::is_backwards(start, end) => value.part(*range.start()..range.end() + 1),
+        Some(range) if !byte_range::is_reversed_negative_range(start, end) => {
+            value.substring(*range.start()..range.end() + 1)
+        }
         _ => Cow::Borrowed(&[][..]),
     };
     ctx.reply.bulk(&part);
@@ -190,7 +192,7 @@ fn setrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(offset..end)) {
         target.copy_from_slice(part);
     }
-    ctx.changed(&key, EventClass::STRING, "setrange");
+    ctx.notify_changed(&key, EventClass::STRING, "setrange");
     ctx.reply.count(end.max(old_len));
     Ok(())
 }
@@ -213,7 +215,7 @@ fn append(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             total
         }
     };
-    ctx.changed(&key, EventClass::STRING, "append");
+    ctx.notify_changed(&key, EventClass::STRING, "append");
     ctx.reply.count(total);
     Ok(())
 }
@@ -228,7 +230,7 @@ fn mget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             // A key of another type counts as missing.
             Err(CommandError::WrongType(_)) => ctx.reply.null(),
             Err(runs_again) => {
-                ctx.ks.forget_lookups(hits, index as u64 - 1 - hits);
+                ctx.ks.subtract_hits_and_misses(hits, index as u64 - 1 - hits);
                 return Err(runs_again);
             }
         }
@@ -238,18 +240,18 @@ fn mget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `MSET key value [key value …]`
 fn mset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    check_pairs(ctx, args)?;
-    put_all(ctx, args, false);
+    check_key_value_arity(ctx, args)?;
+    store_all_pairs(ctx, args, false);
     ctx.reply.ok();
     Ok(())
 }
 
 /// `MSETNX key value [key value …]`
 fn msetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    check_pairs(ctx, args)?;
-    let any_exists = (1..args.len()).step_by(2).any(|index| !set::is_absent(ctx, &ctx.key(args, index)));
+    check_key_value_arity(ctx, args)?;
+    let any_exists = (1..args.len()).step_by(2).any(|index| !set::is_absent_for_nx(ctx, &ctx.key(args, index)));
     if !any_exists {
-        put_all(ctx, args, true);
+        store_all_pairs(ctx, args, true);
     }
     ctx.reply.integer(i64::from(!any_exists));
     Ok(())
@@ -259,30 +261,31 @@ fn msetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 ///
 /// Each key gets its own jitter, so that keys that were stored together do not expire together.
 fn msetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    const BAD_COUNT: &str = "ERR invalid numkeys value or out of range";
-    let count = i32::try_from(args.integer_from(1, 1, BAD_COUNT)?).map_err(|_| CommandError::coded(BAD_COUNT))?;
+    const NUMKEYS_ERROR: &str = "ERR invalid numkeys value or out of range";
+    let count =
+        i32::try_from(args.integer_at_least(1, 1, NUMKEYS_ERROR)?).map_err(|_| CommandError::coded(NUMKEYS_ERROR))?;
     let options_at = 2 + 2 * count as usize;
     let options = SetOptions::parse(args, options_at)?;
-    if options_at > args.len() || !options.are_basic() {
+    if options_at > args.len() || !options.has_only_nx_xx_or_ttl() {
         return Err(CommandError::Syntax);
     }
     let expiry = options.expiry(ctx)?;
     for index in (2..options_at).step_by(2) {
         let key = ctx.key(args, index);
-        if !holds(ctx, &key, options.condition)? {
+        if !condition_holds(ctx, &key, options.condition)? {
             ctx.reply.integer(0);
             return Ok(());
         }
     }
     for index in (2..options_at).step_by(2) {
         let key = ctx.key(args, index);
-        store_with(ctx, &key, args, index + 1, &options, expiry);
+        store_with_options(ctx, &key, args, index + 1, &options, expiry);
     }
     ctx.reply.integer(1);
     Ok(())
 }
 
-fn check_pairs(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+fn check_key_value_arity(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Arity(ctx.spec.name.into()));
     }
@@ -290,7 +293,7 @@ fn check_pairs(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Stores all pairs. `adds` is set for MSETNX, which stores only missing keys.
-fn put_all(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, adds: bool) {
+fn store_all_pairs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, adds: bool) {
     for index in (1..args.len()).step_by(2) {
         let key = ctx.key(args, index);
         // One effect per key, because the keys may belong to different slots.

@@ -13,7 +13,7 @@ use crate::handlers::ctx::Ctx;
 pub(super) fn info(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let status = ctx.node.cluster_status();
     let mut text = String::new();
-    for (name, value) in fields(&status, &ctx.node.cluster.gossip_stats) {
+    for (name, value) in cluster_info_fields(&status, &ctx.node.cluster.gossip_stats) {
         // Writing to a String cannot fail.
         let _ = write!(text, "{name}:{value}\r\n");
     }
@@ -22,7 +22,7 @@ pub(super) fn info(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 }
 
 /// Redis's fields, followed by those that only Rondache has.
-fn fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'static str, String)> {
+fn cluster_info_fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'static str, String)> {
     let owned_in = |state: MemberState| -> u32 {
         status.members.iter().filter(|member| member.state == state).map(|member| member.slots_owned).sum()
     };
@@ -60,7 +60,8 @@ fn fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'static str, St
 /// `CLUSTER MYID`
 pub(super) fn my_id(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let status = ctx.node.cluster_status();
-    let replica = status.me().filter(|_| replicas::master_of(ctx, &status).is_some()).map(replicas::id);
+    let replica =
+        status.me().filter(|_| replicas::reported_master_addr(ctx, &status).is_some()).map(replicas::replica_port_id);
     let id = replica.unwrap_or_else(|| ctx.node.cluster.identity.id.to_string());
     ctx.reply.bulk(id.as_bytes());
     Ok(())
@@ -98,10 +99,10 @@ pub(super) fn links(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 
 /// `RONDACHE ADVISE`
 pub(super) fn advise(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    if ctx.waiting.is_atomic() {
+    if ctx.waiting.is_in_transaction_or_script() {
         return Err(CommandError::err("a transaction cannot wait for the other members"));
     }
-    let gathered = ctx.node.try_gather().ok_or(CommandError::Pending)?;
+    let gathered = ctx.node.poll_member_details().ok_or(CommandError::Pending)?;
     let user = ctx.session.login.user.as_ref().unwrap_or(ctx.settings.users.default_user());
     let json = serde_json::to_string(&ctx.node.advise(&gathered, user)).map_err(CommandError::err)?;
     ctx.reply.verbatim(*b"txt", json.as_bytes());
@@ -111,7 +112,7 @@ pub(super) fn advise(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 /// `RONDACHE STATUS`
 pub(super) fn status(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let keys = ctx.ks.db_sizes().iter().map(|size| size.keys as u64).sum();
-    let status = ctx.node.cluster_status_with(keys);
+    let status = ctx.node.cluster_status_with_own_stats(keys);
     let json = serde_json::to_string(&status).map_err(CommandError::err)?;
     ctx.reply.verbatim(*b"txt", json.as_bytes());
     Ok(())
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn single_node_is_a_healthy_cluster() {
-        let info = Harness::redirecting().run("CLUSTER INFO");
+        let info = Harness::on_redirect_port().run("CLUSTER INFO");
         for line in ["cluster_state:ok|", "cluster_slots_ok:16384|", "cluster_known_nodes:1|", "cluster_size:1|"] {
             assert!(info.contains(line), "{line} in {info}");
         }
@@ -139,7 +140,11 @@ mod tests {
         status.members[2].state = MemberState::Dead;
         let gossip = GossipStats::default();
         let value = |name| {
-            fields(&status, &gossip).into_iter().find(|(known, _)| *known == name).map(|(_, value)| value).unwrap()
+            cluster_info_fields(&status, &gossip)
+                .into_iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, value)| value)
+                .unwrap()
         };
         assert_eq!(value("cluster_state"), "fail");
         assert_eq!(value("cluster_slots_fail"), "5460");
@@ -149,23 +154,23 @@ mod tests {
 
     #[test]
     fn ids_have_40_digits() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         let (id, shard) = (harness.run("CLUSTER MYID"), harness.run("CLUSTER MYSHARDID"));
         assert!(id.starts_with("$40|") && shard.starts_with("$40|") && id != shard, "{id} {shard}");
     }
 
     #[test]
     fn the_status_counts_the_nodes_own_keys() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         harness.run("SET k v");
-        let reply = harness.call("RONDACHE STATUS");
+        let reply = harness.run_flattened("RONDACHE STATUS");
         let status: ClusterStatus = serde_json::from_str(&reply).unwrap();
         assert_eq!(status.me().unwrap().keys, Some(1));
     }
 
     #[test]
     fn links_are_listed_with_their_queued_bytes() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         assert_eq!(harness.run("CLUSTER LINKS"), "*0|");
         let mut status = three_nodes();
         status.links.push(rondache_node::peers::status::LinkStatus {
@@ -176,7 +181,7 @@ mod tests {
         });
         harness.node().cluster.status.publish(status);
         assert_eq!(
-            harness.call("CLUSTER LINKS"),
+            harness.run_flattened("CLUSTER LINKS"),
             "direction to node x create-time :5 events rw send-buffer-allocated :7 send-buffer-used :7"
         );
     }

@@ -19,10 +19,10 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 
-pub(super) use self::{replicas::master_of, slots::replica_members};
+pub(super) use self::{replicas::reported_master_addr, slots::replica_members};
 use super::{
     ctx::{Ctx, HandlerList},
-    help, subcommand, unknown_subcommand,
+    help, resolve_subcommand, unknown_subcommand_error,
 };
 
 /// The handlers of this command family, by command name.
@@ -36,19 +36,19 @@ pub(super) const HANDLERS: HandlerList = &[
 ];
 
 /// Refuses a command of Redis Cluster at the main port.
-fn check_port(ctx: &Ctx<'_, '_>) -> CommandResult {
+fn reject_on_main_port(ctx: &Ctx<'_, '_>) -> CommandResult {
     if ctx.session.caller.is_redirected() {
         return Ok(());
     }
     let ports = ctx.settings.client_ports(ctx.session.client.uses_tls());
-    let port = ports.redirect.first().map(|addr| ctx.settings.advertised(*addr).port());
+    let port = ports.redirect.first().map(|addr| ctx.settings.advertised_addr(*addr).port());
     let advice = port.map(|port| format!(". Cluster clients connect to port {port}"));
     Err(CommandError::err(format_args!("This instance has cluster support disabled{}", advice.unwrap_or_default())))
 }
 
 /// `RONDACHE ADVISE | FORGET | LEAVE | SLOTS | STATUS | STOP | WEIGHT | HELP`
 fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "advise" => return describe::advise(ctx),
         "forget" => return forget(ctx, args),
         "leave" => return leave(ctx),
@@ -60,8 +60,8 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.reply.ok();
         }
         "weight" => return weight(ctx, args),
-        // Hide the slots if database 0 is whole. A client that hashed keys itself would refuse multi-key commands that
-        // work here.
+        // Hide the slots if database 0 keeps all its keys in one slot. A client that hashed keys itself would refuse
+        // multi-key commands that work here.
         "slots" if ctx.session.db == 0 && ctx.ks.database().whole_slot().is_some() => ctx.reply.null(),
         "slots" => return slots::slots(ctx),
         _ => help::reply(
@@ -83,21 +83,21 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `CLUSTER …`
 fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let name = subcommand(ctx.spec, args)?.name;
-    check_port(ctx)?;
-    if let Some(instead) = instead(name) {
+    let name = resolve_subcommand(ctx.spec, args)?.name;
+    reject_on_main_port(ctx)?;
+    if let Some(instead) = unsupported_subcommand_hint(name) {
         return Err(CommandError::err(instead));
     }
     match name {
         "count-failure-reports" => slots::count_failure_reports(ctx, args),
-        "countkeysinslot" => count(ctx, args),
-        "getkeysinslot" => list(ctx, args),
+        "countkeysinslot" => countkeysinslot(ctx, args),
+        "getkeysinslot" => getkeysinslot(ctx, args),
         "help" => {
             help::reply(ctx, args, HELP);
             Ok(())
         }
         "info" => describe::info(ctx),
-        "keyslot" => slot_of_key(ctx, args),
+        "keyslot" => keyslot(ctx, args),
         "links" => describe::links(ctx),
         "myid" => describe::my_id(ctx),
         "myshardid" => describe::my_shard_id(ctx),
@@ -106,7 +106,7 @@ fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "shards" => slots::shards(ctx),
         "slot-stats" => slot_stats::slot_stats(ctx, args),
         "slots" => slots::slots(ctx),
-        _ => Err(unknown_subcommand(ctx.spec, args)),
+        _ => Err(unknown_subcommand_error(ctx.spec, args)),
     }
 }
 
@@ -127,7 +127,7 @@ const HELP: &[(&str, &str)] = &[
 
 /// `ASKING`: no effect, because no node ever returns ASK.
 fn asking(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    check_port(ctx)?;
+    reject_on_main_port(ctx)?;
     ctx.reply.ok();
     Ok(())
 }
@@ -149,7 +149,7 @@ fn readwrite(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 }
 
 /// For an unsupported CLUSTER subcommand, returns what to use instead. `None` if the subcommand is supported.
-fn instead(name: &str) -> Option<&'static str> {
+fn unsupported_subcommand_hint(name: &str) -> Option<&'static str> {
     Some(match name {
         "meet" => {
             "nodes are not introduced by hand: start the node that is to join with '--join HOST:PORT', the address of any \
@@ -243,7 +243,7 @@ fn weight(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         3 => {
             let text = String::from_utf8_lossy(args.get(2));
             ctx.node.settings.update(|settings| parameter.set(settings, &text).map_err(CommandError::err))?;
-            ctx.node.cluster.control.note_own_change();
+            ctx.node.cluster.control.notify_settings_changed();
             tracing::info!(weight = %text, "the node's weight was changed");
             ctx.reply.ok();
         }
@@ -253,24 +253,24 @@ fn weight(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// `CLUSTER KEYSLOT key`
-fn slot_of_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+fn keyslot(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     ctx.reply.integer(i64::from(ctx.ks.database().slot_of(args.get(2))));
     Ok(())
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`
-fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let slot = slot_at(args, 2, "Invalid slot")?;
+fn countkeysinslot(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let slot = parse_slot(args, 2, "Invalid slot")?;
     let count = ctx.ks.count_keys_in_slot(slot);
     ctx.reply.count(count);
     Ok(())
 }
 
 /// `CLUSTER GETKEYSINSLOT slot count`
-fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    const REFUSAL: &str = "Invalid slot or number of keys";
-    let slot = slot_at(args, 2, REFUSAL)?;
-    let count = usize::try_from(args.integer(3)?).map_err(|_| CommandError::err(REFUSAL))?;
+fn getkeysinslot(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    const INVALID_SLOT_OR_COUNT: &str = "Invalid slot or number of keys";
+    let slot = parse_slot(args, 2, INVALID_SLOT_OR_COUNT)?;
+    let count = usize::try_from(args.integer(3)?).map_err(|_| CommandError::err(INVALID_SLOT_OR_COUNT))?;
     let keys = ctx.ks.keys_in_slot(slot, count);
     ctx.reply.array(keys.len());
     keys.iter().for_each(|key| ctx.reply.bulk(key));
@@ -278,7 +278,7 @@ fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// The slot that an argument names.
-fn slot_at(args: &Args<'_>, index: usize, refusal: &'static str) -> Result<u16, CommandError> {
+fn parse_slot(args: &Args<'_>, index: usize, refusal: &'static str) -> Result<u16, CommandError> {
     let slot = args.integer(index)?;
     u16::try_from(slot).ok().filter(|slot| *slot < SLOTS).ok_or_else(|| CommandError::err(refusal))
 }
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn manual_slot_commands_name_the_alternative() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         for (line, hint) in [
             ("CLUSTER MEET 127.0.0.1 7002", "--join"),
             ("CLUSTER FORGET x", "rondache leave"),
@@ -308,18 +308,18 @@ mod tests {
 
     #[test]
     fn a_weight_is_set_and_shown() {
-        let mut harness = Harness::redirecting();
-        assert_eq!(harness.call("RONDACHE WEIGHT"), "auto");
+        let mut harness = Harness::on_redirect_port();
+        assert_eq!(harness.run_flattened("RONDACHE WEIGHT"), "auto");
         assert_eq!(harness.run("RONDACHE WEIGHT 2.5"), "+OK|");
-        assert_eq!(harness.call("RONDACHE WEIGHT"), "2.5");
-        assert_eq!(harness.call("CONFIG GET weight"), "weight 2.5");
+        assert_eq!(harness.run_flattened("RONDACHE WEIGHT"), "2.5");
+        assert_eq!(harness.run_flattened("CONFIG GET weight"), "weight 2.5");
         assert!(harness.run("RONDACHE WEIGHT -1").starts_with("-ERR argument must be auto, or a decimal number"));
         assert_eq!(harness.run("RONDACHE WEIGHT 1 2"), "-ERR syntax error|");
     }
 
     #[test]
     fn single_node_cannot_leave() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         assert!(harness.run("RONDACHE LEAVE").starts_with("-ERR this node is alone"));
         harness.node().cluster.routing.set_clustered(true);
         assert_eq!(harness.run("RONDACHE LEAVE"), "+OK|");
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_slot_are_counted_and_listed() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         assert_eq!(harness.run("CLUSTER KEYSLOT {foo}x"), ":12182|");
         harness.run("SET {foo}1 v");
         harness.run("SET {foo}2 v");
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn keys_of_a_slot_are_counted_inside_a_transaction() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         harness.run("MULTI");
         harness.run("SET foo v");
         harness.run("CLUSTER COUNTKEYSINSLOT 12182");

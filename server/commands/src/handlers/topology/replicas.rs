@@ -16,13 +16,13 @@ use super::slots;
 use crate::handlers::ctx::Ctx;
 
 /// The id of a member's replica port: 40 hex digits that differ from every node's and shard's id.
-pub(super) fn id(member: &MemberStatus) -> String {
+pub(super) fn replica_port_id(member: &MemberStatus) -> String {
     format!("{}00000002", member.id.get(..32).unwrap_or_default())
 }
 
-/// The members that replicate all slots of an owner, each with one such owner. If every node replicates all others,
-/// every owner gets one replica.
-pub(super) fn complete(status: &ClusterStatus) -> Vec<(u16, u16)> {
+/// Pairs of member indexes, (replica, owner), in which the replica has all slots of the owner. A member is the replica
+/// in at most one pair. If every node replicates all others, every owner gets one replica.
+pub(super) fn full_replica_owner_pairs(status: &ClusterStatus) -> Vec<(u16, u16)> {
     let mut copied_by: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
     for range in &status.ranges {
         let Some(owner) = range.owner else { continue };
@@ -46,12 +46,12 @@ pub(super) fn complete(status: &ClusterStatus) -> Vec<(u16, u16)> {
 
 /// For a client at the replica port: the master that `CLUSTER NODES` shows for this node. `None`: this node is shown as
 /// a master.
-pub(in crate::handlers) fn master_of(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Option<SocketAddr> {
+pub(in crate::handlers) fn reported_master_addr(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Option<SocketAddr> {
     if !ctx.session.caller.is_on_replica_port() {
         return None;
     }
-    let (_, owner) = complete(status).into_iter().find(|(place, _)| *place == status.myself)?;
-    Some(slots::redirect(ctx, status, owner, status.member(owner)?))
+    let (_, owner) = full_replica_owner_pairs(status).into_iter().find(|(place, _)| *place == status.myself)?;
+    Some(slots::redirect_port_addr(ctx, status, owner, status.member(owner)?))
 }
 
 #[cfg(test)]
@@ -64,11 +64,11 @@ mod tests {
     #[test]
     fn node_is_listed_as_replica_of_an_owner_that_it_replicates_completely() {
         let mut status = three_nodes();
-        assert_eq!(complete(&status), [(0, 2), (1, 0), (2, 1)]);
+        assert_eq!(full_replica_owner_pairs(&status), [(0, 2), (1, 0), (2, 1)]);
         let mut half = status.ranges[0].clone();
         (status.ranges[0].last, half.first, half.replicas) = (99, 100, vec![2]);
         status.ranges.insert(1, half);
-        assert_eq!(complete(&status), [(0, 2), (2, 1)], "nobody has all of the first node's slots");
+        assert_eq!(full_replica_owner_pairs(&status), [(0, 2), (2, 1)], "nobody has all of the first node's slots");
     }
 
     #[test]
@@ -77,18 +77,18 @@ mod tests {
         status.ranges[0].replicas = vec![1, 2];
         status.ranges[1].replicas = vec![0, 2];
         status.ranges[2].replicas = vec![0, 1];
-        assert_eq!(complete(&status), [(0, 1), (1, 2), (2, 0)]);
+        assert_eq!(full_replica_owner_pairs(&status), [(0, 1), (1, 2), (2, 0)]);
     }
 
     #[test]
     fn replica_port_reports_the_role_of_a_replica() {
-        let mut harness = Harness::redirecting().on_replica_port();
+        let mut harness = Harness::on_redirect_port().on_replica_port();
         assert!(harness.run("ROLE").starts_with("*3|$6|master|"), "a node that is alone replicates nothing");
         harness.node().cluster.status.publish(three_nodes());
-        assert_eq!(harness.call("ROLE"), "slave 127.0.0.1 :8003 connected :0");
+        assert_eq!(harness.run_flattened("ROLE"), "slave 127.0.0.1 :8003 connected :0");
         let info = harness.run("INFO replication");
         assert!(info.contains("role:slave|master_host:127.0.0.1|master_port:8003|master_link_status:up|"), "{info}");
-        let id = harness.call("CLUSTER MYID");
-        assert!(harness.call("CLUSTER NODES").contains(&format!("{id} 127.0.0.1:9379@17001 myself,slave ")));
+        let id = harness.run_flattened("CLUSTER MYID");
+        assert!(harness.run_flattened("CLUSTER NODES").contains(&format!("{id} 127.0.0.1:9379@17001 myself,slave ")));
     }
 }

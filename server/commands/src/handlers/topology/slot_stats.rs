@@ -8,21 +8,21 @@ use rondache_request::{
     error::{CommandError, CommandResult},
 };
 
-use super::slot_at;
+use super::parse_slot;
 use crate::handlers::ctx::Ctx;
 
 /// The error for an invalid slot, in Redis's words.
-const BAD_SLOT: &str = "Invalid or out of range slot";
+const INVALID_SLOT_ERROR: &str = "Invalid or out of range slot";
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT count] [ASC | DESC]`
 pub(super) fn slot_stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let is_range = args.is(2, "slotsrange") && args.len() == 5;
     let order = match (is_range, args.is(2, "orderby")) {
         (true, _) => None,
-        (_, true) => Some(Order::parse(args)?),
+        (_, true) => Some(OrderByOptions::parse(args)?),
         _ => return Err(CommandError::Syntax),
     };
-    let (first, last) = if is_range { range(args)? } else { (0, SLOTS - 1) };
+    let (first, last) = if is_range { parse_slot_range(args)? } else { (0, SLOTS - 1) };
     let counts = ctx.ks.count_keys_by_slot();
     let routing = &ctx.node.cluster.routing;
     let mut slots: Vec<(u16, u32)> = (first..=last)
@@ -48,8 +48,8 @@ pub(super) fn slot_stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     Ok(())
 }
 
-fn range(args: &Args<'_>) -> Result<(u16, u16), CommandError> {
-    let slot = |index| slot_at(args, index, BAD_SLOT).map_err(|_| CommandError::err(BAD_SLOT));
+fn parse_slot_range(args: &Args<'_>) -> Result<(u16, u16), CommandError> {
+    let slot = |index| parse_slot(args, index, INVALID_SLOT_ERROR).map_err(|_| CommandError::err(INVALID_SLOT_ERROR));
     let (first, last) = (slot(3)?, slot(4)?);
     if first > last {
         return Err(CommandError::err(format_args!(
@@ -59,12 +59,12 @@ fn range(args: &Args<'_>) -> Result<(u16, u16), CommandError> {
     Ok((first, last))
 }
 
-struct Order {
+struct OrderByOptions {
     limit: usize,
     is_ascending: bool,
 }
 
-impl Order {
+impl OrderByOptions {
     fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
         if !args.is(3, "key-count") {
             return Err(CommandError::err("Unrecognized sort metric for ORDERBY."));
@@ -73,13 +73,14 @@ impl Order {
         let mut at = 4;
         while at < args.len() {
             if args.is(at, "limit") && at + 1 < args.len() && limit.is_none() {
-                const REFUSAL: &str = "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).";
-                let count = args.integer_from(at + 1, 1, REFUSAL)?;
+                const INVALID_LIMIT_ERROR: &str =
+                    "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).";
+                let count = args.integer_at_least(at + 1, 1, INVALID_LIMIT_ERROR)?;
                 limit = Some(
                     usize::try_from(count)
                         .ok()
                         .filter(|count| *count <= usize::from(SLOTS))
-                        .ok_or(CommandError::coded(REFUSAL))?,
+                        .ok_or(CommandError::coded(INVALID_LIMIT_ERROR))?,
                 );
                 at += 2;
             } else if (args.is(at, "asc") || args.is(at, "desc")) && is_ascending.is_none() {
@@ -99,7 +100,7 @@ mod tests {
 
     #[test]
     fn slots_are_sorted_by_number_or_by_keys() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         for key in ["{foo}1", "{foo}2", "bar"] {
             harness.run(&format!("SET {key} v"));
         }
@@ -113,7 +114,7 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_refused() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         for (line, refusal) in [
             ("CLUSTER SLOT-STATS SLOTSRANGE 2 1", "-ERR Start slot number 2 is greater than end slot number 1|"),
             ("CLUSTER SLOT-STATS SLOTSRANGE 0 16384", "-ERR Invalid or out of range slot|"),

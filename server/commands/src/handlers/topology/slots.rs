@@ -12,14 +12,14 @@ use rondache_request::{
 };
 use rondache_system::clock;
 
-use super::replicas::{self, master_of};
+use super::replicas::{self, reported_master_addr};
 use crate::handlers::ctx::Ctx;
 
 /// `CLUSTER SLOTS`: owners with their redirect ports, replicas with their replica ports. Clients identify a node by its
 /// address, and do not accept a known replica as an owner. So no address may be listed as both.
 pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let status = ctx.node.cluster_status();
-    let runs = runs(&status);
+    let runs = merged_ranges_with_owners(&status);
     ctx.reply.array(runs.len());
     for (run, owner) in runs {
         let replicas: Vec<_> = run.replicas.iter().filter_map(|place| Some((*place, status.member(*place)?))).collect();
@@ -27,28 +27,28 @@ pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         ctx.reply.integer(i64::from(run.first));
         ctx.reply.integer(i64::from(run.last));
         if let Some(member) = status.member(owner) {
-            let addr = redirect(ctx, &status, owner, member);
-            describe(ctx, member, addr, &member.id);
+            let addr = redirect_port_addr(ctx, &status, owner, member);
+            write_node_entry(ctx, member, addr, &member.id);
         }
         for (place, member) in replicas {
-            let addr = replica(ctx, &status, place, member);
-            describe(ctx, member, addr, &replicas::id(member));
+            let addr = replica_port_addr(ctx, &status, place, member);
+            write_node_entry(ctx, member, addr, &replicas::replica_port_id(member));
         }
     }
     Ok(())
 }
 
 /// Writes one node: address, port, id, metadata.
-fn describe(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str) {
+fn write_node_entry(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str) {
     ctx.reply.array(4);
     ctx.reply.bulk(addr.ip().to_string().as_bytes());
     ctx.reply.integer(i64::from(addr.port()));
     ctx.reply.bulk(id.as_bytes());
-    metadata(ctx, member);
+    write_node_metadata(ctx, member);
 }
 /// Metadata for clients that know Rondache: the main port, which serves all keys, and the zone, by which they choose a
 /// replica. Other clients ignore it.
-fn metadata(ctx: &mut Ctx<'_, '_>, member: &MemberStatus) {
+fn write_node_metadata(ctx: &mut Ctx<'_, '_>, member: &MemberStatus) {
     let addrs = member.addrs.for_clients(ctx.session.client.uses_tls());
     let mut pairs: Vec<_> = addrs.map(|addrs| ("main-port", addrs.main.port().to_string())).into_iter().collect();
     if !member.zone.is_empty() {
@@ -65,7 +65,7 @@ fn metadata(ctx: &mut Ctx<'_, '_>, member: &MemberStatus) {
 }
 
 /// The contiguous ranges of slots that have an owner, with their owners and their live replicas.
-fn runs(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
+fn merged_ranges_with_owners(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
     let lives = |place: &u16| status.member(*place).is_some_and(|member| !member.state.is_gone());
     let mut runs: Vec<(SlotRange, u16)> = Vec::new();
     for range in &status.ranges {
@@ -88,7 +88,7 @@ fn runs(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
 /// as replicas.
 pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let status = ctx.node.cluster_status();
-    let complete = replicas::complete(&status);
+    let complete = replicas::full_replica_owner_pairs(&status);
     ctx.reply.array(status.known_members().count());
     for (place, member) in status.known_members() {
         let runs: Vec<_> = status.ranges.iter().filter(|run| run.owner == Some(place)).collect();
@@ -104,11 +104,11 @@ pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         }
         reply.bulk(b"nodes");
         reply.array(1 + replicas.len());
-        let addr = redirect(ctx, &status, place, member);
+        let addr = redirect_port_addr(ctx, &status, place, member);
         describe_shard_member(ctx, member, addr, &member.id, "master");
         for (place, member) in replicas {
-            let addr = replica(ctx, &status, place, member);
-            describe_shard_member(ctx, member, addr, &replicas::id(member), "replica");
+            let addr = replica_port_addr(ctx, &status, place, member);
+            describe_shard_member(ctx, member, addr, &replicas::replica_port_id(member), "replica");
         }
     }
     Ok(())
@@ -141,13 +141,17 @@ fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: Soc
 /// `CLUSTER NODES`
 pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let status = ctx.node.cluster_status();
-    let is_replica = replicas::master_of(ctx, &status).is_some();
+    let is_replica = replicas::reported_master_addr(ctx, &status).is_some();
     let mut text = String::new();
     for (place, member) in status.known_members() {
-        let addr = redirect(ctx, &status, place, member);
+        let addr = redirect_port_addr(ctx, &status, place, member);
         let is_myself = place == status.myself && !is_replica;
-        text.push_str(&line(&status, member, &Role { id: &member.id, addr, master: None, is_myself }));
-        for (first, last) in runs_of(&status, place) {
+        text.push_str(&cluster_nodes_line(
+            &status,
+            member,
+            &NodeRole { id: &member.id, addr, master: None, is_myself },
+        ));
+        for (first, last) in ranges_owned_by(&status, place) {
             // Writing to a String cannot fail.
             let _ = if first == last { write!(text, " {first}") } else { write!(text, " {first}-{last}") };
         }
@@ -163,9 +167,9 @@ pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 
 /// `CLUSTER REPLICAS node-id`: the replicas that `CLUSTER NODES` lists.
 pub(super) fn replicas(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    known(ctx, args)?;
+    requested_member_state(ctx, args)?;
     let status = ctx.node.cluster_status();
-    let wanted = status.place_of(&String::from_utf8_lossy(args.get(2)));
+    let wanted = status.member_index_of(&String::from_utf8_lossy(args.get(2)));
     let mut lines = replica_lines(ctx, &status);
     lines.retain(|(owner, _)| Some(*owner) == wanted);
     ctx.reply.array(lines.len());
@@ -178,26 +182,26 @@ pub(super) fn replicas(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 fn replica_lines(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Vec<(u16, String)> {
     let describe = |(place, owner): (u16, u16)| {
         let (member, master) = (status.member(place)?, status.member(owner)?);
-        let addr = replica(ctx, status, place, member);
+        let addr = replica_port_addr(ctx, status, place, member);
         let is_myself = place == status.myself && ctx.session.caller.is_on_replica_port();
-        let role = Role { id: &replicas::id(member), addr, master: Some(&master.id), is_myself };
-        Some((owner, line(status, member, &role)))
+        let role = NodeRole { id: &replicas::replica_port_id(member), addr, master: Some(&master.id), is_myself };
+        Some((owner, cluster_nodes_line(status, member, &role)))
     };
-    replicas::complete(status).into_iter().filter_map(describe).collect()
+    replicas::full_replica_owner_pairs(status).into_iter().filter_map(describe).collect()
 }
 
 /// `CLUSTER COUNT-FAILURE-REPORTS node-id`
 pub(super) fn count_failure_reports(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let state = known(ctx, args)?;
+    let state = requested_member_state(ctx, args)?;
     ctx.reply.integer(i64::from(matches!(state, MemberState::Suspect | MemberState::Dead)));
     Ok(())
 }
 
 /// The state of the member whose id is the third argument.
-fn known(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<MemberState, CommandError> {
+fn requested_member_state(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<MemberState, CommandError> {
     let id = String::from_utf8_lossy(args.get(2));
     let status = ctx.node.cluster_status();
-    let member = status.place_of(&id).and_then(|place| status.member(place));
+    let member = status.member_index_of(&id).and_then(|place| status.member(place));
     member.map(|member| member.state).ok_or_else(|| {
         let shown: String = id.chars().take(128).collect();
         CommandError::err(format_args!("Unknown node {shown}"))
@@ -205,7 +209,7 @@ fn known(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<MemberState, CommandError
 }
 
 /// A node as cluster clients see it: a master at its redirect port, and a replica at its replica port.
-struct Role<'a> {
+struct NodeRole<'a> {
     id: &'a str,
     addr: SocketAddr,
     /// The replica's master. `None` for a master.
@@ -215,7 +219,7 @@ struct Role<'a> {
 }
 
 /// A line of `CLUSTER NODES` without its slots: id, address, flags, master, ping sent, pong received, epoch, link.
-fn line(status: &ClusterStatus, member: &MemberStatus, role: &Role<'_>) -> String {
+fn cluster_nodes_line(status: &ClusterStatus, member: &MemberStatus, role: &NodeRole<'_>) -> String {
     let myself = if role.is_myself { "myself," } else { "" };
     let kind = if role.master.is_some() { "slave" } else { "master" };
     let health = match member.state {
@@ -237,10 +241,9 @@ fn line(status: &ClusterStatus, member: &MemberStatus, role: &Role<'_>) -> Strin
     )
 }
 
-/// A member's slots, merged into the longest possible ranges. The status also splits ranges where their replicas
-/// differ. But nodes learn of new replicas at different times, so tools that compare several nodes would report a
-/// disagreement.
-fn runs_of(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
+/// A member's slots, merged into the longest possible ranges, regardless of their replicas. Nodes learn of new replicas
+/// at different times, so ranges split by replica would make tools report that the nodes disagree.
+fn ranges_owned_by(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for range in status.ranges.iter().filter(|range| range.owner == Some(place)) {
         match runs.last_mut() {
@@ -255,7 +258,7 @@ fn runs_of(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
 /// it be a replica.
 pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     let status = ctx.node.cluster_status();
-    if let Some(master) = master_of(ctx, &status) {
+    if let Some(master) = reported_master_addr(ctx, &status) {
         ctx.reply.array(5);
         ctx.reply.bulk(b"slave");
         ctx.reply.bulk(master.ip().to_string().as_bytes());
@@ -300,25 +303,42 @@ pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&Membe
 // node, which forwards the commands.
 
 /// The redirect port of the member at `place`, with the address that this client can reach.
-pub(super) fn redirect(ctx: &Ctx<'_, '_>, status: &ClusterStatus, place: u16, member: &MemberStatus) -> SocketAddr {
-    other(ctx, status, place, member).map_or_else(|| own(ctx, |ports| ports.redirect), |addrs| addrs.redirect)
+pub(super) fn redirect_port_addr(
+    ctx: &Ctx<'_, '_>,
+    status: &ClusterStatus,
+    place: u16,
+    member: &MemberStatus,
+) -> SocketAddr {
+    peer_client_addrs(ctx, status, place, member)
+        .map_or_else(|| own_reachable_addr(ctx, |ports| ports.redirect), |addrs| addrs.redirect)
 }
 
 /// The replica port of the member at `place`, with the address that this client can reach.
-pub(super) fn replica(ctx: &Ctx<'_, '_>, status: &ClusterStatus, place: u16, member: &MemberStatus) -> SocketAddr {
-    other(ctx, status, place, member).map_or_else(|| own(ctx, |ports| ports.replica), |addrs| addrs.replica)
+pub(super) fn replica_port_addr(
+    ctx: &Ctx<'_, '_>,
+    status: &ClusterStatus,
+    place: u16,
+    member: &MemberStatus,
+) -> SocketAddr {
+    peer_client_addrs(ctx, status, place, member)
+        .map_or_else(|| own_reachable_addr(ctx, |ports| ports.replica), |addrs| addrs.replica)
 }
 
 /// The addresses of another member for this client. `None`: it has none, or the member is this node.
-fn other(ctx: &Ctx<'_, '_>, status: &ClusterStatus, place: u16, member: &MemberStatus) -> Option<ClientAddrs> {
+fn peer_client_addrs(
+    ctx: &Ctx<'_, '_>,
+    status: &ClusterStatus,
+    place: u16,
+    member: &MemberStatus,
+) -> Option<ClientAddrs> {
     let addrs = member.addrs.for_clients(ctx.session.client.uses_tls());
     addrs.filter(|_| place != status.myself)
 }
 
-fn own(ctx: &Ctx<'_, '_>, choose: impl FnOnce(ClientPorts) -> Vec<SocketAddr>) -> SocketAddr {
+fn own_reachable_addr(ctx: &Ctx<'_, '_>, choose: impl FnOnce(ClientPorts) -> Vec<SocketAddr>) -> SocketAddr {
     let client = &ctx.session.client;
     let settings = ctx.node.settings.load();
-    settings.reached_at(&choose(settings.client_ports(client.uses_tls())), client.local_addr.ip())
+    settings.addr_reachable_by_client(&choose(settings.client_ports(client.uses_tls())), client.local_addr.ip())
 }
 
 #[cfg(test)]
@@ -330,14 +350,14 @@ mod tests {
 
     #[test]
     fn single_node_owns_all_slots() {
-        let reply = Harness::redirecting().run("CLUSTER SLOTS");
+        let reply = Harness::on_redirect_port().run("CLUSTER SLOTS");
         assert!(reply.starts_with("*1|*3|:0|:16383|*4|$9|127.0.0.1|:7379|$40|"), "{reply}");
         assert!(reply.ends_with("|*2|$9|main-port|$4|6379|"), "{reply}");
     }
 
     #[test]
     fn no_address_or_id_is_both_an_owner_and_a_replica() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         harness.node().cluster.status.publish(three_nodes());
         let reply = harness.run("CLUSTER SLOTS");
         assert!(reply.starts_with("*3|*4|:0|:5461|*4|$9|127.0.0.1|:7379|$40|"), "{reply}");
@@ -350,7 +370,7 @@ mod tests {
     fn replicas_on_dead_nodes_are_left_out() {
         let mut status = three_nodes();
         status.members[1].state = MemberState::Dead;
-        assert!(runs(&status).iter().all(|(run, _)| !run.replicas.contains(&1)));
+        assert!(merged_ranges_with_owners(&status).iter().all(|(run, _)| !run.replicas.contains(&1)));
     }
 
     #[test]
@@ -360,12 +380,12 @@ mod tests {
         (status.ranges[0].last, rest.first) = (99, 100);
         (status.ranges[0].replicas, rest.replicas) = (vec![1, 2], vec![2, 1]);
         status.ranges.insert(1, rest);
-        assert_eq!(runs(&status).len(), 3);
+        assert_eq!(merged_ranges_with_owners(&status).len(), 3);
     }
 
     #[test]
     fn replica_of_all_slots_is_in_the_shard_of_its_owner() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         harness.node().cluster.status.publish(three_nodes());
         let reply = harness.run("CLUSTER SHARDS");
         assert!(reply.starts_with("*3|*4|$5|slots|*2|:0|:5461|$5|nodes|*2|*14|$2|id|$40|"), "{reply}");
@@ -374,7 +394,7 @@ mod tests {
 
     #[test]
     fn single_node_is_one_shard() {
-        let reply = Harness::redirecting().run("CLUSTER SHARDS");
+        let reply = Harness::on_redirect_port().run("CLUSTER SHARDS");
         assert!(reply.starts_with("*1|*4|$5|slots|*2|:0|:16383|$5|nodes|*1|*14|$2|id|$40|"), "{reply}");
         assert!(
             reply.contains("|$4|port|:7379|$2|ip|$9|127.0.0.1|$8|endpoint|$9|127.0.0.1|$4|role|$6|master|"),
@@ -384,9 +404,9 @@ mod tests {
 
     #[test]
     fn single_node_is_one_line() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         let id = harness.node().cluster.identity.id.to_string();
-        let line = harness.call("CLUSTER NODES");
+        let line = harness.run_flattened("CLUSTER NODES");
         assert_eq!(
             line,
             format!("{id} 127.0.0.1:7379@16379 myself,master - 0 0 0 connected 0-16383\\n").replace("\\n", "\n")
@@ -395,11 +415,11 @@ mod tests {
 
     #[test]
     fn other_members_are_listed_with_their_state() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         let mut status = three_nodes();
         status.members[2].state = rondache_node::peers::status::MemberState::Dead;
         harness.node().cluster.status.publish(status);
-        let text = harness.call("CLUSTER NODES");
+        let text = harness.run_flattened("CLUSTER NODES");
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].contains(" 127.0.0.1:8002@17002 master - 0 "), "{text}");
         assert!(lines[1].ends_with(" connected 5462-10923"), "{text}");
@@ -408,19 +428,19 @@ mod tests {
 
     #[test]
     fn slots_with_different_replicas_are_one_run() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         let mut status = three_nodes();
         let mut rest = status.ranges[1].clone();
         (status.ranges[1].last, rest.first, rest.replicas) = (5999, 6000, vec![0, 2]);
         status.ranges.insert(2, rest);
         harness.node().cluster.status.publish(status);
-        let text = harness.call("CLUSTER NODES");
+        let text = harness.run_flattened("CLUSTER NODES");
         assert!(text.contains(" connected 5462-10923"), "{text}");
     }
 
     #[test]
     fn unknown_node_ids_are_refused() {
-        let mut harness = Harness::redirecting();
+        let mut harness = Harness::on_redirect_port();
         let id = harness.node().cluster.identity.id.to_string();
         assert_eq!(harness.run(&format!("CLUSTER REPLICAS {id}")), "*0|");
         assert_eq!(harness.run(&format!("CLUSTER COUNT-FAILURE-REPORTS {id}")), ":0|");
@@ -429,9 +449,9 @@ mod tests {
 
     #[test]
     fn members_that_replicate_a_slot_are_replicas() {
-        let mut harness = Harness::redirecting();
-        assert_eq!(harness.call("ROLE"), "master :0");
+        let mut harness = Harness::on_redirect_port();
+        assert_eq!(harness.run_flattened("ROLE"), "master :0");
         harness.node().cluster.status.publish(ClusterStatus { replicas: 1, ..three_nodes() });
-        assert_eq!(harness.call("ROLE"), "master :0 127.0.0.1 7002 0");
+        assert_eq!(harness.run_flattened("ROLE"), "master :0 127.0.0.1 7002 0");
     }
 }

@@ -12,7 +12,7 @@ use rondache_store::{
     keyspace::Keyspace,
     object::{Kind, Object, WrongType},
     types::{
-        hashing::{Keyed, KeyedMap},
+        hashing::{KeyedHashBuilder, KeyedMap},
         item::Item,
         set::Set,
         zset::ZSet,
@@ -20,7 +20,7 @@ use rondache_store::{
     util::number::{parse_f64, parse_i64},
 };
 
-use super::{reply_members, store};
+use super::{reply_members, store_zset_result};
 use crate::handlers::ctx::Ctx;
 
 /// How the scores of a member in several sets are combined.
@@ -34,9 +34,9 @@ enum Aggregate {
 
 impl Aggregate {
     /// Combines two scores. The sum of opposite infinities is 0.
-    fn join(self, total: f64, score: f64) -> f64 {
+    fn combine(self, total: f64, score: f64) -> f64 {
         match self {
-            Self::Sum => not_nan(total + score),
+            Self::Sum => nan_to_zero(total + score),
             Self::Min if score < total => score,
             Self::Max if score > total => score,
             Self::Min | Self::Max => total,
@@ -44,14 +44,13 @@ impl Aggregate {
     }
 }
 
-/// The score, or 0 for NaN.
-fn not_nan(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
 /// The options that a command accepts.
 #[derive(Clone, Copy, Debug, Default)]
-struct Accepts {
+struct AcceptedOptions {
     /// WEIGHTS and AGGREGATE.
     weights: bool,
     /// WITHSCORES
@@ -73,7 +72,7 @@ struct Options {
 
 impl Options {
     /// Parses the options, from argument `at` on.
-    fn parse(args: &Args<'_>, mut at: usize, keys: usize, accepts: Accepts) -> Result<Self, CommandError> {
+    fn parse(args: &Args<'_>, mut at: usize, keys: usize, accepts: AcceptedOptions) -> Result<Self, CommandError> {
         let mut options = Self::default();
         while at < args.len() {
             let behind = args.len() - at - 1;
@@ -122,11 +121,11 @@ fn number_of_keys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usi
 
 /// A member. If a set stores it as an integer, its text has to be allocated.
 type Member<'a> = Cow<'a, [u8]>;
-type Members<'a> = Vec<(Member<'a>, f64)>;
+type ScoredMembers<'a> = Vec<(Member<'a>, f64)>;
 
-/// The value of one key.
+/// The value of one source key: a set, a sorted set, or nothing.
 #[derive(Clone, Copy)]
-enum Held<'a> {
+enum SourceSet<'a> {
     Nothing,
     Set(&'a Set),
     ZSet(&'a ZSet),
@@ -134,13 +133,13 @@ enum Held<'a> {
 
 /// A source, with the factor for its scores.
 #[derive(Clone, Copy)]
-struct Source<'a> {
-    held: Held<'a>,
+struct WeightedSource<'a> {
+    held: SourceSet<'a>,
     weight: f64,
 }
 
-impl<'a> Held<'a> {
-    fn of(object: Option<&'a Object>) -> Self {
+impl<'a> SourceSet<'a> {
+    fn from_object(object: Option<&'a Object>) -> Self {
         match object {
             Some(Object::Set(set)) => Self::Set(set),
             Some(Object::ZSet(set)) => Self::ZSet(set),
@@ -187,7 +186,7 @@ enum Operation {
 }
 
 impl Operation {
-    fn event(self) -> &'static str {
+    fn store_event_name(self) -> &'static str {
         match self {
             Self::Union => "zunionstore",
             Self::Intersection => "zinterstore",
@@ -196,7 +195,7 @@ impl Operation {
     }
 
     /// Computes the result, sorted by score and member.
-    fn apply<'a>(self, mut sources: Vec<Source<'a>>, options: &Options) -> Members<'a> {
+    fn apply<'a>(self, mut sources: Vec<WeightedSource<'a>>, options: &Options) -> ScoredMembers<'a> {
         let mut result = match self {
             Self::Difference => difference(&sources),
             // The smallest source first. It limits the work of an intersection, and determines the order in which
@@ -214,18 +213,18 @@ impl Operation {
     }
 }
 
-fn union<'a>(sources: &[Source<'a>], options: &Options) -> Members<'a> {
+fn union<'a>(sources: &[WeightedSource<'a>], options: &Options) -> ScoredMembers<'a> {
     let capacity = sources.last().map_or(0, |largest| largest.held.len());
-    let mut scores: KeyedMap<Member<'a>, f64> = KeyedMap::with_capacity_and_hasher(capacity, Keyed);
+    let mut scores: KeyedMap<Member<'a>, f64> = KeyedMap::with_capacity_and_hasher(capacity, KeyedHashBuilder);
     for source in sources {
         source.held.for_each(|member, score| {
-            let score = not_nan(score * source.weight);
+            let score = nan_to_zero(score * source.weight);
             match scores.entry(member) {
                 Entry::Vacant(entry) => {
                     entry.insert(score);
                 }
                 Entry::Occupied(mut entry) => {
-                    let total = options.aggregate.join(*entry.get(), score);
+                    let total = options.aggregate.combine(*entry.get(), score);
                     entry.insert(total);
                 }
             }
@@ -235,12 +234,12 @@ fn union<'a>(sources: &[Source<'a>], options: &Options) -> Members<'a> {
     scores.into_iter().collect()
 }
 
-fn intersection<'a>(sources: &[Source<'a>], options: &Options) -> Members<'a> {
+fn intersection<'a>(sources: &[WeightedSource<'a>], options: &Options) -> ScoredMembers<'a> {
     let mut result = Vec::new();
     let Some((first, others)) = sources.split_first() else { return result };
     first.held.for_each(|member, score| {
-        let total = others.iter().try_fold(not_nan(score * first.weight), |total, other| {
-            Some(options.aggregate.join(total, other.held.score(&member)? * other.weight))
+        let total = others.iter().try_fold(nan_to_zero(score * first.weight), |total, other| {
+            Some(options.aggregate.combine(total, other.held.score(&member)? * other.weight))
         });
         result.extend(total.map(|total| (member, total)));
         ControlFlow::Continue(())
@@ -248,7 +247,7 @@ fn intersection<'a>(sources: &[Source<'a>], options: &Options) -> Members<'a> {
     result
 }
 
-fn difference<'a>(sources: &[Source<'a>]) -> Members<'a> {
+fn difference<'a>(sources: &[WeightedSource<'a>]) -> ScoredMembers<'a> {
     let mut result = Vec::new();
     let Some((first, others)) = sources.split_first() else { return result };
     // Check the largest sources first, because they most likely contain a member.
@@ -264,16 +263,16 @@ fn difference<'a>(sources: &[Source<'a>]) -> Members<'a> {
 }
 
 /// The set or sorted set at a key, if there is one.
-type Found<'k> = Option<Cow<'k, Object>>;
+type SourceObject<'k> = Option<Cow<'k, Object>>;
 
 /// Parses the keys, whose number is at `count_at`, and the options after them.
-fn read<'k>(
+fn read_sources_and_options<'k>(
     ks: &'k Keyspace<'_>,
     args: &Args<'_>,
     count_at: usize,
-    accepts: Accepts,
+    accepts: AcceptedOptions,
     command: &str,
-) -> Result<(Vec<Found<'k>>, Options), CommandError> {
+) -> Result<(Vec<SourceObject<'k>>, Options), CommandError> {
     let keys = number_of_keys(args, count_at, command)?;
     let first = count_at + 1;
     let found = (first..first + keys).map(|at| match ks.read(&ks.key(args.get(at))).map(|entry| entry.value()) {
@@ -284,15 +283,15 @@ fn read<'k>(
     Ok((found.collect::<Result<Vec<_>, _>>()?, Options::parse(args, first + keys, keys, accepts)?))
 }
 
-fn sources_of<'a>(found: &'a [Found<'_>], options: &Options) -> Vec<Source<'a>> {
-    let held = found.iter().map(|object| Held::of(object.as_deref()));
-    held.enumerate().map(|(index, held)| Source { held, weight: options.weight(index) }).collect()
+fn weighted_sources<'a>(found: &'a [SourceObject<'_>], options: &Options) -> Vec<WeightedSource<'a>> {
+    let held = found.iter().map(|object| SourceSet::from_object(object.as_deref()));
+    held.enumerate().map(|(index, held)| WeightedSource { held, weight: options.weight(index) }).collect()
 }
 
 fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) -> CommandResult {
-    let accepts = Accepts { weights: operation != Operation::Difference, scores: true, limit: false };
-    let (found, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
-    let sources = sources_of(&found, &options);
+    let accepts = AcceptedOptions { weights: operation != Operation::Difference, scores: true, limit: false };
+    let (found, options) = read_sources_and_options(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let sources = weighted_sources(&found, &options);
     let result = operation.apply(sources, &options);
     let entries = result.iter().map(|(member, score)| (member.as_ref(), *score));
     reply_members(&mut ctx.reply, entries, options.with_scores);
@@ -300,15 +299,15 @@ fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) 
 }
 
 fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, operation: Operation) -> CommandResult {
-    let accepts = Accepts { weights: operation != Operation::Difference, ..Accepts::default() };
-    let (found, options) = read(ctx.ks, args, 2, accepts, ctx.spec.name)?;
-    let sources = sources_of(&found, &options);
+    let accepts = AcceptedOptions { weights: operation != Operation::Difference, ..AcceptedOptions::default() };
+    let (found, options) = read_sources_and_options(ctx.ks, args, 2, accepts, ctx.spec.name)?;
+    let sources = weighted_sources(&found, &options);
     let mut set = ZSet::new();
     for (member, score) in operation.apply(sources, &options) {
         set.insert(&member, score, &ctx.settings.encoding);
     }
     let destination = ctx.key(args, 1);
-    store(ctx, &destination, set, operation.event());
+    store_zset_result(ctx, &destination, set, operation.store_event_name());
     Ok(())
 }
 
@@ -344,9 +343,9 @@ pub(super) fn zdiffstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
 pub(super) fn zintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let accepts = Accepts { limit: true, ..Accepts::default() };
-    let (found, options) = read(ctx.ks, args, 1, accepts, ctx.spec.name)?;
-    let mut sources = sources_of(&found, &options);
+    let accepts = AcceptedOptions { limit: true, ..AcceptedOptions::default() };
+    let (found, options) = read_sources_and_options(ctx.ks, args, 1, accepts, ctx.spec.name)?;
+    let mut sources = weighted_sources(&found, &options);
     sources.sort_by_key(|source| source.held.len());
     let mut count = 0;
     if let Some((first, others)) = sources.split_first() {
@@ -365,14 +364,14 @@ mod tests {
 
     #[test]
     fn opposite_infinities_sum_up_to_zero() {
-        assert_eq!(Aggregate::Sum.join(f64::INFINITY, f64::NEG_INFINITY), 0.0);
+        assert_eq!(Aggregate::Sum.combine(f64::INFINITY, f64::NEG_INFINITY), 0.0);
     }
 
     #[test]
     fn min_and_max_ignore_nan() {
-        assert_eq!(Aggregate::Min.join(2.0, f64::NAN), 2.0);
-        assert_eq!(Aggregate::Max.join(2.0, f64::NAN), 2.0);
-        assert_eq!(Aggregate::Min.join(2.0, 1.0), 1.0);
-        assert_eq!(Aggregate::Max.join(2.0, 3.0), 3.0);
+        assert_eq!(Aggregate::Min.combine(2.0, f64::NAN), 2.0);
+        assert_eq!(Aggregate::Max.combine(2.0, f64::NAN), 2.0);
+        assert_eq!(Aggregate::Min.combine(2.0, 1.0), 1.0);
+        assert_eq!(Aggregate::Max.combine(2.0, 3.0), 3.0);
     }
 }

@@ -15,7 +15,7 @@ use rondache_request::{
 };
 use rondache_store::{
     key::Key,
-    keyspace::{Edit, Keyspace, Ttl},
+    keyspace::{CollectionMut, Keyspace, Ttl},
     object::Object,
     observer::EventClass,
     types::zset::{Upserted, ZSet},
@@ -24,15 +24,15 @@ use rondache_store::{
 
 use super::{
     ctx::{Ctx, HandlerList},
-    scan_args::{self, ScanArgs, Scanned},
+    scan_args::{self, ScanArgs, ScannedType},
 };
 
 /// The largest number of members in one recorded ZADD, which limits the size of an effect.
 const MEMBERS_PER_EFFECT: usize = 512;
 /// Bytes that RESP adds to a member in a reply.
 const REPLY_BYTES_PER_MEMBER: usize = 8;
-/// Up to this many repeated members are returned without an estimate of the reply's length.
-const UNESTIMATED_COUNT_MAX: usize = 4096;
+/// ZRANDMEMBER with a negative count checks the size of its reply in advance only above this many members.
+const REPLY_SIZE_CHECK_THRESHOLD: usize = 4096;
 
 /// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
@@ -112,7 +112,7 @@ impl AddOptions {
         (options, at)
     }
 
-    fn check(self, pairs: usize) -> CommandResult {
+    fn check_compatible(self, pairs: usize) -> CommandResult {
         if self.contains(Self::NX | Self::XX) {
             return Err(CommandError::coded("ERR XX and NX options at the same time are not compatible"));
         }
@@ -128,7 +128,7 @@ impl AddOptions {
 
     /// Whether the options allow a change from the present score, if there is one, to `score`.
     #[inline]
-    fn admit(self, current: Option<f64>, score: f64) -> bool {
+    fn allow_score_change(self, current: Option<f64>, score: f64) -> bool {
         match current {
             None => !self.contains(Self::XX),
             Some(_) if self.contains(Self::NX) => false,
@@ -146,41 +146,41 @@ fn zadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() == 4
         && let Some(score) = parse_f64(args.get(2))
     {
-        return add(ctx, &key, AddOptions::empty(), std::iter::once((score, args.get(3))));
+        return add_members(ctx, &key, AddOptions::empty(), std::iter::once((score, args.get(3))));
     }
     let (options, first) = AddOptions::parse(args);
     let rest = args.len().saturating_sub(first);
     if rest == 0 || !rest.is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    options.check(rest / 2)?;
+    options.check_compatible(rest / 2)?;
     if options.contains(AddOptions::INCR) {
-        return increment(ctx, &key, options, args.float(first)?, args.get(first + 1));
+        return increment_score(ctx, &key, options, args.float(first)?, args.get(first + 1));
     }
     // Check all scores before adding the first member.
     let scores = (first..args.len()).step_by(2).map(|at| args.float(at)).collect::<Result<Vec<_>, _>>()?;
-    add(ctx, &key, options, scores.into_iter().zip(args.from(first + 1).step_by(2)))
+    add_members(ctx, &key, options, scores.into_iter().zip(args.from(first + 1).step_by(2)))
 }
 
 /// `ZINCRBY key increment member`
 fn zincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    increment(ctx, &key, AddOptions::INCR, args.float(2)?, args.get(3))
+    increment_score(ctx, &key, AddOptions::INCR, args.float(2)?, args.get(3))
 }
 
 /// The sorted set to add to. `None` if there is none and `options` forbid to create one.
 #[inline]
-fn target<'k, 's>(
+fn zset_to_add_to<'k, 's>(
     ks: &'k mut Keyspace<'s>,
     key: &'k Key<'k>,
     options: AddOptions,
-) -> Result<Option<Edit<'k, 's, ZSet>>, CommandError> {
+) -> Result<Option<CollectionMut<'k, 's, ZSet>>, CommandError> {
     Ok(if options.contains(AddOptions::XX) { ks.object_mut(key)? } else { Some(ks.object_or_insert(key)?) })
 }
 
 /// Adds members with scores (at least one), and replies with their number.
 #[inline]
-pub(super) fn add<'m>(
+pub(super) fn add_members<'m>(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     options: AddOptions,
@@ -188,9 +188,10 @@ pub(super) fn add<'m>(
 ) -> CommandResult {
     let limits = &ctx.settings.encoding;
     let (mut added, mut updated) = (0, 0);
-    if let Some(mut set) = target(ctx.ks, key, options)? {
+    if let Some(mut set) = zset_to_add_to(ctx.ks, key, options)? {
         for (score, member) in entries {
-            let outcome = set.upsert(member, limits, |current| options.admit(current, score).then_some(score));
+            let outcome =
+                set.upsert(member, limits, |current| options.allow_score_change(current, score).then_some(score));
             match outcome {
                 Upserted::Added => added += 1,
                 Upserted::Updated { .. } => updated += 1,
@@ -199,21 +200,27 @@ pub(super) fn add<'m>(
         }
     }
     if added + updated > 0 {
-        ctx.changed(key, EventClass::ZSET, "zadd");
+        ctx.notify_changed(key, EventClass::ZSET, "zadd");
     }
     ctx.reply.integer(if options.contains(AddOptions::CH) { added + updated } else { added });
     Ok(())
 }
 
 /// Adds to a member's score, and replies with the sum, or with null if `options` forbid the change.
-fn increment(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: AddOptions, amount: f64, member: &[u8]) -> CommandResult {
+fn increment_score(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    options: AddOptions,
+    amount: f64,
+    member: &[u8],
+) -> CommandResult {
     let limits = &ctx.settings.encoding;
     let mut sum = None;
     let mut outcome = Upserted::Refused;
-    if let Some(mut set) = target(ctx.ks, key, options)? {
+    if let Some(mut set) = zset_to_add_to(ctx.ks, key, options)? {
         outcome = set.upsert(member, limits, |current| {
             let score = current.map_or(amount, |current| current + amount);
-            sum = options.admit(current, score).then_some(score);
+            sum = options.allow_score_change(current, score).then_some(score);
             sum
         });
     }
@@ -225,9 +232,9 @@ fn increment(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: AddOptions, amount: 
         return Ok(());
     };
     if matches!(outcome, Upserted::Added | Upserted::Updated { .. }) {
-        ctx.changed(key, EventClass::ZSET, "zincr");
+        ctx.notify_changed(key, EventClass::ZSET, "zincr");
         // Record the sum, so that replicas do not depend on equal floating-point arithmetic.
-        ctx.ks.effect(key, &[b"ZADD", key.bytes, double_text(score).as_bytes(), member]);
+        ctx.ks.record_effect(key, &[b"ZADD", key.bytes, double_text(score).as_bytes(), member]);
     }
     ctx.reply.double(score);
     Ok(())
@@ -247,7 +254,7 @@ fn zrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// Reports a removal, deletes an empty set, and replies with the number of removed members.
 fn finish_removal(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, removed: usize, event: &str) {
     if removed > 0 {
-        ctx.changed(key, EventClass::ZSET, event);
+        ctx.notify_changed(key, EventClass::ZSET, event);
         ctx.ks.remove_if_empty::<ZSet>(key);
     }
     ctx.reply.count(removed);
@@ -286,15 +293,15 @@ fn zmscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `ZRANK key member [WITHSCORE]`
 fn zrank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    rank(ctx, args, false)
+    reply_rank(ctx, args, false)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
 fn zrevrank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    rank(ctx, args, true)
+    reply_rank(ctx, args, true)
 }
 
-fn rank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reverse: bool) -> CommandResult {
+fn reply_rank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reverse: bool) -> CommandResult {
     let key = ctx.key(args, 1);
     if args.len() > 4 {
         return Err(CommandError::Arity(ctx.spec.name.into()));
@@ -355,7 +362,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     // With repetitions, a small set can give a reply of any length.
-    if wanted > UNESTIMATED_COUNT_MAX && !ctx.reply.has_room_for(reply_bytes(&set, wanted)) {
+    if wanted > REPLY_SIZE_CHECK_THRESHOLD && !ctx.reply.has_room_for(estimated_reply_bytes(&set, wanted)) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
     let picked = (0..wanted).map(|_| set.random(ctx.rng).unwrap_or_default());
@@ -364,7 +371,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// The approximate length of a reply with this many members.
-fn reply_bytes(set: &ZSet, members: usize) -> usize {
+fn estimated_reply_bytes(set: &ZSet, members: usize) -> usize {
     let member_bytes = set.memory_usage() / set.len().max(1) + REPLY_BYTES_PER_MEMBER;
     members.saturating_mul(member_bytes)
 }
@@ -372,13 +379,13 @@ fn reply_bytes(set: &ZSet, members: usize) -> usize {
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 fn zscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let cursor = scan_args::cursor(args, 2)?;
+    let cursor = scan_args::parse_cursor(args, 2)?;
     let set = ctx.ks.read_object::<ZSet>(&key)?;
     let Some(set) = set else {
-        scan_args::reply_nothing(&mut ctx.reply);
+        scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };
-    let options = ScanArgs::parse(args, 3, Scanned::SortedSet)?;
+    let options = ScanArgs::parse(args, 3, ScannedType::SortedSet)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut replies = 0;
         let next = set.scan(cursor, options.count, |member, score| {
@@ -423,33 +430,33 @@ fn reply_members<'e>(
 /// Replaces the value of `key` with `set`, or deletes the key if the set is empty. Replies with the number of members.
 ///
 /// The effects contain the members and not the sources, because these may belong to slots of other nodes.
-pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet, event: &str) {
+pub(super) fn store_zset_result(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet, event: &str) {
     ctx.reply.count(set.len());
     if set.is_empty() {
         if ctx.ks.remove(key) {
-            ctx.changed(key, EventClass::GENERIC, "del");
-            ctx.ks.effect(key, &[b"DEL", key.bytes]);
+            ctx.notify_changed(key, EventClass::GENERIC, "del");
+            ctx.ks.record_effect(key, &[b"DEL", key.bytes]);
         }
         return;
     }
     if ctx.ks.records_effects() {
-        record_members(ctx, key, &set);
+        record_result_as_effects(ctx, key, &set);
     }
     ctx.ks.put_object(key, Object::ZSet(set), Ttl::Clear);
-    ctx.changed(key, EventClass::ZSET, event);
+    ctx.notify_changed(key, EventClass::ZSET, event);
 }
 
-fn record_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
-    ctx.ks.effect(key, &[b"DEL", key.bytes]);
+fn record_result_as_effects(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
+    ctx.ks.record_effect(key, &[b"DEL", key.bytes]);
     // Replicate the members in storage order, so that a ZSCAN cursor means the same on a replica.
     let (mut chunk, mut left) = (Vec::new(), set.len());
-    set.stored_from(0).for_each(|(member, score)| {
+    set.iter_stored_from(0).for_each(|(member, score)| {
         chunk.push((double_text(score), member.to_vec()));
         left -= 1;
         if chunk.len() == MEMBERS_PER_EFFECT || left == 0 {
             let mut effect: Vec<&[u8]> = vec![b"ZADD", key.bytes];
             effect.extend(chunk.iter().flat_map(|(score, member)| [score.as_bytes(), member]));
-            ctx.ks.effect(key, &effect);
+            ctx.ks.record_effect(key, &effect);
             chunk.clear();
         }
     });

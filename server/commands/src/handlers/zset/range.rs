@@ -9,12 +9,12 @@ use rondache_request::{
 };
 use rondache_store::types::zset::{Iter, LexRange, ScoreRange, ZSet};
 
-use super::{finish_removal, reply_members, store};
+use super::{finish_removal, reply_members, store_zset_result};
 use crate::handlers::ctx::Ctx;
 
-/// The meaning of a range's ends.
+/// Whether a range is given by ranks, by scores, or lexicographically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum By {
+enum RangeKind {
     Rank,
     Score,
     Lex,
@@ -34,14 +34,14 @@ enum Bounds<'a> {
 
 impl<'a> Bounds<'a> {
     /// Parses the ends from two arguments.
-    fn parse(by: By, args: &Args<'a>, min_at: usize, max_at: usize) -> Result<Self, CommandError> {
+    fn parse(by: RangeKind, args: &Args<'a>, min_at: usize, max_at: usize) -> Result<Self, CommandError> {
         let (min, max) = (args.get(min_at), args.get(max_at));
         match by {
-            By::Rank => Ok(Self::Ranks { start: args.integer(min_at)?, stop: args.integer(max_at)? }),
-            By::Score => ScoreRange::parse(min, max)
+            RangeKind::Rank => Ok(Self::Ranks { start: args.integer(min_at)?, stop: args.integer(max_at)? }),
+            RangeKind::Score => ScoreRange::parse(min, max)
                 .map(Self::Scores)
                 .ok_or(CommandError::coded("ERR min or max is not a float")),
-            By::Lex => LexRange::parse(min, max)
+            RangeKind::Lex => LexRange::parse(min, max)
                 .map(Self::Members)
                 .ok_or(CommandError::coded("ERR min or max not valid string range item")),
         }
@@ -50,10 +50,10 @@ impl<'a> Bounds<'a> {
     /// The ranks of the range's members, from the lowest. With `reverse`, the ends count from the highest.
     fn ranks(&self, set: &ZSet, reverse: bool) -> Range<usize> {
         match self {
-            Self::Scores(range) => set.score_ranks(range),
-            Self::Members(range) => set.lex_ranks(range),
+            Self::Scores(range) => set.ranks_in_score_range(range),
+            Self::Members(range) => set.ranks_in_lex_range(range),
             Self::Ranks { start, stop } => {
-                let ranks = positions(*start, *stop, set.len());
+                let ranks = resolve_index_range(*start, *stop, set.len());
                 if reverse { set.len() - ranks.end..set.len() - ranks.start } else { ranks }
             }
         }
@@ -61,7 +61,7 @@ impl<'a> Bounds<'a> {
 }
 
 /// The positions from `start` to `stop`, both inclusive, in a sequence of `len`.
-fn positions(start: i64, stop: i64, len: usize) -> Range<usize> {
+fn resolve_index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let clamp = |position: i64, offset: i64| {
         let len_signed = i64::try_from(len).unwrap_or(i64::MAX);
         let from_front = if position < 0 { position.saturating_add(len_signed) } else { position };
@@ -73,7 +73,7 @@ fn positions(start: i64, stop: i64, len: usize) -> Range<usize> {
 
 /// The parsed arguments of a range command.
 #[derive(Clone, Copy, Debug)]
-struct Query<'a> {
+struct RangeQuery<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
@@ -83,22 +83,22 @@ struct Query<'a> {
     count: i64,
 }
 
-/// The properties that follow from the command's name.
+/// What the name of a range command already decides. ZREVRANGEBYSCORE, for example, implies BYSCORE and REV.
 #[derive(Clone, Copy, Debug)]
-struct Form {
+struct RangeCommandSyntax {
     /// Index of the source key. The ends of the range follow it.
     source_at: usize,
-    by: Option<By>,
+    by: Option<RangeKind>,
     reverse: Option<bool>,
     may_have_scores: bool,
 }
 
-impl Form {
-    const fn fixed(by: By, reverse: bool) -> Self {
+impl RangeCommandSyntax {
+    const fn with_implied_options(by: RangeKind, reverse: bool) -> Self {
         Self { source_at: 1, by: Some(by), reverse: Some(reverse), may_have_scores: true }
     }
 
-    fn parse<'a>(mut self, args: &Args<'a>) -> Result<Query<'a>, CommandError> {
+    fn parse<'a>(mut self, args: &Args<'a>) -> Result<RangeQuery<'a>, CommandError> {
         let (mut with_scores, mut offset, mut count) = (false, 0, -1);
         let mut at = self.source_at + 3;
         while at < args.len() {
@@ -110,31 +110,31 @@ impl Form {
             } else if self.reverse.is_none() && args.is(at, "rev") {
                 self.reverse = Some(true);
             } else if self.by.is_none() && args.is(at, "bylex") {
-                self.by = Some(By::Lex);
+                self.by = Some(RangeKind::Lex);
             } else if self.by.is_none() && args.is(at, "byscore") {
-                self.by = Some(By::Score);
+                self.by = Some(RangeKind::Score);
             } else {
                 return Err(CommandError::Syntax);
             }
             at += 1;
         }
-        let (by, reverse) = (self.by.unwrap_or(By::Rank), self.reverse.unwrap_or(false));
-        if count != -1 && by == By::Rank {
+        let (by, reverse) = (self.by.unwrap_or(RangeKind::Rank), self.reverse.unwrap_or(false));
+        if count != -1 && by == RangeKind::Rank {
             return Err(CommandError::coded(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && by == By::Lex {
+        if with_scores && by == RangeKind::Lex {
             return Err(CommandError::coded("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         let ends = (self.source_at + 1, self.source_at + 2);
         // In descending order the upper end comes first.
-        let (min_at, max_at) = if reverse && by != By::Rank { (ends.1, ends.0) } else { ends };
-        Ok(Query { bounds: Bounds::parse(by, args, min_at, max_at)?, reverse, with_scores, offset, count })
+        let (min_at, max_at) = if reverse && by != RangeKind::Rank { (ends.1, ends.0) } else { ends };
+        Ok(RangeQuery { bounds: Bounds::parse(by, args, min_at, max_at)?, reverse, with_scores, offset, count })
     }
 }
 
-impl Query<'_> {
+impl RangeQuery<'_> {
     /// The selected ranks, from the lowest.
     fn ranks(&self, set: &ZSet) -> Range<usize> {
         let ranks = self.bounds.ranks(set, self.reverse);
@@ -157,35 +157,35 @@ impl Query<'_> {
 
 /// `ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub(super) fn zrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_range(ctx, args, Form { source_at: 1, by: None, reverse: None, may_have_scores: true })
+    reply_range(ctx, args, RangeCommandSyntax { source_at: 1, by: None, reverse: None, may_have_scores: true })
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
 pub(super) fn zrevrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_range(ctx, args, Form::fixed(By::Rank, true))
+    reply_range(ctx, args, RangeCommandSyntax::with_implied_options(RangeKind::Rank, true))
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 pub(super) fn zrangebyscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_range(ctx, args, Form::fixed(By::Score, false))
+    reply_range(ctx, args, RangeCommandSyntax::with_implied_options(RangeKind::Score, false))
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
 pub(super) fn zrevrangebyscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_range(ctx, args, Form::fixed(By::Score, true))
+    reply_range(ctx, args, RangeCommandSyntax::with_implied_options(RangeKind::Score, true))
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
 pub(super) fn zrangebylex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_range(ctx, args, Form::fixed(By::Lex, false))
+    reply_range(ctx, args, RangeCommandSyntax::with_implied_options(RangeKind::Lex, false))
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
 pub(super) fn zrevrangebylex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_range(ctx, args, Form::fixed(By::Lex, true))
+    reply_range(ctx, args, RangeCommandSyntax::with_implied_options(RangeKind::Lex, true))
 }
 
-fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandResult {
+fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: RangeCommandSyntax) -> CommandResult {
     let key = ctx.key(args, 1);
     let query = form.parse(args)?;
     match ctx.ks.read_object::<ZSet>(&key)? {
@@ -198,7 +198,7 @@ fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: Form) -> CommandRes
 /// `ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]`
 pub(super) fn zrangestore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (destination, source) = (ctx.key(args, 1), ctx.key(args, 2));
-    let query = Form { source_at: 2, by: None, reverse: None, may_have_scores: false }.parse(args)?;
+    let query = RangeCommandSyntax { source_at: 2, by: None, reverse: None, may_have_scores: false }.parse(args)?;
     let limits = &ctx.settings.encoding;
     let mut stored = ZSet::new();
     if let Some(set) = ctx.ks.read_object::<ZSet>(&source)? {
@@ -206,21 +206,21 @@ pub(super) fn zrangestore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
             stored.insert(member, score, limits);
         }
     }
-    store(ctx, &destination, stored, "zrangestore");
+    store_zset_result(ctx, &destination, stored, "zrangestore");
     Ok(())
 }
 
 /// `ZCOUNT key min max`
 pub(super) fn zcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    count(ctx, args, By::Score)
+    reply_count_in_range(ctx, args, RangeKind::Score)
 }
 
 /// `ZLEXCOUNT key min max`
 pub(super) fn zlexcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    count(ctx, args, By::Lex)
+    reply_count_in_range(ctx, args, RangeKind::Lex)
 }
 
-fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: By) -> CommandResult {
+fn reply_count_in_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: RangeKind) -> CommandResult {
     let key = ctx.key(args, 1);
     let bounds = Bounds::parse(by, args, 2, 3)?;
     let set = ctx.ks.read_object::<ZSet>(&key)?;
@@ -230,20 +230,20 @@ fn count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: By) -> CommandResult {
 
 /// `ZREMRANGEBYRANK key start stop`
 pub(super) fn zremrangebyrank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    remove_range(ctx, args, By::Rank, "zremrangebyrank")
+    remove_range(ctx, args, RangeKind::Rank, "zremrangebyrank")
 }
 
 /// `ZREMRANGEBYSCORE key min max`
 pub(super) fn zremrangebyscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    remove_range(ctx, args, By::Score, "zremrangebyscore")
+    remove_range(ctx, args, RangeKind::Score, "zremrangebyscore")
 }
 
 /// `ZREMRANGEBYLEX key min max`
 pub(super) fn zremrangebylex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    remove_range(ctx, args, By::Lex, "zremrangebylex")
+    remove_range(ctx, args, RangeKind::Lex, "zremrangebylex")
 }
 
-fn remove_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: By, event: &str) -> CommandResult {
+fn remove_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: RangeKind, event: &str) -> CommandResult {
     let key = ctx.key(args, 1);
     let bounds = Bounds::parse(by, args, 2, 3)?;
     let removed = match ctx.ks.object_mut::<ZSet>(&key)? {
@@ -259,27 +259,27 @@ fn remove_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: By, event: &str) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::positions;
+    use super::resolve_index_range;
 
     #[test]
     fn positions_may_count_from_the_end() {
-        assert_eq!(positions(0, -1, 5), 0..5);
-        assert_eq!(positions(-2, -1, 5), 3..5);
-        assert_eq!(positions(1, 1, 5), 1..2);
+        assert_eq!(resolve_index_range(0, -1, 5), 0..5);
+        assert_eq!(resolve_index_range(-2, -1, 5), 3..5);
+        assert_eq!(resolve_index_range(1, 1, 5), 1..2);
     }
 
     #[test]
     fn positions_beyond_the_ends_are_cut() {
-        assert_eq!(positions(-9, 2, 5), 0..3);
-        assert_eq!(positions(3, 99, 5), 3..5);
-        assert_eq!(positions(i64::MIN, i64::MAX, 5), 0..5);
+        assert_eq!(resolve_index_range(-9, 2, 5), 0..3);
+        assert_eq!(resolve_index_range(3, 99, 5), 3..5);
+        assert_eq!(resolve_index_range(i64::MIN, i64::MAX, 5), 0..5);
     }
 
     #[test]
     fn ranges_without_room_are_empty() {
-        assert!(positions(3, 2, 5).is_empty());
-        assert!(positions(5, 9, 5).is_empty());
-        assert!(positions(0, -9, 5).is_empty());
-        assert!(positions(0, -1, 0).is_empty());
+        assert!(resolve_index_range(3, 2, 5).is_empty());
+        assert!(resolve_index_range(5, 9, 5).is_empty());
+        assert!(resolve_index_range(0, -9, 5).is_empty());
+        assert!(resolve_index_range(0, -1, 0).is_empty());
     }
 }

@@ -3,7 +3,7 @@ use crate::executor::harness::Harness;
 
 #[test]
 fn scores_are_doubles_and_come_in_pairs_in_resp3() {
-    let mut harness = Harness::unjittered().with_resp3();
+    let mut harness = Harness::without_ttl_jitter().with_resp3();
     harness.run("ZADD z 1.5 a 2 b 3 c");
     assert_eq!(harness.run("ZSCORE z a"), ",1.5|");
     assert_eq!(harness.run("ZRANGE z 0 1 WITHSCORES"), "*2|*2|$1|a|,1.5|*2|$1|b|,2|");
@@ -19,7 +19,7 @@ fn scores_are_doubles_and_come_in_pairs_in_resp3() {
 
 #[test]
 fn scans_reply_scores_as_strings_in_both_versions() {
-    for mut harness in [Harness::unjittered(), Harness::unjittered().with_resp3()] {
+    for mut harness in [Harness::without_ttl_jitter(), Harness::without_ttl_jitter().with_resp3()] {
         harness.run("ZADD z 1.5 a");
         assert_eq!(harness.run("ZSCAN z 0"), "*2|$1|0|*2|$1|a|$3|1.5|");
         assert_eq!(harness.run("ZSCAN z 0 NOSCORES"), "*2|$1|0|*1|$1|a|");
@@ -28,7 +28,7 @@ fn scans_reply_scores_as_strings_in_both_versions() {
 
 #[test]
 fn effects_contain_results() {
-    let mut harness = Harness::unjittered();
+    let mut harness = Harness::without_ttl_jitter();
     harness.run("ZADD z 1 a 2 b 3 c");
     harness.run("ZINCRBY z 0.1 a");
     harness.run("ZADD z NX 9 a");
@@ -36,20 +36,20 @@ fn effects_contain_results() {
     harness.run("ZMPOP 1 z MIN COUNT 5");
     harness.run("ZPOPMIN z");
     let expected = ["ZADD z 1 a 2 b 3 c", "ZADD z 1.1 a", "ZREM z c", "ZREM z a b"];
-    assert_eq!(harness.effects(), expected);
+    assert_eq!(harness.take_effects(), expected);
 }
 
 #[test]
 fn stored_result_records_effects_on_the_destination_only() {
-    let mut harness = Harness::unjittered();
+    let mut harness = Harness::without_ttl_jitter();
     harness.run("ZADD source 1 a 2 b");
-    harness.effects();
+    harness.take_effects();
     harness.run("ZRANGESTORE destination source 0 0");
-    assert_eq!(harness.effects(), ["DEL destination", "ZADD destination 1 a"]);
+    assert_eq!(harness.take_effects(), ["DEL destination", "ZADD destination 1 a"]);
     harness.run("ZUNIONSTORE destination 1 none");
-    assert_eq!(harness.effects(), ["DEL destination"]);
+    assert_eq!(harness.take_effects(), ["DEL destination"]);
     harness.run("ZUNIONSTORE destination 1 none");
-    assert_eq!(harness.effects(), [""; 0]);
+    assert_eq!(harness.take_effects(), [""; 0]);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn replica_has_the_same_sets_as_its_owner() {
     let seed = fastrand::u64(..);
     let mut rng = fastrand::Rng::with_seed(seed);
     let (mut owner, mut copy) =
-        (Harness::unjittered().with_seed(seed), Harness::unjittered().with_seed(seed.wrapping_add(1)));
+        (Harness::without_ttl_jitter().with_seed(seed), Harness::without_ttl_jitter().with_seed(seed.wrapping_add(1)));
     for _ in 0..3000 {
         let (key, other) = (rng.u8(..4), rng.u8(..4));
         let (member, score) = (rng.u8(..40), f64::from(rng.i8(..)) / 3.0);
@@ -84,7 +84,7 @@ fn replica_has_the_same_sets_as_its_owner() {
 
 #[test]
 fn options_decide_which_scores_are_taken() {
-    let admits = |options: AddOptions, current, score| options.admit(current, score);
+    let admits = |options: AddOptions, current, score| options.allow_score_change(current, score);
     assert!(admits(AddOptions::NX, None, 1.0) && !admits(AddOptions::NX, Some(1.0), 2.0));
     assert!(!admits(AddOptions::XX, None, 1.0) && admits(AddOptions::XX, Some(1.0), 2.0));
     assert!(admits(AddOptions::GT, Some(1.0), 2.0) && !admits(AddOptions::GT, Some(1.0), 1.0));

@@ -33,9 +33,9 @@ pub fn take_published_bytes() -> usize {
     PUBLISHED_BYTES.take()
 }
 
-/// Encoded messages.
+/// Pub/sub messages for other nodes, encoded as frames.
 #[derive(Debug, Default)]
-pub struct Messages {
+pub struct EncodedMessages {
     /// One frame per message.
     pub frames: Vec<u8>,
     /// The number of messages in `frames`.
@@ -48,11 +48,11 @@ pub struct Messages {
 ///
 /// Bound: [`QUEUE_BYTES_MAX`] and one message.
 #[derive(Debug, Default)]
-pub struct Broadcasts {
+pub struct BroadcastQueue {
     /// Whether there are other nodes.
     is_on: AtomicBool,
     /// No other lock is taken while this one is held.
-    queue: Mutex<Messages>,
+    queue: Mutex<EncodedMessages>,
     filled: Notify,
     /// The bytes in the queue, and those that were taken and have not been sent to every peer.
     unsent_bytes: AtomicUsize,
@@ -60,20 +60,20 @@ pub struct Broadcasts {
     lost: AtomicU64,
 }
 
-impl Broadcasts {
+impl BroadcastQueue {
     /// Whether there are other nodes.
     #[inline]
     #[must_use]
-    pub fn is_on(&self) -> bool {
+    pub fn has_peers(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
     /// Queues a message for the subscribers of all other nodes. If the queue is full, drops the message and counts it.
     pub fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) {
-        if !self.is_on() {
+        if !self.has_peers() {
             return;
         }
-        let Messages { frames, count, dropped } = &mut *self.queue.lock();
+        let EncodedMessages { frames, count, dropped } = &mut *self.queue.lock();
         let before = frames.len();
         if before > QUEUE_BYTES_MAX {
             *dropped += 1;
@@ -92,28 +92,28 @@ impl Broadcasts {
     }
 
     /// Sets whether there are other nodes.
-    pub fn set_on(&self, is_on: bool) {
+    pub fn set_has_peers(&self, is_on: bool) {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
     /// Waits for a message.
-    pub async fn wait_filled(&self) {
+    pub async fn wait_for_message(&self) {
         self.filled.notified().await;
     }
 
-    /// Empties the queue. [`Broadcasts::note_sent`] must follow.
-    pub fn take(&self) -> Messages {
+    /// Empties the queue. [`BroadcastQueue::note_sent`] must follow.
+    pub fn take(&self) -> EncodedMessages {
         std::mem::take(&mut *self.queue.lock())
     }
 
     /// Records that these messages were sent to every peer or dropped, and wakes the publishers that wait.
-    pub fn note_sent(&self, messages: &Messages) {
+    pub fn note_sent(&self, messages: &EncodedMessages) {
         self.unsent_bytes.fetch_sub(messages.frames.len(), Ordering::Relaxed);
         self.sent.notify_waiters();
     }
 
     /// Waits until at most `UNSENT_BYTES_MAX` bytes remain to be sent to peers.
-    pub async fn wait_for_peers(&self) {
+    pub async fn wait_for_backlog_to_drain(&self) {
         loop {
             let sent = self.sent.notified();
             if self.unsent_bytes.load(Ordering::Relaxed) <= UNSENT_BYTES_MAX {
@@ -130,7 +130,7 @@ impl Broadcasts {
 
     /// How many messages were lost because a queue was full or a peer could not be reached.
     #[must_use]
-    pub fn lost(&self) -> u64 {
+    pub fn lost_message_count(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 }

@@ -10,7 +10,7 @@ use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_store::{
-    types::hashing::{Keyed, KeyedMap},
+    types::hashing::{KeyedHashBuilder, KeyedMap},
     util::glob,
 };
 
@@ -19,7 +19,7 @@ use crate::clients::client::Client;
 
 /// Kinds of subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SubscriptionKind {
     /// SUBSCRIBE
     Channel,
     /// PSUBSCRIBE
@@ -31,20 +31,20 @@ pub enum Kind {
 /// The subscriptions of one client.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    names: [HashSet<Box<[u8]>, Keyed>; 3],
+    names: [HashSet<Box<[u8]>, KeyedHashBuilder>; 3],
 }
 
 impl Subscriptions {
     /// The subscribed channels or patterns of one kind.
     #[must_use]
-    pub fn of(&self, kind: Kind) -> &HashSet<Box<[u8]>, Keyed> {
+    pub fn names_of(&self, kind: SubscriptionKind) -> &HashSet<Box<[u8]>, KeyedHashBuilder> {
         &self.names[kind as usize]
     }
 
     /// The number of subscriptions of one kind.
     #[must_use]
-    pub fn len_of(&self, kind: Kind) -> usize {
-        self.of(kind).len()
+    pub fn len_of(&self, kind: SubscriptionKind) -> usize {
+        self.names_of(kind).len()
     }
 
     /// Whether there are no subscriptions of any kind.
@@ -66,7 +66,7 @@ pub struct Channels {
     shard: DashMap<Box<[u8]>, Subscribers>,
     /// One lock for all patterns, because a message is compared with every pattern.
     patterns: Mutex<KeyedMap<Box<[u8]>, Subscribers>>,
-    /// The number of patterns. Read before the lock is taken.
+    /// The number of patterns, so that a publisher can skip their lock if there are none.
     patterns_len: AtomicUsize,
     /// The number of plain channels with subscribers.
     plain_len: AtomicUsize,
@@ -86,23 +86,23 @@ impl Channels {
     }
 
     /// Adds a subscription, if the client does not have it yet.
-    pub fn subscribe(&self, client: &Arc<Client>, own: &mut Subscriptions, kind: Kind, name: &[u8]) {
+    pub fn subscribe(&self, client: &Arc<Client>, own: &mut Subscriptions, kind: SubscriptionKind, name: &[u8]) {
         if !own.names[kind as usize].insert(name.into()) {
             return;
         }
         let (id, client) = (client.id, client.clone());
         match kind {
-            Kind::Channel => {
+            SubscriptionKind::Channel => {
                 let mut subscribers = self.plain.entry(name.into()).or_insert_with(|| {
                     self.plain_len.fetch_add(1, Ordering::Relaxed);
                     Subscribers::default()
                 });
                 subscribers.insert(id, client);
             }
-            Kind::Shard => {
+            SubscriptionKind::Shard => {
                 self.shard.entry(name.into()).or_default().insert(id, client);
             }
-            Kind::Pattern => {
+            SubscriptionKind::Pattern => {
                 let mut patterns = self.patterns.lock();
                 patterns.entry(name.into()).or_default().insert(id, client);
                 self.patterns_len.store(patterns.len(), Ordering::Relaxed);
@@ -112,7 +112,7 @@ impl Channels {
 
     /// Removes a subscription. After it returns, no more messages of it reach the client's mailbox. Returns `false` if
     /// there was none.
-    pub fn unsubscribe(&self, client_id: u64, own: &mut Subscriptions, kind: Kind, name: &[u8]) -> bool {
+    pub fn unsubscribe(&self, client_id: u64, own: &mut Subscriptions, kind: SubscriptionKind, name: &[u8]) -> bool {
         let had_it = own.names[kind as usize].remove(name);
         if had_it {
             self.remove(client_id, kind, name);
@@ -121,27 +121,27 @@ impl Channels {
     }
 
     /// Removes all subscriptions of a client.
-    pub fn forget(&self, client_id: u64, own: &Subscriptions) {
-        for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
-            own.of(kind).iter().for_each(|name| self.remove(client_id, kind, name));
+    pub fn unsubscribe_all(&self, client_id: u64, own: &Subscriptions) {
+        for kind in [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard] {
+            own.names_of(kind).iter().for_each(|name| self.remove(client_id, kind, name));
         }
     }
 
-    fn remove(&self, client_id: u64, kind: Kind, name: &[u8]) {
+    fn remove(&self, client_id: u64, kind: SubscriptionKind, name: &[u8]) {
         let leave = |subscribers: &mut Subscribers| {
             subscribers.remove(&client_id);
             subscribers.is_empty()
         };
         match kind {
-            Kind::Channel => {
+            SubscriptionKind::Channel => {
                 if self.plain.remove_if_mut(name, |_, subscribers| leave(subscribers)).is_some() {
                     self.plain_len.fetch_sub(1, Ordering::Relaxed);
                 }
             }
-            Kind::Shard => {
+            SubscriptionKind::Shard => {
                 self.shard.remove_if_mut(name, |_, subscribers| leave(subscribers));
             }
-            Kind::Pattern => {
+            SubscriptionKind::Pattern => {
                 let mut patterns = self.patterns.lock();
                 if let Some(subscribers) = patterns.get_mut(name) {
                     subscribers.remove(&client_id);
@@ -195,7 +195,7 @@ impl Channels {
         is_receiver: fn(&Client) -> bool,
         write: impl Fn(&mut ReplyWriter<'_>),
     ) -> usize {
-        let limit = self.live.push_limit();
+        let limit = self.live.pubsub_output_limit();
         // Locked for writing, although nothing changes, so that all subscribers get the messages in the same order.
         let Some(subscribers) = registry.get_mut(channel) else { return 0 };
         let mut message = SharedMessage::new(write);
@@ -208,12 +208,12 @@ impl Channels {
     }
 
     fn publish_to_patterns(&self, channel: &[u8], message: &[u8], is_receiver: fn(&Client) -> bool) -> usize {
-        let limit = self.live.push_limit();
+        let limit = self.live.pubsub_output_limit();
         let mut sent = 0;
         let patterns = self.patterns.lock();
         for (pattern, subscribers) in patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel, false)) {
             let mut shared = SharedMessage::new(|reply| {
-                reply.push(4);
+                reply.push_message_header(4);
                 reply.bulk(b"pmessage");
                 reply.bulk(pattern);
                 reply.bulk(channel);
@@ -228,20 +228,23 @@ impl Channels {
     }
 
     /// Calls `visit` for every subscription, while the registry is locked.
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(Kind, &[u8], &Client)) {
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(SubscriptionKind, &[u8], &Client)) {
         let mut visit_all = |kind, name: &[u8], subscribers: &Subscribers| {
             subscribers.values().for_each(|client| visit(kind, name, client));
         };
-        self.plain.iter().for_each(|entry| visit_all(Kind::Channel, entry.key(), entry.value()));
-        self.shard.iter().for_each(|entry| visit_all(Kind::Shard, entry.key(), entry.value()));
-        self.patterns.lock().iter().for_each(|(name, subscribers)| visit_all(Kind::Pattern, name, subscribers));
+        self.plain.iter().for_each(|entry| visit_all(SubscriptionKind::Channel, entry.key(), entry.value()));
+        self.shard.iter().for_each(|entry| visit_all(SubscriptionKind::Shard, entry.key(), entry.value()));
+        self.patterns
+            .lock()
+            .iter()
+            .for_each(|(name, subscribers)| visit_all(SubscriptionKind::Pattern, name, subscribers));
     }
 
     /// The names with subscribers, restricted to those that match `pattern` if there is one.
     #[must_use]
-    pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+    pub fn names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let fits = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, false));
-        match self.registry(kind) {
+        match self.subscribers_by_channel(kind) {
             Some(registry) => {
                 registry.iter().filter(|entry| fits(entry.key())).map(|entry| entry.key().clone()).collect()
             }
@@ -251,8 +254,8 @@ impl Channels {
 
     /// The number of clients that have subscribed to exactly this channel or pattern.
     #[must_use]
-    pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
-        match self.registry(kind) {
+    pub fn subscriber_count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
+        match self.subscribers_by_channel(kind) {
             Some(registry) => registry.get(name).map_or(0, |subscribers| subscribers.len()),
             None => self.patterns.lock().get(name).map_or(0, HashMap::len),
         }
@@ -260,21 +263,21 @@ impl Channels {
 
     /// The number of names with subscribers.
     #[must_use]
-    pub fn len(&self, kind: Kind) -> usize {
-        self.registry(kind).map_or_else(|| self.patterns_len.load(Ordering::Relaxed), DashMap::len)
+    pub fn len(&self, kind: SubscriptionKind) -> usize {
+        self.subscribers_by_channel(kind).map_or_else(|| self.patterns_len.load(Ordering::Relaxed), DashMap::len)
     }
 
-    fn registry(&self, kind: Kind) -> Option<&DashMap<Box<[u8]>, Subscribers>> {
+    fn subscribers_by_channel(&self, kind: SubscriptionKind) -> Option<&DashMap<Box<[u8]>, Subscribers>> {
         match kind {
-            Kind::Channel => Some(&self.plain),
-            Kind::Shard => Some(&self.shard),
-            Kind::Pattern => None,
+            SubscriptionKind::Channel => Some(&self.plain),
+            SubscriptionKind::Shard => Some(&self.shard),
+            SubscriptionKind::Pattern => None,
         }
     }
 }
 
 fn write_message(reply: &mut ReplyWriter<'_>, kind: &str, channel: &[u8], message: &[u8]) {
-    reply.push(3);
+    reply.push_message_header(3);
     reply.bulk(kind.as_bytes());
     reply.bulk(channel);
     reply.bulk(message);

@@ -17,7 +17,7 @@ const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bound: one reply per waiting client, one frame per waiting batch of the other node, and `INVALIDATIONS_BYTES_MAX`.
 /// No other lock is taken while this one is held; shards may be locked already.
 #[derive(Debug, Default)]
-pub struct LateFrames(Mutex<Queue>);
+pub struct DeferredFrameQueue(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -26,9 +26,9 @@ struct Queue {
     waker: Option<Waker>,
 }
 
-impl LateFrames {
+impl DeferredFrameQueue {
     /// Moves the waiting frames to `out`, and registers the task to be woken for more.
-    pub fn take(&self, cx: &Context<'_>, out: &mut Vec<u8>) {
+    pub fn drain_and_register_waker(&self, cx: &Context<'_>, out: &mut Vec<u8>) {
         let mut queue = self.0.lock();
         if !queue.frames.is_empty() || !queue.invalidations.is_empty() {
             out.append(&mut queue.frames);
@@ -42,7 +42,7 @@ impl LateFrames {
     }
 
     /// Queues the reply to the remote request `id`.
-    pub fn push(&self, id: u64, status: Status, reply: &[u8]) {
+    pub fn push_reply(&self, id: u64, status: Status, reply: &[u8]) {
         self.push_frame(|frames| {
             let begun = frame::begin(frames, kind::REPLY, 0);
             let mut encoder = ReplyEncoder::begin(frames, id, 1);
@@ -63,7 +63,7 @@ impl LateFrames {
 
     /// Queues an invalidation for the peer's tracking clients. If the queue is full, one invalidation of all keys
     /// replaces the queued ones.
-    pub fn invalidate(&self, stale: Invalidation<'_>) {
+    pub fn push_invalidation(&self, stale: Invalidation<'_>) {
         let mut queue = self.0.lock();
         let queue_len = queue.invalidations.len();
         let (stale, is_full) = match stale {
@@ -103,9 +103,9 @@ pub fn write_invalidation(stale: Invalidation<'_>, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn told(late: &LateFrames) -> Vec<Vec<u8>> {
+    fn take_payloads(late: &DeferredFrameQueue) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
-        late.take(&Context::from_waker(Waker::noop()), &mut bytes);
+        late.drain_and_register_waker(&Context::from_waker(Waker::noop()), &mut bytes);
         let (mut from, mut payloads) = (0, Vec::new());
         while let Ok(Some((frame, len))) = frame::decode(&bytes[from..], FRAME_LEN_MAX) {
             payloads.push(frame.payload.to_vec());
@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn peer_that_is_too_far_behind_is_told_that_all_keys_are_stale() {
-        let late = LateFrames::default();
+        let late = DeferredFrameQueue::default();
         let key = vec![b'k'; INVALIDATIONS_BYTES_MAX / 4];
-        (0..5).for_each(|_| late.invalidate(Invalidation::Key(&key)));
-        late.invalidate(Invalidation::Key(b"last"));
-        let told = told(&late);
+        (0..5).for_each(|_| late.push_invalidation(Invalidation::Key(&key)));
+        late.push_invalidation(Invalidation::Key(b"last"));
+        let told = take_payloads(&late);
         let told: Vec<_> = told.iter().map(|payload| Invalidation::decode(payload).unwrap()).collect();
         assert_eq!(told[0], Invalidation::All);
         assert_eq!(told.last(), Some(&Invalidation::Key(b"last")));

@@ -30,13 +30,13 @@ use rondache_protocol::{
 };
 use rondache_store::observer::{EventClass, Interest, Observer};
 
-use self::{broadcasts::Broadcasts, channels::Channels, monitor::Monitors, tracking::Tracking};
+use self::{broadcasts::BroadcastQueue, channels::Channels, monitor::Monitors, tracking::Tracking};
 use super::client::Client;
-use crate::memory::{Memory, budget::Charge};
+use crate::memory::{Memory, budget::InFlightCharge};
 
 /// The registries of subscribers.
 #[derive(Debug)]
-pub struct Hub {
+pub struct PushHub {
     /// Channels, patterns and shard channels.
     pub channels: Channels,
     /// The channels of the sentinel port. No client can publish there.
@@ -46,7 +46,7 @@ pub struct Hub {
     /// Clients that use MONITOR.
     pub monitors: Monitors,
     /// Messages for the subscribers of other nodes.
-    pub broadcasts: Broadcasts,
+    pub broadcasts: BroadcastQueue,
     live: Arc<HubContext>,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct HubContext {
 /// A message that counts as memory in flight until its last receiver has taken it.
 struct ChargedMessage {
     message: Vec<u8>,
-    _charge: Charge,
+    _charge: InFlightCharge,
 }
 
 impl AsRef<[u8]> for ChargedMessage {
@@ -75,13 +75,13 @@ impl AsRef<[u8]> for ChargedMessage {
 
 impl HubContext {
     /// Wraps a message for delivery to mailboxes. It counts as in-flight memory, so slow receivers cause no evictions.
-    fn message(&self, message: Vec<u8>) -> Bytes {
+    fn charge_message(&self, message: Vec<u8>) -> Bytes {
         /// The memory of a message's shared header and of its mailbox entry.
         const OVERHEAD_BYTES: usize = 128;
         Bytes::from_owner(ChargedMessage { _charge: self.memory.charge(message.capacity() + OVERHEAD_BYTES), message })
     }
 
-    fn adopt(&self, settings: &Settings) {
+    fn apply_settings(&self, settings: &Settings) {
         *self.notify_events.write() = settings.notify_events;
         self.interest.set_events(settings.notify_events);
         *self.push_limit.write() = settings.output_limits.pubsub;
@@ -89,24 +89,24 @@ impl HubContext {
     }
 
     /// The limit for messages that wait for a client.
-    fn push_limit(&self) -> OutputLimit {
+    fn pubsub_output_limit(&self) -> OutputLimit {
         *self.push_limit.read()
     }
 }
 
-impl Hub {
+impl PushHub {
     /// A hub that follows changes of the settings.
     #[must_use]
     pub fn new(settings: &SettingsCell, memory: Arc<Memory>) -> Self {
         let live = Arc::new(HubContext { memory, ..HubContext::default() });
         let adopted = live.clone();
-        settings.on_change(move |settings| adopted.adopt(settings));
+        settings.on_change(move |settings| adopted.apply_settings(settings));
         Self {
             channels: Channels::new(live.clone()),
             sentinel_channels: Channels::new(live.clone()),
             tracking: Tracking::new(live.clone()),
             monitors: Monitors::new(live.clone()),
-            broadcasts: Broadcasts::default(),
+            broadcasts: BroadcastQueue::default(),
             live,
         }
     }
@@ -119,23 +119,23 @@ impl Hub {
     }
 }
 
-impl Observer for Hub {
+impl Observer for PushHub {
     fn interest(&self) -> &Interest {
         &self.live.interest
     }
 
-    fn invalidated(&self, origin: u64, _db: usize, key: &[u8]) {
+    fn on_key_invalidated(&self, origin: u64, _db: usize, key: &[u8]) {
         self.tracking.invalidate(origin, key);
     }
 
-    fn invalidated_all(&self, _origin: u64, _db: Option<usize>) {
+    fn on_all_invalidated(&self, _origin: u64, _db: Option<usize>) {
         self.tracking.invalidate_all();
     }
 
-    fn event(&self, class: EventClass, event: &str, db: usize, key: &[u8]) {
-        if self.channels.has_listeners() || self.broadcasts.is_on() {
+    fn on_keyspace_event(&self, class: EventClass, event: &str, db: usize, key: &[u8]) {
+        if self.channels.has_listeners() || self.broadcasts.has_peers() {
             let enabled = *self.live.notify_events.read();
-            publish(enabled, class, event, db, key, |channel, message| {
+            publish_keyspace_event(enabled, class, event, db, key, |channel, message| {
                 self.channels.publish(channel, message);
                 self.broadcasts.publish(ChannelKind::Event, channel, message);
             });
@@ -144,7 +144,14 @@ impl Observer for Hub {
 }
 
 /// Publishes an event to the kinds of channels in `enabled`. `send` gets the channel and the message.
-fn publish(enabled: EventClass, class: EventClass, event: &str, db: usize, key: &[u8], send: impl Fn(&[u8], &[u8])) {
+fn publish_keyspace_event(
+    enabled: EventClass,
+    class: EventClass,
+    event: &str,
+    db: usize,
+    key: &[u8],
+    send: impl Fn(&[u8], &[u8]),
+) {
     if !enabled.intersects(class) {
         return;
     }
@@ -176,7 +183,7 @@ impl<W: Fn(&mut ReplyWriter<'_>)> SharedMessage<W> {
     /// The message in the protocol version of `client`.
     fn encoded_for(&mut self, client: &Client, live: &HubContext) -> Bytes {
         let (version, at) = if client.is_resp3() { (RespVersion::V3, 1) } else { (RespVersion::V2, 0) };
-        self.encoded[at].get_or_insert_with(|| live.message(encode(version, &self.write))).clone()
+        self.encoded[at].get_or_insert_with(|| live.charge_message(encode(version, &self.write))).clone()
     }
 }
 

@@ -56,9 +56,15 @@ impl Monitors {
     }
 
     /// Shows a command to all monitors, with the address that it came from.
-    pub(crate) fn show<'a>(&self, now_us: u64, db: usize, source: &dyn Display, args: impl Iterator<Item = &'a [u8]>) {
-        let line = self.live.message(line(now_us, db, source, args));
-        let limit = self.live.push_limit();
+    pub(crate) fn feed_command<'a>(
+        &self,
+        now_us: u64,
+        db: usize,
+        source: &dyn Display,
+        args: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let line = self.live.charge_message(format_monitor_line(now_us, db, source, args));
+        let limit = self.live.pubsub_output_limit();
         for client in self.list.lock().iter() {
             client.mailbox.push(line.clone(), &limit);
         }
@@ -66,12 +72,17 @@ impl Monitors {
 }
 
 /// A line of MONITOR: time, database, client, and the quoted words of the command.
-fn line<'a>(now_us: u64, db: usize, source: &dyn Display, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+fn format_monitor_line<'a>(
+    now_us: u64,
+    db: usize,
+    source: &dyn Display,
+    args: impl Iterator<Item = &'a [u8]>,
+) -> Vec<u8> {
     let mut line = format!("+{}.{:06} [{db} {source}]", now_us / 1_000_000, now_us % 1_000_000).into_bytes();
     for arg in args {
         line.extend_from_slice(b" \"");
         for &byte in arg {
-            quote(&mut line, byte);
+            push_escaped_byte(&mut line, byte);
         }
         line.push(b'"');
     }
@@ -79,7 +90,7 @@ fn line<'a>(now_us: u64, db: usize, source: &dyn Display, args: impl Iterator<It
     line
 }
 
-fn quote(line: &mut Vec<u8>, byte: u8) {
+fn push_escaped_byte(line: &mut Vec<u8>, byte: u8) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     match byte {
         b'\\' | b'"' => line.extend_from_slice(&[b'\\', byte]),
@@ -103,7 +114,7 @@ mod tests {
     fn line_contains_time_database_client_and_quoted_words() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 5000));
         let args: [&[u8]; 3] = [b"set", b"a\"\\", b"\x00\n\xff "];
-        let line = line(1_700_000_000_000_042, 3, &addr, args.into_iter());
+        let line = format_monitor_line(1_700_000_000_000_042, 3, &addr, args.into_iter());
         let expected = r#"+1700000000.000042 [3 127.0.0.1:5000] "set" "a\"\\" "\x00\n\xff ""#;
         assert_eq!(String::from_utf8(line).unwrap(), format!("{expected}\r\n"));
     }

@@ -17,7 +17,7 @@ use rondache_cluster::{
 use rondache_protocol::bus::{
     changes::Change,
     codec::{self, CodecError, MESSAGE_LEN_MAX},
-    frame::{self, FrameError, KINDS_FROM},
+    frame::{self, FIRST_POST_HANDSHAKE_KIND, FrameError},
     hello::VERSIONS,
     identity::{ClusterId, Identity},
 };
@@ -25,12 +25,12 @@ use rondache_script::busy::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::credentials::ClusterFacts;
-use crate::peers::{shared_catalog::CatalogMessage, status::Report, survey::SurveyMessage, version};
+use crate::peers::{shared_catalog::CatalogMessage, status::MemberReport, survey::SurveyMessage, version};
 
 /// The kind of the frames that carry a [`Control`].
-pub const CONTROL_KIND: u8 = KINDS_FROM;
+pub const CONTROL_FRAME_KIND: u8 = FIRST_POST_HANDSHAKE_KIND;
 /// The kind of the frames that carry a [`Question`] or an [`Answer`].
-pub const QUESTION_KIND: u8 = KINDS_FROM + 1;
+pub const QUESTION_FRAME_KIND: u8 = FIRST_POST_HANDSHAKE_KIND + 1;
 
 /// Messages between members. CONTRIBUTING.md says how to add one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub enum Control {
     /// Settings, users, rules and code.
     Catalog(CatalogMessage),
     /// The state of the sender: keys, memory, lag.
-    Report(Box<Report>),
+    Report(Box<MemberReport>),
     /// The encryption keys for gossip datagrams that the sender knows.
     DatagramKeys(Vec<DatagramKey>),
     /// SCRIPT KILL or FUNCTION KILL.
@@ -53,8 +53,8 @@ pub enum Control {
     Datagram(Vec<u8>),
     /// The sender cannot connect to this member. The receiver should try it, too.
     Doubt(Identity),
-    /// The sender's and receiver's cluster must merge into the described cluster.
-    Yield(Box<Introduction>),
+    /// Tells a fellow member that their cluster must merge into the described cluster.
+    Yield(Box<ClusterDescription>),
     /// The stop of the whole cluster, and its restart.
     Restart(RestartMessage),
     /// A query or reply with data for the console and `rondache advise`.
@@ -66,7 +66,7 @@ pub enum Control {
 
 impl Control {
     /// Whether every member of a cluster with this version knows the message. 0: the version is not known yet.
-    pub const fn is_known_in(&self, version: u16) -> bool {
+    pub const fn is_supported_by_version(&self, version: u16) -> bool {
         let since = match self {
             Self::Members(_)
             | Self::Coordinator(_)
@@ -79,7 +79,7 @@ impl Control {
             | Self::Doubt(_)
             | Self::Yield(_)
             | Self::Restart(_)
-            | Self::Survey(_) => version::FIRST,
+            | Self::Survey(_) => version::FIRST_VERSION,
             #[cfg(feature = "testing")]
             Self::Next => VERSIONS.1 + 1,
         };
@@ -89,7 +89,7 @@ impl Control {
 
 /// A cluster, as one of its members describes it to a node that is not a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Introduction {
+pub struct ClusterDescription {
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
     /// The answering member first. All other live members are listed too if the asker is outside the cluster and uses
@@ -105,17 +105,18 @@ pub struct Introduction {
     pub(crate) version: Option<u16>,
 }
 
-impl Introduction {
+impl ClusterDescription {
     /// Of two clusters that merge, the one with the higher rank stays: the larger one, else the older one.
     #[must_use]
-    pub(crate) fn rank(&self) -> impl Ord + use<> {
+    pub(crate) fn merge_priority(&self) -> impl Ord + use<> {
         (self.counted, Reverse(self.since_ms), self.facts.id.0)
     }
 }
 
-/// What clients have replaced or deleted in a cluster that merges into the receiver's.
+/// The keys that clients have replaced or deleted in a cluster that merges into the receiver's. The receiver deletes
+/// its own values of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outdated {
+pub struct OutdatedKeys {
     /// The seed of the keys' hashes.
     pub hash_seed: u64,
     /// The changes of each slot.
@@ -134,7 +135,7 @@ pub enum Question {
     /// Asks to join this cluster.
     Join(ClusterId, Box<MemberInfo>),
     /// Asks the receiver to delete these keys in the slots that it owns.
-    Outdate(Outdated),
+    Outdate(OutdatedKeys),
     /// The copy of a gossip datagram, for a node to which there is no control link. It gets no answer.
     Datagram(Vec<u8>),
     /// Whether the receiver currently sees this node, in this generation, as alive. Only release 0.1 asks this.
@@ -154,7 +155,7 @@ pub enum Answer {
         members: Vec<MemberRecord>,
     },
     /// The answering node's cluster.
-    Introduction(Introduction),
+    Introduction(ClusterDescription),
     /// The slots in which the answering node has deleted the keys.
     Outdated(Vec<u16>),
     /// The answering node is not in a cluster itself, or not in the one that the question names.

@@ -11,7 +11,7 @@ use std::{
 
 use rondache_protocol::{
     bus::{
-        hello::{Local, NAME_LEN_MAX, Refusal, VERSIONS},
+        hello::{LocalCredentials, NAME_LEN_MAX, Refusal, VERSIONS},
         identity::{ClusterId, Identity},
         secret::ClusterKey,
     },
@@ -20,7 +20,7 @@ use rondache_protocol::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{paths::Paths, traffic::Traffic};
+use super::{paths::ConnectOutcomeQueue, traffic::Traffic};
 
 /// Whether the node at an address may be a member together with this one, by the current settings.
 pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
@@ -28,14 +28,14 @@ pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>
 /// This node's credentials for every handshake. Shared by all threads that open connections.
 pub struct Credentials {
     identity: Identity,
-    keys: watch::Sender<Keys>,
+    keys: watch::Sender<ClusterKeyring>,
     admits: AddressCheck,
     /// The cluster's id and fixed parameters. Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
     /// The cluster version (0 if unknown), and the range of versions that this program supports.
     versions: watch::Sender<(u16, (u16, u16))>,
     /// The results of the attempts to connect with these credentials.
-    pub(crate) paths: Paths,
+    pub(crate) paths: ConnectOutcomeQueue,
     /// The bytes that the connections with these credentials have sent.
     pub traffic: Traffic,
 }
@@ -43,16 +43,16 @@ pub struct Credentials {
 /// The keys derived from the node's secrets, starting with the key used for dialing. Each has a token that is cancelled
 /// when the key is removed.
 #[derive(Debug)]
-pub(crate) struct Keys(Vec<(ClusterKey, CancellationToken)>);
+pub(crate) struct ClusterKeyring(Vec<(ClusterKey, CancellationToken)>);
 
-impl Keys {
+impl ClusterKeyring {
     /// Returns all keys: one, or two while the secret is being rotated.
     #[must_use]
     pub(crate) fn all(&self) -> Vec<ClusterKey> {
         self.0.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    fn token_of(&self, key: &ClusterKey) -> Option<&CancellationToken> {
+    fn revocation_token(&self, key: &ClusterKey) -> Option<&CancellationToken> {
         self.0.iter().find(|(known, _)| known == key).map(|(_, token)| token)
     }
 
@@ -60,7 +60,8 @@ impl Keys {
     fn replace(&mut self, keys: &[ClusterKey]) -> bool {
         let has_changed = self.all() != keys;
         self.0.iter().filter(|(key, _)| !keys.contains(key)).for_each(|(_, token)| token.cancel());
-        self.0 = keys.iter().map(|key| (key.clone(), self.token_of(key).cloned().unwrap_or_default())).collect();
+        self.0 =
+            keys.iter().map(|key| (key.clone(), self.revocation_token(key).cloned().unwrap_or_default())).collect();
         has_changed
     }
 }
@@ -87,15 +88,15 @@ impl Credentials {
     /// The credentials of a node that is not in a cluster yet. A name that is too long is truncated.
     #[must_use]
     pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: AddressCheck) -> Self {
-        let key = ClusterKey::new(cut(cluster_name), secret);
-        let keys = watch::Sender::new(Keys(vec![(key, CancellationToken::new())]));
+        let key = ClusterKey::new(truncate_name(cluster_name), secret);
+        let keys = watch::Sender::new(ClusterKeyring(vec![(key, CancellationToken::new())]));
         Self {
             identity,
             keys,
             admits,
             facts: OnceLock::new(),
             versions: watch::Sender::new((0, VERSIONS)),
-            paths: Paths::default(),
+            paths: ConnectOutcomeQueue::default(),
             traffic: Traffic::default(),
         }
     }
@@ -103,7 +104,7 @@ impl Credentials {
     /// Replaces the secrets, and ends the connections that use a removed one. An empty `second` counts as none.
     pub fn set_secrets(&self, cluster_name: &str, first: &str, second: &str) {
         let secrets = std::iter::once(first).chain((!second.is_empty()).then_some(second));
-        let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(cut(cluster_name), secret)).collect();
+        let new: Vec<ClusterKey> = secrets.map(|secret| ClusterKey::new(truncate_name(cluster_name), secret)).collect();
         self.keys.send_if_modified(|keys| keys.replace(&new));
     }
 
@@ -131,12 +132,12 @@ impl Credentials {
             })
             .await;
         let (version, (min, _)) = *known.map_err(|closed| closed.to_string())?;
-        crate::peers::version::check(version.max(min), of_program)
+        crate::peers::version::check_compatible(version.max(min), of_program)
     }
 
     /// Subscribes to changes of the keys.
     #[must_use]
-    pub(crate) fn keys(&self) -> watch::Receiver<Keys> {
+    pub(crate) fn watch_keys(&self) -> watch::Receiver<ClusterKeyring> {
         self.keys.subscribe()
     }
 
@@ -144,14 +145,14 @@ impl Credentials {
     ///
     /// # Errors
     /// The key was removed during the handshake.
-    pub(super) fn revocation_of(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
+    pub(super) fn revocation_token(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
         // A child token has a lock of its own, so the connections of different threads share none.
-        let token = self.keys.borrow().token_of(key).map(CancellationToken::child_token);
+        let token = self.keys.borrow().revocation_token(key).map(CancellationToken::child_token);
         token.ok_or(Refusal::WrongSecret { mine: self.facts().map(|facts| facts.id) })
     }
 
     /// The node's other key, if it has two.
-    pub(super) fn key_besides(&self, key: &ClusterKey) -> Option<ClusterKey> {
+    pub(super) fn key_other_than(&self, key: &ClusterKey) -> Option<ClusterKey> {
         self.keys.borrow().all().into_iter().find(|other| other != key)
     }
 
@@ -166,7 +167,7 @@ impl Credentials {
     ///
     /// # Errors
     /// The address is not allowed. The refusal names the setting that it would need.
-    pub(crate) fn admits(&self, addr: IpAddr) -> Result<(), Refusal> {
+    pub(crate) fn check_peer_allowed(&self, addr: IpAddr) -> Result<(), Refusal> {
         (self.admits)(addr)
     }
 
@@ -177,15 +178,15 @@ impl Credentials {
     }
 
     /// Sets the node's cluster, which cannot change later. Returns whether the node was in none.
-    pub(crate) fn join(&self, facts: ClusterFacts) -> bool {
+    pub(crate) fn set_cluster_once(&self, facts: ClusterFacts) -> bool {
         self.facts.set(facts).is_ok()
     }
 
     /// The node's credentials in a handshake.
     #[must_use]
-    pub(crate) fn local(&self) -> Local {
+    pub(crate) fn handshake_params(&self) -> LocalCredentials {
         let (version, (min, max)) = *self.versions.borrow();
-        Local {
+        LocalCredentials {
             identity: self.identity,
             cluster: self.facts().map(|facts| facts.id),
             versions: (min.max(version), max),
@@ -196,7 +197,7 @@ impl Credentials {
 
 /// `name`, truncated to the length that other nodes accept.
 #[must_use]
-pub(crate) fn cut(name: &str) -> &str {
+pub(crate) fn truncate_name(name: &str) -> &str {
     let mut end = name.len().min(NAME_LEN_MAX);
     while !name.is_char_boundary(end) {
         end -= 1;
@@ -210,8 +211,8 @@ mod tests {
 
     #[test]
     fn long_name_is_truncated_between_characters() {
-        assert_eq!(cut(&"é".repeat(40)), "é".repeat(32));
-        assert_eq!(cut(&format!("a{}", "é".repeat(40))), format!("a{}", "é".repeat(31)));
-        assert_eq!(cut("shop"), "shop");
+        assert_eq!(truncate_name(&"é".repeat(40)), "é".repeat(32));
+        assert_eq!(truncate_name(&format!("a{}", "é".repeat(40))), format!("a{}", "é".repeat(31)));
+        assert_eq!(truncate_name("shop"), "shop");
     }
 }

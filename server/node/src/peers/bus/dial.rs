@@ -12,7 +12,7 @@ use rondache_protocol::bus::{
     frame::{Frame, HEADER_LEN, Header},
     hello::{Dialer, HELLO_LEN_MAX, HelloError, Peer, Purpose, Refusal},
     identity::Identity,
-    record::Records,
+    record::RecordCipher,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    control::{Answer, QUESTION_KIND, Question, to_frame},
+    control::{Answer, QUESTION_FRAME_KIND, Question, to_frame},
     credentials::Credentials,
     listener::MessageReader,
     relay::set_tcp_timeouts,
@@ -29,15 +29,16 @@ use super::{
 };
 
 /// Timeout for establishing the TCP connection.
-pub(crate) const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a handshake.
-pub(crate) const HELLO_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for the answer to a question.
-pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for [`check_advertised`]. It is below `ANSWER_DEADLINE`, because the answer to a join waits for the check.
-const CHECK_DEADLINE: Duration = Duration::from_millis(1500);
+/// Timeout for checking that a node is reachable at its advertised address. It is below `ANSWER_TIMEOUT`, because the
+/// answer to a join waits for the check.
+const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -81,12 +82,12 @@ impl DialError {
     /// Whether the network between both nodes may be the cause.
     #[must_use]
     pub(crate) fn is_network_error(&self) -> bool {
-        matches!(self, Self::Connect(_) | Self::Broken(_) | Self::Timeout) && !self.proves_absence()
+        matches!(self, Self::Connect(_) | Self::Broken(_) | Self::Timeout) && !self.proves_peer_is_gone()
     }
 
     /// Whether this proves that the expected node is not at that address: nothing listens there, or another node does.
     #[must_use]
-    pub(crate) fn proves_absence(&self) -> bool {
+    pub(crate) fn proves_peer_is_gone(&self) -> bool {
         match self {
             Self::Connect(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             Self::Hello(HelloError::Refusing(Refusal::Itself | Refusal::OtherIdentity { .. })) => true,
@@ -111,15 +112,15 @@ pub(crate) async fn dial(
 
 /// Connects to an address if it is admitted.
 pub(super) async fn connect(addr: SocketAddr, credentials: &Credentials) -> Result<TcpStream, DialError> {
-    credentials.admits(addr.ip()).map_err(HelloError::Refusing)?;
-    let connected = timeout(CONNECT_DEADLINE, TcpStream::connect(addr)).await.map_err(|_| DialError::Timeout)?;
+    credentials.check_peer_allowed(addr.ip()).map_err(HelloError::Refusing)?;
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| DialError::Timeout)?;
     let stream = connected.map_err(DialError::Connect)?;
-    prepare(&stream);
+    set_socket_options(&stream);
     Ok(stream)
 }
 
 /// Sets the options of a socket between nodes.
-pub(super) fn prepare(stream: &TcpStream) {
+pub(super) fn set_socket_options(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true).and_then(|()| set_tcp_timeouts(stream)) {
         // The connection also works without these options.
         tracing::debug!(%error, "a connection between nodes does without some of its options");
@@ -133,12 +134,18 @@ pub(super) async fn shake_hands(
     purpose: Purpose,
     expected: Option<Identity>,
 ) -> Result<(BusStream, Peer), DialError> {
-    let local = credentials.local();
-    let revocation = credentials.revocation_of(&local.key).map_err(HelloError::Refusing)?;
+    let local = credentials.handshake_params();
+    let revocation = credentials.revocation_token(&local.key).map_err(HelloError::Refusing)?;
     let dialer = Dialer::new(local, purpose, expected);
-    let (peer, records) =
-        timeout(HELLO_DEADLINE, shake(&mut stream, dialer)).await.map_err(|_| DialError::Timeout)??;
-    Ok((BusStream::new(stream, records).until(revocation).metered(credentials.traffic.meter(peer.identity)), peer))
+    let (peer, records) = timeout(HANDSHAKE_TIMEOUT, exchange_handshake_frames(&mut stream, dialer))
+        .await
+        .map_err(|_| DialError::Timeout)??;
+    Ok((
+        BusStream::new(stream, records)
+            .with_revocation(revocation)
+            .with_sent_bytes_counter(credentials.traffic.new_counter(peer.identity)),
+        peer,
+    ))
 }
 
 /// Runs the dialing side of the handshake with a relay. Afterwards the stream carries bytes to and from the member
@@ -148,19 +155,22 @@ pub(super) async fn shake_hands_with_relay(
     credentials: &Credentials,
     to: Identity,
 ) -> Result<(), DialError> {
-    let dialer = Dialer::new(credentials.local(), Purpose::Relay { to }, None);
-    timeout(HELLO_DEADLINE, shake(stream, dialer)).await.map_err(|_| DialError::Timeout)??;
+    let dialer = Dialer::new(credentials.handshake_params(), Purpose::Relay { to }, None);
+    timeout(HANDSHAKE_TIMEOUT, exchange_handshake_frames(stream, dialer)).await.map_err(|_| DialError::Timeout)??;
     Ok(())
 }
 
-async fn shake(stream: &mut TcpStream, dialer: Dialer) -> Result<(Peer, Option<Records>), DialError> {
-    let greeted = take_frame(stream, |frame| dialer.on_frame(frame)).await;
+async fn exchange_handshake_frames(
+    stream: &mut TcpStream,
+    dialer: Dialer,
+) -> Result<(Peer, Option<RecordCipher>), DialError> {
+    let greeted = handle_handshake_frame(stream, |frame| dialer.on_frame(frame)).await;
     if let Err(DialError::Hello(HelloError::Refusing(refusal))) = &greeted {
-        refuse(stream, refusal).await;
+        send_refusal_and_close(stream, refusal).await;
     }
     let (asking, hello) = greeted?;
     stream.write_all(&hello).await?;
-    take_frame(stream, |frame| asking.on_frame(frame)).await
+    handle_handshake_frame(stream, |frame| asking.on_frame(frame)).await
 }
 
 /// Asks one question on a connection of its own.
@@ -174,10 +184,10 @@ pub async fn ask(
     question: &Question,
 ) -> Result<(Peer, Answer), DialError> {
     let (mut stream, peer) = dial(addr, credentials, Purpose::Ask, expected).await?;
-    let answered = timeout(ANSWER_DEADLINE, async {
-        let frame = to_frame(QUESTION_KIND, question).map_err(io::Error::other)?;
+    let answered = timeout(ANSWER_TIMEOUT, async {
+        let frame = to_frame(QUESTION_FRAME_KIND, question).map_err(io::Error::other)?;
         stream.send(&frame).await?;
-        match MessageReader::new(QUESTION_KIND).next(&mut stream).await? {
+        match MessageReader::new(QUESTION_FRAME_KIND).next(&mut stream).await? {
             Some(Some(answer)) => Ok(answer),
             _ => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
         }
@@ -189,19 +199,23 @@ pub async fn ask(
 ///
 /// # Errors
 /// There is no connection.
-pub(crate) async fn tell(addr: SocketAddr, credentials: &Credentials, question: &Question) -> Result<(), DialError> {
+pub(crate) async fn send_one_way(
+    addr: SocketAddr,
+    credentials: &Credentials,
+    question: &Question,
+) -> Result<(), DialError> {
     let (mut stream, _) = dial(addr, credentials, Purpose::Ask, None).await?;
-    let frame = to_frame(QUESTION_KIND, question).map_err(io::Error::other)?;
-    Ok(timeout(ANSWER_DEADLINE, stream.send(&frame)).await.map_err(|_| DialError::Timeout)??)
+    let frame = to_frame(QUESTION_FRAME_KIND, question).map_err(io::Error::other)?;
+    Ok(timeout(ANSWER_TIMEOUT, stream.send(&frame)).await.map_err(|_| DialError::Timeout)??)
 }
 
 /// Checks that a node can be reached at the address that it advertises.
 ///
 /// # Errors
 /// The node cannot be reached there. The text has the cause and the remedy.
-pub(crate) async fn check_advertised(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
+pub(crate) async fn check_advertised_addr(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
     let (name, addr) = (&info.name, info.addrs.bus);
-    let dialled = timeout(CHECK_DEADLINE, dial(addr, credentials, Purpose::Ask, Some(info.identity))).await;
+    let dialled = timeout(ADDRESS_CHECK_TIMEOUT, dial(addr, credentials, Purpose::Ask, Some(info.identity))).await;
     let reason = match dialled.unwrap_or(Err(DialError::Timeout)) {
         Ok(_) => return Ok(()),
         Err(DialError::Hello(HelloError::Refusing(Refusal::Itself | Refusal::OtherIdentity { .. }))) => {
@@ -216,20 +230,20 @@ pub(crate) async fn check_advertised(info: &MemberInfo, credentials: &Credential
 }
 
 /// Reads a frame of a handshake and passes it to `take`.
-pub(super) async fn take_frame<T>(
+pub(super) async fn handle_handshake_frame<T>(
     stream: &mut TcpStream,
     take: impl FnOnce(Frame<'_>) -> Result<T, HelloError>,
 ) -> Result<T, DialError> {
     let not_rondache = HelloError::Refusing(Refusal::NotRondache);
     let Some((header, payload)) = read_frame(stream).await? else { return Err(not_rondache.into()) };
-    match header.check(&payload) {
+    match header.verify_checksum(&payload) {
         Ok(frame) => Ok(take(frame)?),
         Err(_) => Err(not_rondache.into()),
     }
 }
 
 /// Sends the peer the reason for the refusal.
-pub(super) async fn refuse(stream: &mut TcpStream, refusal: &Refusal) {
+pub(super) async fn send_refusal_and_close(stream: &mut TcpStream, refusal: &Refusal) {
     let _ = stream.write_all(&refusal.to_frame()).await;
     let _ = stream.shutdown().await;
 }

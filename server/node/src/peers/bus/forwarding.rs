@@ -7,25 +7,25 @@ use parking_lot::RwLock;
 use super::stream::BusStream;
 use crate::peers::routing::Peer;
 
-/// The forwarding state that all workers share.
-pub struct Forwarding {
+/// Holds the dialler with which all workers open their links to other nodes.
+pub struct SharedDialler {
     /// Set once, when the bus has started.
     dialler: RwLock<Arc<dyn Dial>>,
 }
 
-impl Default for Forwarding {
+impl Default for SharedDialler {
     fn default() -> Self {
         Self { dialler: RwLock::new(Arc::new(PlainDial)) }
     }
 }
 
-impl std::fmt::Debug for Forwarding {
+impl std::fmt::Debug for SharedDialler {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Forwarding")
     }
 }
 
-impl Forwarding {
+impl SharedDialler {
     /// Sets how links connect from now on.
     pub fn set_dialler(&self, dialler: Arc<dyn Dial>) {
         *self.dialler.write() = dialler;
@@ -38,12 +38,12 @@ impl Forwarding {
 }
 
 /// A connection attempt. Its result is authenticated and ready for frames.
-pub type Dialled = Pin<Box<dyn Future<Output = io::Result<BusStream>> + Send>>;
+pub type DialFuture = Pin<Box<dyn Future<Output = io::Result<BusStream>> + Send>>;
 
 /// Opens connections that carry requests to a peer. Called on worker threads.
 pub trait Dial: Send + Sync {
     /// Connects to the peer's bus.
-    fn dial(&self, peer: Peer) -> Dialled;
+    fn dial(&self, peer: Peer) -> DialFuture;
 }
 
 /// Connects without a handshake, for tests of the frames on a link.
@@ -51,7 +51,7 @@ pub trait Dial: Send + Sync {
 pub struct PlainDial;
 
 impl Dial for PlainDial {
-    fn dial(&self, peer: Peer) -> Dialled {
+    fn dial(&self, peer: Peer) -> DialFuture {
         Box::pin(async move {
             let stream = tokio::net::TcpStream::connect(peer.addrs.bus).await?;
             stream.set_nodelay(true)?;

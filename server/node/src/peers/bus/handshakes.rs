@@ -14,19 +14,19 @@ use tokio::sync::oneshot;
 pub(crate) const HANDSHAKES_MAX: usize = 256;
 /// At the limit, addresses with more handshakes than this lose one first. A node that opens all its links at once needs
 /// a few per thread.
-const PER_ADDRESS_MAX: usize = 32;
+const PER_ADDRESS_SOFT_LIMIT: usize = 32;
 
 /// The running handshakes, the oldest first.
 #[derive(Debug)]
-pub struct Handshakes {
+pub struct HandshakeLimiter {
     running: Mutex<VecDeque<Handshake>>,
     len_max: usize,
 }
 
-impl Default for Handshakes {
+impl Default for HandshakeLimiter {
     /// Handshakes get at most a quarter of the file descriptors that are not reserved for clients.
     fn default() -> Self {
-        let len_max = ((limits::files() - limits::files_for_clients()) / 4).clamp(1, HANDSHAKES_MAX);
+        let len_max = ((limits::open_files_max() - limits::open_files_max_for_clients()) / 4).clamp(1, HANDSHAKES_MAX);
         Self { running: Mutex::default(), len_max }
     }
 }
@@ -38,9 +38,9 @@ struct Handshake {
     lease: oneshot::Sender<()>,
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// Allows at most `len_max` handshakes, or fewer if the default limit is lower.
-    pub fn at_most(len_max: usize) -> Self {
+    pub fn with_limit(len_max: usize) -> Self {
         let all = Self::default();
         Self { len_max: all.len_max.min(len_max), ..all }
     }
@@ -48,10 +48,10 @@ impl Handshakes {
     /// Starts a handshake. The caller must end it as soon as the returned receiver resolves. It counts until the
     /// receiver is dropped.
     ///
-    /// If there are too many, one is ended. First choice: an address with more than `PER_ADDRESS_MAX` handshakes. Then: an
-    /// address that is not a member's (`is_member`). Among those: the address with the most handshakes, and of these
-    /// the oldest one. So connections that are opened and stay silent displace mainly each other, even if they come
-    /// from a member's address.
+    /// If there are too many, one is ended. First choice: an address with more than `PER_ADDRESS_SOFT_LIMIT`
+    /// handshakes. Then: an address that is not a member's (`is_member`). Within that group, the oldest handshake of
+    /// the busiest address is ended. So silent connections displace mainly each other, even if they come from a
+    /// member's address.
     pub fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
         let (lease, ended) = oneshot::channel();
         let mut all = self.running.lock();
@@ -59,8 +59,9 @@ impl Handshakes {
         if all.len() >= self.len_max {
             let mut counts: HashMap<IpAddr, usize> = HashMap::new();
             all.iter().for_each(|handshake| *counts.entry(handshake.from).or_default() += 1);
-            let rank =
-                |(from, count): (&IpAddr, &usize)| ((*count > PER_ADDRESS_MAX, !is_member(*from), *count), *from);
+            let rank = |(from, count): (&IpAddr, &usize)| {
+                ((*count > PER_ADDRESS_SOFT_LIMIT, !is_member(*from), *count), *from)
+            };
             let busiest = counts.iter().map(rank).max().map(|(_, from)| from);
             let oldest = all.iter().position(|handshake| Some(handshake.from) == busiest);
             if let Some(at) = oldest {
@@ -90,7 +91,7 @@ mod tests {
 
     #[test]
     fn oldest_handshake_of_the_busiest_address_is_ended() {
-        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
+        let handshakes = HandshakeLimiter { len_max: HANDSHAKES_MAX, ..HandshakeLimiter::default() };
         let is_member = |from| from == ip(1);
         let mut member = handshakes.begin(ip(1), is_member);
         let mut other = handshakes.begin(ip(2), is_member);
@@ -103,9 +104,9 @@ mod tests {
 
     #[test]
     fn many_unknown_addresses_do_not_displace_a_member() {
-        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
+        let handshakes = HandshakeLimiter { len_max: HANDSHAKES_MAX, ..HandshakeLimiter::default() };
         let is_member = |from| from == ip(1);
-        let mut members: Vec<_> = (0..PER_ADDRESS_MAX).map(|_| handshakes.begin(ip(1), is_member)).collect();
+        let mut members: Vec<_> = (0..PER_ADDRESS_SOFT_LIMIT).map(|_| handshakes.begin(ip(1), is_member)).collect();
         let strangers: Vec<_> =
             (0..2000).map(|at| handshakes.begin(Ipv4Addr::from_bits(0x0b00_0000 + at).into(), is_member)).collect();
         assert!(members.iter_mut().all(is_under_way) && strangers.len() == 2000);
@@ -113,7 +114,7 @@ mod tests {
 
     #[test]
     fn finished_handshake_does_not_count() {
-        let handshakes = Handshakes { len_max: HANDSHAKES_MAX, ..Handshakes::default() };
+        let handshakes = HandshakeLimiter { len_max: HANDSHAKES_MAX, ..HandshakeLimiter::default() };
         let mut first = handshakes.begin(ip(1), |_| false);
         (0..2 * HANDSHAKES_MAX).for_each(|_| drop(handshakes.begin(ip(1), |_| false)));
         assert!(is_under_way(&mut first));

@@ -18,15 +18,15 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{credentials::Credentials, paths::Path, relay::dial_member, stream::BusStream};
+use super::{credentials::Credentials, paths::ConnectOutcome, relay::dial_member, stream::BusStream};
 /// The initial backoff between two attempts to connect. It doubles with every failure.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The maximum backoff between two attempts to connect.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long a write may take before the link counts as broken.
-const WRITE_DEADLINE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Queued messages are sent together up to this many bytes.
-const GATHER_BYTES: usize = 64 * 1024;
+const WRITE_BATCH_BYTES: usize = 64 * 1024;
 /// How long a link waits for a member that is not in the view yet.
 const UNKNOWN_MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,24 +41,24 @@ pub(super) struct Link {
 
 /// Runs the link until the member is dead, or no sender is left.
 pub(super) async fn run(mut link: Link) {
-    let mut pause = PAUSE_MIN;
+    let mut pause = RECONNECT_BACKOFF_MIN;
     let mut is_reported = false;
-    while let Some(addr) = link.addr().await {
+    while let Some(addr) = link.wait_for_member_addr().await {
         let others = link.view.borrow().bus_addrs_except(&[link.to, link.credentials.identity()]);
         match dial_member(addr, &link.credentials, Purpose::Control, link.to, others).await {
             Ok((stream, _)) => {
-                (pause, is_reported) = (PAUSE_MIN, false);
-                match link.serve(stream).await {
+                (pause, is_reported) = (RECONNECT_BACKOFF_MIN, false);
+                match link.send_queued_frames(stream).await {
                     Ok(()) => return,
                     Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                        link.credentials.paths.note(link.to, Path::Silent)
+                        link.credentials.paths.push(link.to, ConnectOutcome::Silent)
                     }
                     Err(error) => tracing::debug!(peer = ?link.to, %error, "a control link broke"),
                 }
                 continue;
             }
             Err(error) => {
-                if error.proves_absence() {
+                if error.proves_peer_is_gone() {
                     // If the channel is full, the next failed attempt repeats the report.
                     let _ = link.absent.try_send(link.to);
                 }
@@ -70,14 +70,14 @@ pub(super) async fn run(mut link: Link) {
         // Add jitter, so that nodes do not all reconnect at the same time.
         let share = 0.5 + fastrand::f64() / 2.0;
         sleep(pause.mul_f64(share)).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(RECONNECT_BACKOFF_MAX);
     }
 }
 
 impl Link {
     /// Waits until the view has the member, and returns its bus address. `None`: it is dead, or has not appeared in
     /// time.
-    async fn addr(&mut self) -> Option<SocketAddr> {
+    async fn wait_for_member_addr(&mut self) -> Option<SocketAddr> {
         let to = self.to;
         let known = |view: &Arc<View>| view.members.get(&to.id).is_some_and(|member| member.info.identity >= to);
         let found = timeout(UNKNOWN_MEMBER_TIMEOUT, self.view.wait_for(known)).await.ok()?.ok()?;
@@ -85,7 +85,7 @@ impl Link {
     }
 
     /// Sends until the connection breaks (an error), or is no longer needed.
-    async fn serve(&mut self, mut stream: BusStream) -> io::Result<()> {
+    async fn send_queued_frames(&mut self, mut stream: BusStream) -> io::Result<()> {
         let mut out = Vec::new();
         let mut unexpected = [0; 64];
         loop {
@@ -105,19 +105,19 @@ impl Link {
             };
             let Some(frame) = frame else { return Ok(()) };
             out.clear();
-            self.gather(&mut out, frame);
-            while out.len() < GATHER_BYTES {
+            self.append_to_batch(&mut out, frame);
+            while out.len() < WRITE_BATCH_BYTES {
                 let Ok(frame) = self.frames.try_recv() else { break };
-                self.gather(&mut out, frame);
+                self.append_to_batch(&mut out, frame);
             }
-            match timeout(WRITE_DEADLINE, stream.send(&out)).await {
+            match timeout(WRITE_TIMEOUT, stream.send(&out)).await {
                 Ok(written) => written?,
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
             }
         }
     }
 
-    fn gather(&self, out: &mut Vec<u8>, frame: Vec<u8>) {
+    fn append_to_batch(&self, out: &mut Vec<u8>, frame: Vec<u8>) {
         self.queued_bytes.fetch_sub(frame.len(), Ordering::Relaxed);
         if out.is_empty() { *out = frame } else { out.extend_from_slice(&frame) }
     }

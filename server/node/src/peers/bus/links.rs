@@ -15,7 +15,7 @@ use rondache_protocol::bus::identity::Identity;
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    control::{CONTROL_KIND, Control, to_frame},
+    control::{CONTROL_FRAME_KIND, Control, to_frame},
     credentials::Credentials,
     link::{self, Link},
 };
@@ -85,10 +85,10 @@ impl ControlLinks {
     /// Queues a message for several members, encoding it once. Returns how many queues took it. A message that needs a
     /// later cluster version is dropped.
     pub fn send_all(&self, to: impl IntoIterator<Item = Identity>, message: &Control) -> usize {
-        if !message.is_known_in(self.shared.version.load(Ordering::Relaxed)) {
+        if !message.is_supported_by_version(self.shared.version.load(Ordering::Relaxed)) {
             return 0;
         }
-        match to_frame(CONTROL_KIND, message) {
+        match to_frame(CONTROL_FRAME_KIND, message) {
             Ok(frame) => to.into_iter().filter(|to| self.send_frame(*to, frame.clone())).count(),
             Err(error) => {
                 tracing::error!(%error, "a control message cannot be sent");
@@ -102,15 +102,15 @@ impl ControlLinks {
     pub(crate) fn open(&self, to: Identity) {
         let mut queues = self.shared.queues.lock();
         if queues.get(&to).is_none_or(|queue| queue.frames.is_closed()) {
-            queues.insert(to, self.opened(to));
+            queues.insert(to, self.start_link(to));
         }
     }
 
     fn send_frame(&self, to: Identity, frame: Vec<u8>) -> bool {
         let mut queues = self.shared.queues.lock();
-        let queue = queues.entry(to).or_insert_with(|| self.opened(to));
+        let queue = queues.entry(to).or_insert_with(|| self.start_link(to));
         if queue.frames.is_closed() {
-            *queue = self.opened(to);
+            *queue = self.start_link(to);
         }
         let len = frame.len();
         let has_room = queue.queued_bytes.fetch_add(len, Ordering::Relaxed) + len <= QUEUE_BYTES_MAX;
@@ -121,7 +121,7 @@ impl ControlLinks {
         false
     }
 
-    fn opened(&self, to: Identity) -> Queue {
+    fn start_link(&self, to: Identity) -> Queue {
         let (sender, frames) = mpsc::channel(QUEUE_LEN_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         // Fails only while the node shuts down.
@@ -157,7 +157,7 @@ impl LinkRunner {
                 }
                 Some(ended) = tasks.join_next() => {
                     if let Ok(to) = ended {
-                        self.forget(to);
+                        self.remove_queue_if_closed(to);
                     }
                 }
                 else => return,
@@ -165,7 +165,7 @@ impl LinkRunner {
         }
     }
 
-    fn forget(&self, to: Identity) {
+    fn remove_queue_if_closed(&self, to: Identity) {
         let mut queues = self.links.shared.queues.lock();
         if queues.get(&to).is_some_and(|queue| queue.frames.is_closed()) {
             queues.remove(&to);

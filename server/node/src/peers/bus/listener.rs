@@ -12,9 +12,9 @@ use rondache_cluster::member::View;
 use rondache_protocol::bus::{
     codec::{self, MESSAGE_LEN_MAX},
     frame,
-    hello::{Accepted, Accepter, HelloError, Peer, Purpose, Refusal},
+    hello::{Accepter, HelloError, Peer, PendingAdmission, Purpose, Refusal},
     identity::Identity,
-    record::Records,
+    record::RecordCipher,
 };
 use serde::de::DeserializeOwned;
 use tokio::{
@@ -27,18 +27,21 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    control::{Answer, CONTROL_KIND, Control, QUESTION_KIND, Question, to_frame},
+    control::{Answer, CONTROL_FRAME_KIND, Control, QUESTION_FRAME_KIND, Question, to_frame},
     credentials::Credentials,
-    dial::{DialError, HELLO_DEADLINE, check_advertised, prepare, refuse, take_frame},
-    handshakes::Handshakes,
+    dial::{
+        DialError, HANDSHAKE_TIMEOUT, check_advertised_addr, handle_handshake_frame, send_refusal_and_close,
+        set_socket_options,
+    },
+    handshakes::HandshakeLimiter,
     stream::{BusStream, DetachedStream},
 };
 use crate::report::logging::LogRateLimiter;
 
-/// How long a node may take to send its question after the handshake.
-const QUESTION_DEADLINE: Duration = Duration::from_secs(2);
-/// The pause when the system has no file descriptor left for another connection.
-const PAUSE_WHEN_EXHAUSTED: Duration = Duration::from_millis(100);
+/// The time limit for reading a node's question after the handshake, and for answering it.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a failed `accept`, for example when no file descriptor is left.
+const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Takes accepted connections of [`Purpose::Forward`], [`Purpose::Replicate`] and [`Purpose::Relay`], and this node's
 /// credentials. It is called on the cluster's thread and passes the connection to a worker.
@@ -61,7 +64,7 @@ pub(crate) struct BusListener {
     /// This node's credentials for every handshake.
     pub(crate) credentials: Arc<Credentials>,
     /// The running handshakes.
-    pub(crate) handshakes: Handshakes,
+    pub(crate) handshakes: HandshakeLimiter,
     /// The members.
     pub view: watch::Receiver<Arc<View>>,
     /// Receives accepted connections for remote requests, replication and relaying.
@@ -72,7 +75,7 @@ pub(crate) struct BusListener {
     pub(crate) inbound: mpsc::Sender<Inbound>,
     /// Limits log lines about rejected connections.
     pub(crate) quiet: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>>>,
-    /// When the node started, for `quiet`.
+    /// When the listener started. The log rate limiter's clock counts from here.
     pub started: Instant,
 }
 
@@ -97,7 +100,7 @@ impl BusListener {
                     let this = self.clone();
                     tasks.spawn(async move {
                         let shaken = tokio::select! {
-                            shaken = this.shake(stream, from) => shaken,
+                            shaken = this.handshake_or_log_refusal(stream, from) => shaken,
                             _ = gives_way => None,
                         };
                         if let Some((stream, peer)) = shaken {
@@ -111,7 +114,7 @@ impl BusListener {
                     if self.may_log(Ipv4Addr::UNSPECIFIED.into(), None) {
                         tracing::warn!(%error, "could not accept a connection on the bus port");
                     }
-                    sleep(PAUSE_WHEN_EXHAUSTED).await;
+                    sleep(ACCEPT_ERROR_BACKOFF).await;
                 }
             }
         }
@@ -121,8 +124,8 @@ impl BusListener {
         self.view.borrow().live().any(|member| member.info.addrs.bus.ip() == addr)
     }
 
-    async fn shake(&self, stream: TcpStream, from: SocketAddr) -> Option<(BusStream, Peer)> {
-        match accept(stream, &self.credentials, |peer| self.gate(peer)).await {
+    async fn handshake_or_log_refusal(&self, stream: TcpStream, from: SocketAddr) -> Option<(BusStream, Peer)> {
+        match accept(stream, &self.credentials, |peer| self.authorize_peer(peer)).await {
             Ok(shaken) => Some(shaken),
             Err(error) if error.is_caused_by_joining() => {
                 tracing::debug!(%from, "refused a connection on the bus port: {error}");
@@ -141,7 +144,7 @@ impl BusListener {
     /// Checks that an authenticated peer may connect for its purpose. Questions and control messages are also accepted
     /// from unknown and dead nodes, so that they can join or learn that they count as dead. An outdated generation of a
     /// member is always refused.
-    fn gate(&self, peer: &Peer) -> Result<(), Refusal> {
+    fn authorize_peer(&self, peer: &Peer) -> Result<(), Refusal> {
         let view = self.view.borrow();
         let known = view.members.get(&peer.identity.id);
         if known.is_some_and(|member| member.info.identity.generation > peer.identity.generation) {
@@ -162,8 +165,8 @@ impl BusListener {
 
     async fn serve(&self, stream: BusStream, peer: Peer) {
         match peer.purpose {
-            Purpose::Ask => self.answer(stream, peer).await,
-            Purpose::Control => self.receive(stream, peer.identity).await,
+            Purpose::Ask => self.answer_question(stream, peer).await,
+            Purpose::Control => self.receive_control_messages(stream, peer.identity).await,
             Purpose::Forward | Purpose::Replicate { .. } | Purpose::Relay { .. } => match stream.detach() {
                 Ok(stream) => (self.on_stream)(peer, stream, &self.credentials),
                 Err(error) => tracing::debug!(%error, "an accepted connection is gone"),
@@ -171,9 +174,9 @@ impl BusListener {
         }
     }
 
-    async fn answer(&self, mut stream: BusStream, peer: Peer) {
-        let answered = timeout(QUESTION_DEADLINE, async {
-            let mut reader = MessageReader::new(QUESTION_KIND);
+    async fn answer_question(&self, mut stream: BusStream, peer: Peer) {
+        let answered = timeout(QUESTION_TIMEOUT, async {
+            let mut reader = MessageReader::new(QUESTION_FRAME_KIND);
             let answer = match reader.next(&mut stream).await.ok()??? {
                 Question::IsAlive(who) => Answer::IsAlive(self.view.borrow().is_alive(&who)),
                 question => match self.check_joiner(&question).await {
@@ -185,7 +188,7 @@ impl BusListener {
                     Err(reason) => Answer::Refused(reason),
                 },
             };
-            stream.send(&to_frame(QUESTION_KIND, &answer).ok()?).await.ok()
+            stream.send(&to_frame(QUESTION_FRAME_KIND, &answer).ok()?).await.ok()
         });
         if !matches!(answered.await, Ok(Some(()))) {
             tracing::debug!("a node closed its connection before the answer");
@@ -195,13 +198,13 @@ impl BusListener {
     /// Refuses a joining node if its address is not allowed or not reachable, or if its version is incompatible.
     async fn check_joiner(&self, question: &Question) -> Result<(), String> {
         let Question::Join(_, info) = question else { return Ok(()) };
-        self.credentials.admits(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
+        self.credentials.check_peer_allowed(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
         self.credentials.check_version(info.protocol).await?;
         if self.view.borrow().get(&info.identity).is_some() {
             // The node is already a member, and rejoins after a partition.
             return Ok(());
         }
-        let checked = check_advertised(info, &self.credentials).await;
+        let checked = check_advertised_addr(info, &self.credentials).await;
         if let Err(reason) = &checked
             && self.may_log(info.addrs.bus.ip(), None)
         {
@@ -215,8 +218,8 @@ impl BusListener {
         self.quiet.lock().unwrap_or_else(PoisonError::into_inner).may_log(from, kind, now_ms)
     }
 
-    async fn receive(&self, mut stream: BusStream, from: Identity) {
-        let mut reader = MessageReader::new(CONTROL_KIND);
+    async fn receive_control_messages(&self, mut stream: BusStream, from: Identity) {
+        let mut reader = MessageReader::new(CONTROL_FRAME_KIND);
         loop {
             match reader.next(&mut stream).await {
                 Ok(Some(Some(message))) => {
@@ -288,39 +291,44 @@ pub(crate) async fn accept(
     credentials: &Credentials,
     gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
 ) -> Result<(BusStream, Peer), DialError> {
-    prepare(&stream);
-    let shaken = timeout(HELLO_DEADLINE, shake(&mut stream, credentials, gate));
+    set_socket_options(&stream);
+    let shaken = timeout(HANDSHAKE_TIMEOUT, accept_handshake(&mut stream, credentials, gate));
     let (peer, records, revocation) = shaken.await.map_err(|_| DialError::Timeout)??;
-    Ok((BusStream::new(stream, records).until(revocation).metered(credentials.traffic.meter(peer.identity)), peer))
+    Ok((
+        BusStream::new(stream, records)
+            .with_revocation(revocation)
+            .with_sent_bytes_counter(credentials.traffic.new_counter(peer.identity)),
+        peer,
+    ))
 }
 
-async fn shake(
+async fn accept_handshake(
     stream: &mut TcpStream,
     credentials: &Credentials,
     gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
-) -> Result<(Peer, Option<Records>, CancellationToken), DialError> {
-    let proven = prove(stream, credentials).await;
+) -> Result<(Peer, Option<RecordCipher>, CancellationToken), DialError> {
+    let proven = authenticate_peer(stream, credentials).await;
     if let Err(DialError::Hello(HelloError::Refusing(refusal))) = &proven {
-        refuse(stream, refusal).await;
+        send_refusal_and_close(stream, refusal).await;
     }
     let accepted = proven?;
-    if let Err(refusal) = accepted.check().and_then(|()| gate(accepted.peer())) {
+    if let Err(refusal) = accepted.check_same_cluster().and_then(|()| gate(accepted.peer())) {
         stream.write_all(&accepted.refuse(refusal.clone())?).await?;
         let _ = stream.shutdown().await;
         return Err(HelloError::Refusing(refusal).into());
     }
-    let revocation = credentials.revocation_of(accepted.key()).map_err(HelloError::Refusing)?;
+    let revocation = credentials.revocation_token(accepted.key()).map_err(HelloError::Refusing)?;
     let (peer, answer, records) = accepted.admit()?;
     stream.write_all(&answer).await?;
     Ok((peer, records, revocation))
 }
 
 /// Lets the peer prove that it knows the secret.
-async fn prove(stream: &mut TcpStream, credentials: &Credentials) -> Result<Accepted, DialError> {
-    credentials.admits(stream.peer_addr()?.ip()).map_err(HelloError::Refusing)?;
-    let local = credentials.local();
-    let second_key = credentials.key_besides(&local.key);
+async fn authenticate_peer(stream: &mut TcpStream, credentials: &Credentials) -> Result<PendingAdmission, DialError> {
+    credentials.check_peer_allowed(stream.peer_addr()?.ip()).map_err(HelloError::Refusing)?;
+    let local = credentials.handshake_params();
+    let second_key = credentials.key_other_than(&local.key);
     let (accepter, greeting) = Accepter::start(local)?;
     stream.write_all(&greeting).await?;
-    take_frame(stream, |frame| accepter.or_with(second_key).on_frame(frame)).await
+    handle_handshake_frame(stream, |frame| accepter.with_second_key(second_key).on_frame(frame)).await
 }

@@ -13,8 +13,8 @@
 //! | [`stream`] | a connection after its handshake |
 //! | `traffic` | the bytes that are sent to each node |
 //!
-//! **Trust.** `Settings::admits_node` decides with which addresses a node communicates at all. It is checked before
-//! anything is sent, and for everything that arrives. Every connection begins with the handshake of
+//! **Trust.** `Settings::check_peer_allowed` decides with which addresses a node communicates at all. It is checked
+//! before anything is sent, and for everything that arrives. Every connection begins with the handshake of
 //! [`hello`](rondache_protocol::bus::hello), in which both sides prove that they know the cluster's secret. Then
 //! everything is encrypted. A cluster without a secret must stay on one machine, and is not encrypted. Datagrams have a
 //! key of their own: see [`seal`](rondache_cluster::membership::seal).

@@ -6,11 +6,11 @@ use rondache_protocol::bus::identity::Identity;
 use tokio::sync::Notify;
 
 /// The maximum number of queued results. Further ones are dropped, because attempts are repeated.
-const LEN_MAX: usize = 1024;
+const QUEUED_RESULTS_MAX: usize = 1024;
 
 /// The result of an attempt to connect to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Path {
+pub(crate) enum ConnectOutcome {
     /// The member was reached directly.
     Direct,
     /// The member was reached through a third node.
@@ -23,22 +23,22 @@ pub(crate) enum Path {
 
 /// The connection results that the cluster thread has not taken yet.
 #[derive(Debug, Default)]
-pub(crate) struct Paths {
-    found: Mutex<Vec<(Identity, Path)>>,
+pub(crate) struct ConnectOutcomeQueue {
+    found: Mutex<Vec<(Identity, ConnectOutcome)>>,
     has_news: Notify,
 }
 
-impl Paths {
-    pub(super) fn note(&self, to: Identity, path: Path) {
+impl ConnectOutcomeQueue {
+    pub(super) fn push(&self, to: Identity, path: ConnectOutcome) {
         let mut found = self.found.lock();
-        if found.len() < LEN_MAX {
+        if found.len() < QUEUED_RESULTS_MAX {
             found.push((to, path));
         }
         self.has_news.notify_one();
     }
 
     /// Waits for connection results, and takes them. Only one task may wait.
-    pub(in crate::peers) async fn take(&self) -> Vec<(Identity, Path)> {
+    pub(in crate::peers) async fn take(&self) -> Vec<(Identity, ConnectOutcome)> {
         self.has_news.notified().await;
         std::mem::take(&mut self.found.lock())
     }

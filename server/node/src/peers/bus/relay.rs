@@ -24,16 +24,16 @@ use tokio::{
 use super::{
     credentials::Credentials,
     dial::{DialError, connect, dial, shake_hands, shake_hands_with_relay},
-    paths::Path,
+    paths::ConnectOutcome,
     stream::BusStream,
 };
 
 /// The head start of the direct connection. After this time a relay is tried in parallel.
-const HEAD_START: Duration = Duration::from_millis(250);
+const DIRECT_DIAL_HEAD_START: Duration = Duration::from_millis(250);
 /// The maximum number of relays that are tried, one after the other.
 const RELAYS_TRIED_MAX: usize = 2;
 /// How much longer the relays may take after the direct connection has failed.
-const RELAY_DEADLINE: Duration = Duration::from_millis(700);
+const RELAY_DIAL_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A connection through a third node is closed after this time. The next one may be direct again.
 const RELAY_LIFETIME_MAX: Duration = Duration::from_secs(60);
@@ -52,37 +52,37 @@ pub async fn dial_member(
     to: Identity,
     others: Vec<SocketAddr>,
 ) -> Result<(BusStream, Peer), DialError> {
-    let mut attempt = Attempt { credentials, to, path: Some(Path::Silent) };
+    let mut attempt = DialAttemptGuard { credentials, to, path: Some(ConnectOutcome::Silent) };
     let connected;
-    (attempt.path, connected) = try_paths(addr, credentials, purpose, to, others).await;
+    (attempt.path, connected) = dial_direct_or_relayed(addr, credentials, purpose, to, others).await;
     connected
 }
 
 /// A connection attempt. It reports its result when dropped, so a cancelled attempt is reported too.
-struct Attempt<'a> {
+struct DialAttemptGuard<'a> {
     credentials: &'a Credentials,
     to: Identity,
-    path: Option<Path>,
+    path: Option<ConnectOutcome>,
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for DialAttemptGuard<'_> {
     fn drop(&mut self) {
-        self.path.into_iter().for_each(|path| self.credentials.paths.note(self.to, path));
+        self.path.into_iter().for_each(|path| self.credentials.paths.push(self.to, path));
     }
 }
 
-/// Connects to a member directly, or through one of `others` if that is slow or fails. Returns the path with the
-/// connection, and does not report it. The path is `None` if either side rejected the handshake.
-pub(in crate::peers) async fn try_paths(
+/// Connects to a member directly, or through one of `others` if that is slow or fails. Returns how the attempt ended,
+/// without reporting that to failure detection. The outcome is `None` if either side rejected the handshake.
+pub(in crate::peers) async fn dial_direct_or_relayed(
     addr: SocketAddr,
     credentials: &Credentials,
     purpose: Purpose,
     to: Identity,
     others: Vec<SocketAddr>,
-) -> (Option<Path>, Result<(BusStream, Peer), DialError>) {
+) -> (Option<ConnectOutcome>, Result<(BusStream, Peer), DialError>) {
     let has_others = !others.is_empty();
     let detour = async {
-        sleep(HEAD_START).await;
+        sleep(DIRECT_DIAL_HEAD_START).await;
         for via in fastrand::choose_multiple(others, RELAYS_TRIED_MAX) {
             match dial_through(via, credentials, purpose, to).await {
                 Ok(connected) => return connected,
@@ -95,18 +95,18 @@ pub(in crate::peers) async fn try_paths(
     tokio::pin!(direct, detour);
     let connected = tokio::select! {
         connected = &mut direct => connected,
-        connected = &mut detour => return (Some(Path::Relayed), Ok(connected)),
+        connected = &mut detour => return (Some(ConnectOutcome::Relayed), Ok(connected)),
     };
     let path = match &connected {
-        Ok(_) => Some(Path::Direct),
-        Err(error) if error.is_network_error() => Some(Path::Silent),
-        Err(error) => error.proves_absence().then_some(Path::Refused),
+        Ok(_) => Some(ConnectOutcome::Direct),
+        Err(error) if error.is_network_error() => Some(ConnectOutcome::Silent),
+        Err(error) => error.proves_peer_is_gone().then_some(ConnectOutcome::Refused),
     };
     if has_others
-        && path == Some(Path::Silent)
-        && let Ok(connected) = timeout(RELAY_DEADLINE, detour).await
+        && path == Some(ConnectOutcome::Silent)
+        && let Ok(connected) = timeout(RELAY_DIAL_TIMEOUT, detour).await
     {
-        return (Some(Path::Relayed), Ok(connected));
+        return (Some(ConnectOutcome::Relayed), Ok(connected));
     }
     (path, connected)
 }
@@ -150,11 +150,11 @@ pub async fn relay_connection(
 pub(super) fn set_tcp_timeouts(stream: &TcpStream) -> io::Result<()> {
     /// The connection breaks if the peer's kernel acknowledges no data for this long. The kernel of a frozen process
     /// still acknowledges.
-    const SILENCE_MAX: Duration = Duration::from_secs(2);
+    const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
     /// The interval of keepalive probes on an idle connection.
-    const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+    const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
     let socket = SockRef::from(stream);
-    let probes = socket2::TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
+    let probes = socket2::TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&probes)?;
-    os::set_user_timeout(&socket, SILENCE_MAX)
+    os::set_user_timeout(&socket, TCP_USER_TIMEOUT)
 }

@@ -15,7 +15,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use rondache_protocol::bus::record::{self, PAYLOAD_LEN_MAX, RECORD_LEN_MAX, Records};
+use rondache_protocol::bus::record::{self, PAYLOAD_LEN_MAX, RECORD_LEN_MAX, RecordCipher};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::TcpStream,
@@ -49,7 +49,7 @@ pub struct DetachedStream {
 
 #[derive(Debug)]
 struct Cipher {
-    records: Records,
+    records: RecordCipher,
     /// Completes when the secret of the handshake is no longer valid.
     revoked: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Received records that the reader had no room for, and an incomplete one. At most [`READ_LEN`].
@@ -64,7 +64,7 @@ struct Cipher {
 impl BusStream {
     /// A connection whose further bytes are encrypted by `records`, if given.
     #[must_use]
-    pub fn new(tcp: TcpStream, records: Option<Records>) -> Self {
+    pub fn new(tcp: TcpStream, records: Option<RecordCipher>) -> Self {
         let cipher = |records| {
             Box::new(Cipher { records, revoked: None, received: Vec::new(), opened: Vec::new(), unsent: Vec::new() })
         };
@@ -72,12 +72,12 @@ impl BusStream {
     }
 
     /// Adds the bytes that are written from now on to this counter.
-    pub(super) fn metered(self, sent_bytes: Arc<AtomicU64>) -> Self {
+    pub(super) fn with_sent_bytes_counter(self, sent_bytes: Arc<AtomicU64>) -> Self {
         Self { sent_bytes, ..self }
     }
 
     /// Lets all reads of an encrypted connection fail from the moment that `revocation` is cancelled.
-    pub(super) fn until(mut self, revocation: CancellationToken) -> Self {
+    pub(super) fn with_revocation(mut self, revocation: CancellationToken) -> Self {
         if let Some(cipher) = &mut self.cipher {
             cipher.revoked = Some(Box::pin(revocation.cancelled_owned()));
         }
@@ -113,7 +113,7 @@ impl DetachedStream {
     ///
     /// # Errors
     /// The system's error.
-    pub fn attach_bare(self) -> io::Result<TcpStream> {
+    pub fn attach_as_raw_tcp(self) -> io::Result<TcpStream> {
         self.tcp.set_nonblocking(true)?;
         TcpStream::from_std(self.tcp)
     }
@@ -160,7 +160,7 @@ impl AsyncWrite for BusStream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { tcp, cipher, .. } = self.get_mut();
         // A TCP socket has nothing to flush.
-        cipher.as_mut().map_or(Poll::Ready(Ok(())), |cipher| cipher.poll_unsent(cx, tcp))
+        cipher.as_mut().map_or(Poll::Ready(Ok(())), |cipher| cipher.poll_flush_unsent(cx, tcp))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -175,10 +175,10 @@ impl Cipher {
             return Poll::Ready(Err(io::Error::other("the connection's secret is no longer valid")));
         }
         let room = buf.remaining();
-        self.hand_out_opened(buf);
-        if record::first(&self.received).is_some() {
+        self.drain_plaintext_into(buf);
+        if record::first_complete(&self.received).is_some() {
             let received = std::mem::take(&mut self.received);
-            let used = self.open(&received, buf, room)?;
+            let used = self.decrypt_records(&received, buf, room)?;
             self.received.extend_from_slice(&received[used..]);
         }
         while buf.remaining() == room && room > 0 {
@@ -214,7 +214,7 @@ impl Cipher {
             return Poll::Ready(if is_cut_short { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(true) });
         }
         let room = buf.remaining();
-        let used = self.open(&sealed[..len], buf, room)?;
+        let used = self.decrypt_records(&sealed[..len], buf, room)?;
         self.received.clear();
         if used < len {
             self.received.extend_from_slice(&sealed[used..len]);
@@ -226,9 +226,9 @@ impl Cipher {
 
     /// Decrypts the complete records in `sealed` that `buf` has room for. Returns the number of their bytes. `room` is
     /// the free space of `buf` before anything was read into it.
-    fn open(&mut self, sealed: &[u8], buf: &mut ReadBuf<'_>, room: usize) -> io::Result<usize> {
+    fn decrypt_records(&mut self, sealed: &[u8], buf: &mut ReadBuf<'_>, room: usize) -> io::Result<usize> {
         let mut used = 0;
-        while let Some(record) = record::first(&sealed[used..]) {
+        while let Some(record) = record::first_complete(&sealed[used..]) {
             let is_empty = buf.remaining() == room;
             let opened = if record::payload_len(record) <= buf.remaining() {
                 let into = buf.initialize_unfilled_to(record.len().min(buf.remaining()));
@@ -237,7 +237,7 @@ impl Cipher {
                 self.opened.resize(record.len(), 0);
                 let opened = self.records.open(record, &mut self.opened);
                 self.opened.truncate(*opened.as_ref().unwrap_or(&0));
-                self.hand_out_opened(buf);
+                self.drain_plaintext_into(buf);
                 opened.map(drop)
             } else {
                 break;
@@ -252,14 +252,14 @@ impl Cipher {
         Ok(used)
     }
 
-    fn hand_out_opened(&mut self, buf: &mut ReadBuf<'_>) {
+    fn drain_plaintext_into(&mut self, buf: &mut ReadBuf<'_>) {
         let len = self.opened.len().min(buf.remaining());
         buf.put_slice(&self.opened[..len]);
         self.opened.drain(..len);
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, tcp: &mut TcpStream, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_unsent(cx, tcp))?;
+        ready!(self.poll_flush_unsent(cx, tcp))?;
         SEALED.with_borrow_mut(|sealed| {
             let mut taken = 0;
             while taken < bytes.len() {
@@ -279,7 +279,7 @@ impl Cipher {
         })
     }
 
-    fn poll_unsent(&mut self, cx: &mut Context<'_>, tcp: &mut TcpStream) -> Poll<io::Result<()>> {
+    fn poll_flush_unsent(&mut self, cx: &mut Context<'_>, tcp: &mut TcpStream) -> Poll<io::Result<()>> {
         if self.unsent.is_empty() {
             return Poll::Ready(Ok(()));
         }
@@ -301,7 +301,7 @@ mod tests {
 
     use rondache_protocol::bus::{
         frame,
-        hello::{Accepter, Dialer, HELLO_LEN_MAX, Local, Purpose, VERSIONS},
+        hello::{Accepter, Dialer, HELLO_LEN_MAX, LocalCredentials, Purpose, VERSIONS},
         identity::{ClusterId, Identity, NodeId},
         secret::ClusterKey,
     };
@@ -310,8 +310,8 @@ mod tests {
     use super::*;
 
     /// The ciphers for the two ends of a connection.
-    fn ciphers() -> [Option<Records>; 2] {
-        let local = |id| Local {
+    fn ciphers() -> [Option<RecordCipher>; 2] {
+        let local = |id| LocalCredentials {
             identity: Identity { generation: 1, id: NodeId(id) },
             cluster: Some(ClusterId(1)),
             versions: VERSIONS,
@@ -328,7 +328,7 @@ mod tests {
         [accepting, dialling]
     }
 
-    async fn connection() -> (BusStream, BusStream) {
+    async fn encrypted_stream_pair() -> (BusStream, BusStream) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = listener.accept().await.unwrap();
@@ -338,7 +338,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_return_what_was_written_at_any_sizes() {
-        let (mut writer, mut reader) = connection().await;
+        let (mut writer, mut reader) = encrypted_stream_pair().await;
         let mut rng = fastrand::Rng::with_seed(1);
         let all: Vec<u8> = (0..3_000_000).map(|_| rng.u8(..)).collect();
         let sent = all.clone();
@@ -365,7 +365,7 @@ mod tests {
     #[tokio::test]
     async fn modified_or_repeated_record_ends_the_connection() {
         for is_repeated in [false, true] {
-            let (writer, mut reader) = connection().await;
+            let (writer, mut reader) = encrypted_stream_pair().await;
             let BusStream { mut tcp, cipher, .. } = writer;
             let mut sealed = vec![0; RECORD_LEN_MAX];
             let len = cipher.unwrap().records.seal(b"FLUSHALL", &mut sealed).unwrap();

@@ -28,39 +28,39 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    control::{Answer, CONTROL_KIND, Control, Question, to_frame},
+    control::{Answer, CONTROL_FRAME_KIND, Control, Question, to_frame},
     credentials::{AddressCheck, ClusterFacts, Credentials},
-    dial::{DialError, HELLO_DEADLINE, ask, dial},
-    handshakes::{HANDSHAKES_MAX, Handshakes},
+    dial::{DialError, HANDSHAKE_TIMEOUT, ask, dial},
+    handshakes::{HANDSHAKES_MAX, HandshakeLimiter},
     listener::{BusListener, Inbound, OnStream},
     relay::{self, dial_member},
     stream::{BusStream, DetachedStream},
 };
 use crate::report::logging::LogRateLimiter;
 
-const FACTS: ClusterFacts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL };
+const FACTS: ClusterFacts =
+    ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL_BUT_DB_0 };
 
 fn node(id: u128) -> Identity {
     info(id, 1).identity
 }
 
-/// Admits every address.
-fn anyone() -> AddressCheck {
+fn allow_any_address() -> AddressCheck {
     Arc::new(|_| Ok(()))
 }
 
 fn credentials(id: u128, secret: &str) -> Arc<Credentials> {
-    credentials_that(id, secret, anyone())
+    credentials_with_address_check(id, secret, allow_any_address())
 }
 
-fn credentials_that(id: u128, secret: &str, admits: AddressCheck) -> Arc<Credentials> {
+fn credentials_with_address_check(id: u128, secret: &str, admits: AddressCheck) -> Arc<Credentials> {
     let credentials = Credentials::new(node(id), "shop", secret, admits);
-    credentials.join(FACTS);
+    credentials.set_cluster_once(FACTS);
     Arc::new(credentials)
 }
 
 /// A node that only listens.
-struct Target {
+struct ListeningNode {
     addr: SocketAddr,
     view: watch::Sender<Arc<View>>,
     inbound: mpsc::Receiver<Inbound>,
@@ -68,7 +68,7 @@ struct Target {
     _task: AbortOnDropHandle<()>,
 }
 
-impl Target {
+impl ListeningNode {
     /// The next connection that the node hands over.
     async fn take_stream(&self) -> (Peer, BusStream) {
         let taken = timeout(Duration::from_secs(5), async {
@@ -90,22 +90,22 @@ fn view(members: &[(MemberInfo, Health)]) -> Arc<View> {
     Arc::new(View { version: 1, members: members.iter().map(member).collect() })
 }
 
-async fn target() -> Target {
-    target_that(anyone()).await
+async fn listening_node() -> ListeningNode {
+    listening_node_with_address_check(allow_any_address()).await
 }
 
-async fn target_that(admits: AddressCheck) -> Target {
+async fn listening_node_with_address_check(admits: AddressCheck) -> ListeningNode {
     let streams: Arc<Mutex<Vec<_>>> = Arc::default();
     let taken = streams.clone();
     let on_stream: OnStream = Arc::new(move |peer, stream, _| taken.lock().expect("no panic").push((peer, stream)));
-    listen(credentials_that(1, "s", admits), streams, on_stream).await
+    listen(credentials_with_address_check(1, "s", admits), streams, on_stream).await
 }
 
 /// A member that passes connections on to another.
-async fn relay_to(to: SocketAddr) -> Target {
+async fn relay_to(to: SocketAddr) -> ListeningNode {
     let on_stream: OnStream = Arc::new(move |_, stream, credentials| {
         let credentials = credentials.clone();
-        let asker = stream.attach_bare().expect("a socket");
+        let asker = stream.attach_as_raw_tcp().expect("a socket");
         tokio::spawn(async move { relay::relay_connection(asker, to, &credentials).await });
     });
     listen(credentials(4, "s"), Arc::default(), on_stream).await
@@ -115,14 +115,14 @@ async fn listen(
     credentials: Arc<Credentials>,
     streams: Arc<Mutex<Vec<(Peer, DetachedStream)>>>,
     on_stream: OnStream,
-) -> Target {
+) -> ListeningNode {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let addr = listener.local_addr().expect("a bound socket");
     let (view_sender, view_receiver) = watch::channel(view(&[(info(2, 1), Health::Alive), (info(3, 1), Health::Dead)]));
     let (inbound_sender, inbound) = mpsc::channel(16);
     let bus = Arc::new(BusListener {
         credentials,
-        handshakes: Handshakes::default(),
+        handshakes: HandshakeLimiter::default(),
         view: view_receiver,
         on_stream,
         on_refusal: Arc::new(|_, _| {}),
@@ -131,10 +131,10 @@ async fn listen(
         started: Instant::now(),
     });
     let task = AbortOnDropHandle::new(tokio::spawn(bus.run(listener)));
-    Target { addr, view: view_sender, inbound, streams, _task: task }
+    ListeningNode { addr, view: view_sender, inbound, streams, _task: task }
 }
 
-async fn refusal(target: &Target, credentials: &Credentials, purpose: Purpose) -> HelloError {
+async fn dial_expecting_refusal(target: &ListeningNode, credentials: &Credentials, purpose: Purpose) -> HelloError {
     match dial(target.addr, credentials, purpose, None).await {
         Err(DialError::Hello(error)) => error,
         other => panic!("not refused in words: {other:?}"),
@@ -142,17 +142,17 @@ async fn refusal(target: &Target, credentials: &Credentials, purpose: Purpose) -
 }
 
 /// Sends these bytes and returns what the target sends after its greeting until it closes.
-async fn answer_to(target: &Target, bytes: &[u8]) -> Vec<u8> {
+async fn answer_to(target: &ListeningNode, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(target.addr).await.expect("it listens");
     stream.write_all(bytes).await.expect("it reads");
     let mut answer = Vec::new();
     // A reset after the answer is fine as well.
-    let _ = timeout(HELLO_DEADLINE * 2, stream.read_to_end(&mut answer)).await.expect("it closes in time");
+    let _ = timeout(HANDSHAKE_TIMEOUT * 2, stream.read_to_end(&mut answer)).await.expect("it closes in time");
     let (_, greeting_len) = frame::decode(&answer, HELLO_LEN_MAX).expect("undamaged").expect("a greeting");
     answer.split_off(greeting_len)
 }
 
-async fn assert_serves(target: &Target) {
+async fn assert_serves(target: &ListeningNode) {
     let (_, answer) = ask(target.addr, &credentials(2, "s"), Some(node(1)), &Question::IsAlive(node(2)))
         .await
         .expect("members are answered");
@@ -161,7 +161,7 @@ async fn assert_serves(target: &Target) {
 
 #[tokio::test]
 async fn invalid_bytes_are_rejected_and_other_peers_are_served() {
-    let target = target().await;
+    let target = listening_node().await;
     let refused = Refusal::NotRondache.to_frame();
     assert_eq!(answer_to(&target, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await, refused);
     assert_eq!(answer_to(&target, b"*1\r\n$4\r\nPING\r\n").await, refused);
@@ -173,27 +173,31 @@ async fn invalid_bytes_are_rejected_and_other_peers_are_served() {
 
 #[tokio::test]
 async fn wrong_secret_is_rejected() {
-    let target = target().await;
-    let refused = refusal(&target, &credentials(2, "wrong"), Purpose::Control).await;
+    let target = listening_node().await;
+    let refused = dial_expecting_refusal(&target, &credentials(2, "wrong"), Purpose::Control).await;
     assert_eq!(refused, HelloError::Refused(Refusal::WrongSecret { mine: Some(FACTS.id) }));
     assert_serves(&target).await;
 }
 
 #[tokio::test]
 async fn member_of_another_cluster_is_rejected() {
-    let target = target().await;
-    let stranger = Credentials::new(node(2), "shop", "s", anyone());
-    stranger.join(ClusterFacts { id: ClusterId(8), hash_seed: 3, whole_databases: WholeDatabases::ALL });
-    let refused = refusal(&target, &stranger, Purpose::Control).await;
+    let target = listening_node().await;
+    let stranger = Credentials::new(node(2), "shop", "s", allow_any_address());
+    stranger.set_cluster_once(ClusterFacts {
+        id: ClusterId(8),
+        hash_seed: 3,
+        whole_databases: WholeDatabases::ALL_BUT_DB_0,
+    });
+    let refused = dial_expecting_refusal(&target, &stranger, Purpose::Control).await;
     assert_eq!(refused, HelloError::Refused(Refusal::OtherClusterId { mine: ClusterId(7) }));
 }
 
 #[tokio::test]
 async fn dead_or_unknown_nodes_may_ask_but_not_forward_or_replicate() {
-    let target = target().await;
-    let refused = refusal(&target, &credentials(3, "s"), Purpose::Forward).await;
+    let target = listening_node().await;
+    let refused = dial_expecting_refusal(&target, &credentials(3, "s"), Purpose::Forward).await;
     assert_eq!(refused, HelloError::Refused(Refusal::DeadIdentity));
-    let refused = refusal(&target, &credentials(4, "s"), Purpose::Forward).await;
+    let refused = dial_expecting_refusal(&target, &credentials(4, "s"), Purpose::Forward).await;
     assert_eq!(refused, HelloError::Refused(Refusal::UnknownIdentity));
     let question = Question::IsAlive(node(3));
     let (_, answer) = ask(target.addr, &credentials(3, "s"), None, &question).await.expect("it is answered");
@@ -202,15 +206,15 @@ async fn dead_or_unknown_nodes_may_ask_but_not_forward_or_replicate() {
 
 #[tokio::test]
 async fn node_of_an_earlier_generation_is_rejected() {
-    let target = target().await;
+    let target = listening_node().await;
     target.view.send_replace(view(&[(info(2, 5), Health::Alive)]));
-    let refused = refusal(&target, &credentials(2, "s"), Purpose::Control).await;
+    let refused = dial_expecting_refusal(&target, &credentials(2, "s"), Purpose::Control).await;
     assert_eq!(refused, HelloError::Refused(Refusal::DeadIdentity));
 }
 
 #[tokio::test]
 async fn silent_connections_are_closed_and_delay_no_others() {
-    let target = target().await;
+    let target = listening_node().await;
     let mut silent = Vec::new();
     for _ in 0..50 {
         silent.push(TcpStream::connect(target.addr).await.expect("it listens"));
@@ -219,12 +223,12 @@ async fn silent_connections_are_closed_and_delay_no_others() {
     let mut slow = silent.pop().expect("there are fifty");
     slow.write_all(&[1]).await.expect("it is still open");
     // A reset is fine as well.
-    let _ = timeout(HELLO_DEADLINE * 2, slow.read_to_end(&mut Vec::new())).await.expect("it is cut off in time");
+    let _ = timeout(HANDSHAKE_TIMEOUT * 2, slow.read_to_end(&mut Vec::new())).await.expect("it is cut off in time");
 }
 
 #[tokio::test]
 async fn unfinished_handshakes_do_not_keep_members_out() {
-    let target = target().await;
+    let target = listening_node().await;
     let mut silent = Vec::new();
     for _ in 0..HANDSHAKES_MAX + 50 {
         silent.push(TcpStream::connect(target.addr).await.expect("it listens"));
@@ -234,7 +238,7 @@ async fn unfinished_handshakes_do_not_keep_members_out() {
 
 #[tokio::test]
 async fn accepted_stream_is_passed_on_without_losing_bytes() {
-    let target = target().await;
+    let target = listening_node().await;
     let purpose = Purpose::Replicate { stream: 1, streams: 2, session: 9, first: 4 };
     let (mut stream, peer) =
         dial(target.addr, &credentials(2, "s"), purpose, Some(node(1))).await.expect("members may replicate");
@@ -249,7 +253,7 @@ async fn accepted_stream_is_passed_on_without_losing_bytes() {
 
 #[tokio::test]
 async fn member_out_of_reach_is_reached_through_another_member() {
-    let target = target().await;
+    let target = listening_node().await;
     let relay = relay_to(target.addr).await;
     // The kernel accepts the connection, but there is no handshake. So the direct connection neither works nor fails,
     // as during a partition.
@@ -272,11 +276,11 @@ async fn member_out_of_reach_is_reached_through_another_member() {
 
 #[tokio::test]
 async fn control_messages_arrive_in_order_and_unknown_ones_are_skipped() {
-    let mut target = target().await;
+    let mut target = listening_node().await;
     let (mut stream, _) =
         dial(target.addr, &credentials(2, "s"), Purpose::Control, Some(node(1))).await.expect("a member");
-    let message = |digest| to_frame(CONTROL_KIND, &Control::Members(Exchange::Digest(digest))).expect("short");
-    let unknown = to_frame(CONTROL_KIND, &(1_000_000_u64, 5_u8)).expect("short");
+    let message = |digest| to_frame(CONTROL_FRAME_KIND, &Control::Members(Exchange::Digest(digest))).expect("short");
+    let unknown = to_frame(CONTROL_FRAME_KIND, &(1_000_000_u64, 5_u8)).expect("short");
     stream.send(&[message(1), unknown, message(2)].concat()).await.expect("it is open");
     for digest in [1, 2] {
         let Some(Inbound::Control(from, message)) = target.inbound.recv().await else { panic!("no message") };
@@ -286,32 +290,32 @@ async fn control_messages_arrive_in_order_and_unknown_ones_are_skipped() {
 
 #[tokio::test]
 async fn only_a_refused_connection_or_another_node_proves_absence() {
-    let target = target().await;
+    let target = listening_node().await;
     let other = dial(target.addr, &credentials(2, "s"), Purpose::Control, Some(node(9))).await;
-    assert!(other.is_err_and(|error| error.proves_absence()));
+    assert!(other.is_err_and(|error| error.proves_peer_is_gone()));
     let closed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let addr = closed.local_addr().expect("a bound socket");
     drop(closed);
     let refused = dial(addr, &credentials(2, "s"), Purpose::Control, None).await;
-    assert!(refused.is_err_and(|error| error.proves_absence()));
+    assert!(refused.is_err_and(|error| error.proves_peer_is_gone()));
     let deaf = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let addr = deaf.local_addr().expect("a bound socket");
     let closer = tokio::spawn(async move { drop(deaf.accept().await) });
     let reset = dial(addr, &credentials(2, "s"), Purpose::Control, None).await;
-    assert!(reset.is_err_and(|error| !error.proves_absence()), "a reset alone is not");
+    assert!(reset.is_err_and(|error| !error.proves_peer_is_gone()), "a reset alone is not");
     closer.await.expect("no panic");
 }
 
 #[tokio::test]
 async fn node_that_admits_no_peer_names_the_missing_setting() {
     let nobody: AddressCheck = Arc::new(|_| Err(Refusal::PasswordWithoutSecret));
-    let target = target_that(nobody.clone()).await;
+    let target = listening_node_with_address_check(nobody.clone()).await;
     for secret in ["s", "", "other"] {
-        let refused = refusal(&target, &credentials(2, secret), Purpose::Ask).await;
+        let refused = dial_expecting_refusal(&target, &credentials(2, secret), Purpose::Ask).await;
         assert_eq!(refused, HelloError::Refused(Refusal::PasswordWithoutSecret));
     }
     assert!(Refusal::PasswordWithoutSecret.to_string().contains("--cluster-secret"));
-    let open = self::target().await;
-    let refused = refusal(&open, &credentials_that(2, "s", nobody), Purpose::Ask).await;
+    let open = self::listening_node().await;
+    let refused = dial_expecting_refusal(&open, &credentials_with_address_check(2, "s", nobody), Purpose::Ask).await;
     assert_eq!(refused, HelloError::Refusing(Refusal::PasswordWithoutSecret));
 }

@@ -15,14 +15,14 @@ pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
 
 impl Traffic {
     /// The counter for a new connection to `peer`.
-    pub(super) fn meter(&self, peer: Identity) -> Arc<AtomicU64> {
+    pub(super) fn new_counter(&self, peer: Identity) -> Arc<AtomicU64> {
         let meter = Arc::default();
         self.0.lock().push((peer, Arc::clone(&meter)));
         meter
     }
 
     /// Passes the bytes of each connection since the last call to `add`, and drops the counters of closed connections.
-    pub(in crate::peers) fn take(&self, mut add: impl FnMut(&Identity, u64)) {
+    pub(in crate::peers) fn drain_sent_bytes(&self, mut add: impl FnMut(&Identity, u64)) {
         self.0.lock().retain(|(peer, meter)| {
             let is_open = Arc::strong_count(meter) > 1;
             add(peer, meter.swap(0, Relaxed));

@@ -9,7 +9,7 @@ const WORD_BITS: usize = u64::BITS as usize;
 /// The slots for which workers need replicas, and how many replicas the coordinator can provide. Lock-free, because
 /// workers use it while they hold shards.
 #[derive(Debug)]
-pub struct AwaitedReplicas {
+pub struct SlotsAwaitingReplicas {
     /// One bit per slot.
     words: Box<[AtomicU64]>,
     /// Whether any bit may be set. If not, there is no need to check all words.
@@ -18,7 +18,7 @@ pub struct AwaitedReplicas {
     possible: AtomicUsize,
 }
 
-impl Default for AwaitedReplicas {
+impl Default for SlotsAwaitingReplicas {
     fn default() -> Self {
         Self {
             words: (0..usize::from(SLOTS).div_ceil(WORD_BITS)).map(|_| AtomicU64::new(0)).collect(),
@@ -28,37 +28,37 @@ impl Default for AwaitedReplicas {
     }
 }
 
-impl AwaitedReplicas {
-    /// How many replicas a slot can have with the current members. 0 while none are made.
+impl SlotsAwaitingReplicas {
+    /// How many replicas a slot can have with the current members. 0 while the coordinator creates no replicas.
     #[must_use]
-    pub fn possible(&self) -> usize {
+    pub fn possible_replica_count(&self) -> usize {
         self.possible.load(Relaxed)
     }
 
     /// Sets how many replicas a slot can have.
-    pub fn set_possible(&self, replicas: usize) {
+    pub fn set_possible_replica_count(&self, replicas: usize) {
         self.possible.store(replicas, Relaxed);
     }
 
     /// Call this when a write waits for the slot's replicas.
     pub fn insert(&self, slot: u16) {
         if let Some(word) = self.words.get(usize::from(slot) / WORD_BITS) {
-            word.fetch_or(bit(slot), Relaxed);
+            word.fetch_or(slot_bit_mask(slot), Relaxed);
             self.has_any.store(true, Relaxed);
         }
     }
 
-    /// Call this when the slot has another replica, or another owner.
+    /// Call this when the slot has gained a replica, or has moved to another owner.
     pub fn remove(&self, slot: u16) {
         if let Some(word) = self.words.get(usize::from(slot) / WORD_BITS) {
-            word.fetch_and(!bit(slot), Relaxed);
+            word.fetch_and(!slot_bit_mask(slot), Relaxed);
         }
     }
 
     /// Whether writes wait for the slot's replicas.
     #[must_use]
     pub fn contains(&self, slot: u16) -> bool {
-        self.words.get(usize::from(slot) / WORD_BITS).is_some_and(|word| word.load(Relaxed) & bit(slot) != 0)
+        self.words.get(usize::from(slot) / WORD_BITS).is_some_and(|word| word.load(Relaxed) & slot_bit_mask(slot) != 0)
     }
 
     /// Returns `true` only if no write waits for replicas. May return `false` spuriously.
@@ -82,7 +82,7 @@ impl AwaitedReplicas {
     }
 }
 
-const fn bit(slot: u16) -> u64 {
+const fn slot_bit_mask(slot: u16) -> u64 {
     1 << (slot as usize % WORD_BITS)
 }
 
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_slot_is_awaited_until_it_has_its_replica() {
-        let awaited = AwaitedReplicas::default();
+        let awaited = SlotsAwaitingReplicas::default();
         assert!(awaited.is_empty());
         [0, 63, 64, SLOTS - 1, u16::MAX].into_iter().for_each(|slot| awaited.insert(slot));
         assert!(!awaited.is_empty());

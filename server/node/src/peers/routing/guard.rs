@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Milliseconds between two heartbeats of the cluster's thread.
-pub const BEAT_INTERVAL_MS: u64 = 100;
+pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
-/// Whether this node may execute requests.
+/// Holds back requests after this node was frozen, until it has checked that it still owns its slots.
 #[derive(Debug, Default)]
-pub struct Guard {
+pub struct FreezeGuard {
     /// The highest allowed age of a heartbeat in ms. 0: the guard is off, as on a single node.
     gap_max_ms: AtomicU64,
     /// The time of the last heartbeat, by the boot-time clock in ms.
@@ -30,7 +30,7 @@ pub struct Guard {
     taken_from_ms: AtomicU64,
 }
 
-impl Guard {
+impl FreezeGuard {
     /// Turns the guard on. A gap of more than `gap_max_ms` between heartbeats closes it.
     pub fn arm(&self, gap_max_ms: u64, now_boot_ms: u64) {
         // A guard that is already on keeps its last heartbeat: this call may be the first thing that runs after a
@@ -44,22 +44,22 @@ impl Guard {
     /// Whether requests may run at `now_boot_ms`.
     #[inline]
     #[must_use]
-    pub fn may_run(&self, now_boot_ms: u64) -> bool {
+    pub fn may_run_requests(&self, now_boot_ms: u64) -> bool {
         self.gap_max_ms.load(Ordering::Acquire) == 0
-            || !self.has_gap(now_boot_ms)
+            || !self.is_heartbeat_overdue(now_boot_ms)
                 && self.gap_end_ms.load(Ordering::Acquire) <= self.checked_ms.load(Ordering::Acquire)
     }
 
     /// When the latest heartbeat gap ended. Returns the current time during a gap, and 0 if there was none.
     #[must_use]
     pub fn gap_end_ms(&self, now_boot_ms: u64) -> u64 {
-        if self.has_gap(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
+        if self.is_heartbeat_overdue(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
     }
 
     /// Records a heartbeat of the cluster's thread.
-    pub fn beat(&self, now_boot_ms: u64) {
+    pub fn record_heartbeat(&self, now_boot_ms: u64) {
         // The heartbeat is stored last. Otherwise another thread could see it, and miss the gap.
-        self.gap_from_ms.store(self.long_gap_from_ms(now_boot_ms), Ordering::Release);
+        self.gap_from_ms.store(self.long_gap_start_ms(now_boot_ms), Ordering::Release);
         self.gap_end_ms.store(self.gap_end_ms(now_boot_ms), Ordering::Release);
         self.beat_ms.store(now_boot_ms, Ordering::Release);
     }
@@ -68,11 +68,11 @@ impl Guard {
     /// node dead then. The caller may be the first to run after the gap, before the next heartbeat.
     #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
-        let from_ms = self.long_gap_from_ms(now_boot_ms);
+        let from_ms = self.long_gap_start_ms(now_boot_ms);
         self.taken_from_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
     }
 
-    fn long_gap_from_ms(&self, now_boot_ms: u64) -> u64 {
+    fn long_gap_start_ms(&self, now_boot_ms: u64) -> u64 {
         let (gap_max_ms, beat_ms) = (self.gap_max_ms.load(Ordering::Acquire), self.beat_ms.load(Ordering::Acquire));
         let is_in_gap = gap_max_ms > 0 && now_boot_ms > beat_ms + 2 * gap_max_ms;
         if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
@@ -80,21 +80,21 @@ impl Guard {
 
     /// Lets requests run again after the gap that ended at `gap_end_ms`. A later gap still blocks them. Call it on
     /// every tick.
-    pub fn open(&self, gap_end_ms: u64) {
+    pub fn reopen_after_gap(&self, gap_end_ms: u64) {
         self.checked_ms.store(gap_end_ms, Ordering::Release);
         self.opened.notify_waiters();
     }
 
     /// Waits until requests may run.
     pub async fn wait_open(&self) {
-        while !self.may_run(rondache_system::clock::boot_ms()) {
+        while !self.may_run_requests(rondache_system::clock::boot_ms()) {
             self.opened.notified().await;
         }
     }
 
     /// Whether the last beat is so old that the node may have been failed over.
     #[inline]
-    fn has_gap(&self, now_boot_ms: u64) -> bool {
+    fn is_heartbeat_overdue(&self, now_boot_ms: u64) -> bool {
         let gap_max_ms = self.gap_max_ms.load(Ordering::Acquire);
         gap_max_ms > 0 && now_boot_ms.saturating_sub(self.beat_ms.load(Ordering::Acquire)) > gap_max_ms
     }
@@ -106,48 +106,48 @@ mod tests {
 
     #[test]
     fn guard_of_a_single_node_is_always_open() {
-        let guard = Guard::default();
-        assert!(guard.may_run(0) && guard.may_run(1_000_000));
+        let guard = FreezeGuard::default();
+        assert!(guard.may_run_requests(0) && guard.may_run_requests(1_000_000));
     }
 
     #[test]
     fn worker_that_runs_first_after_a_freeze_closes_the_guard() {
-        let guard = Guard::default();
+        let guard = FreezeGuard::default();
         guard.arm(1200, 10_000);
-        assert!(guard.may_run(11_200));
-        assert!(!guard.may_run(11_201));
-        guard.beat(11_202);
-        assert!(!guard.may_run(11_203), "a fresh beat alone opens nothing");
-        guard.open(guard.gap_end_ms(11_203));
-        assert!(guard.may_run(11_204));
+        assert!(guard.may_run_requests(11_200));
+        assert!(!guard.may_run_requests(11_201));
+        guard.record_heartbeat(11_202);
+        assert!(!guard.may_run_requests(11_203), "a fresh beat alone opens nothing");
+        guard.reopen_after_gap(guard.gap_end_ms(11_203));
+        assert!(guard.may_run_requests(11_204));
     }
 
     #[test]
     fn long_gap_is_taken_once_whether_the_heartbeat_comes_first_or_not() {
-        let guard = Guard::default();
+        let guard = FreezeGuard::default();
         guard.arm(600, 10_000);
         assert!(!guard.take_long_gap(11_200) && guard.take_long_gap(15_000));
-        guard.beat(15_001);
+        guard.record_heartbeat(15_001);
         assert!(!guard.take_long_gap(15_002));
-        guard.beat(20_000);
+        guard.record_heartbeat(20_000);
         assert!(guard.take_long_gap(20_001) && !guard.take_long_gap(20_002));
     }
 
     #[test]
     fn view_change_after_a_freeze_does_not_hide_the_gap() {
-        let guard = Guard::default();
+        let guard = FreezeGuard::default();
         guard.arm(1200, 10_000);
         guard.arm(1200, 20_000);
-        assert!(!guard.may_run(20_000));
+        assert!(!guard.may_run_requests(20_000));
     }
 
     #[test]
     fn check_after_an_earlier_gap_does_not_open_the_guard() {
-        let guard = Guard::default();
+        let guard = FreezeGuard::default();
         guard.arm(1200, 10_000);
-        guard.beat(15_000);
-        guard.beat(20_000);
-        guard.open(15_000);
-        assert!(!guard.may_run(20_000));
+        guard.record_heartbeat(15_000);
+        guard.record_heartbeat(20_000);
+        guard.reopen_after_gap(15_000);
+        assert!(!guard.may_run_requests(20_000));
     }
 }

@@ -55,13 +55,13 @@ pub struct Peer {
     pub is_dead: bool,
 }
 
-const MINE: u32 = 0;
-const PARKED: u32 = 1;
+const ROUTE_MINE: u32 = 0;
+const ROUTE_PARKED: u32 = 1;
 /// The slot's owner is dead, and no node executes its commands.
-const ORPHANED: u32 = 2;
-const PEERS_FROM: u32 = 3;
+const ROUTE_OWNER_DEAD: u32 = 2;
+const ROUTE_PEER_BASE: u32 = 3;
 /// A bit in a route's word: this node has a replica in sync.
-const REPLICA: u32 = 1 << 31;
+const HAS_REPLICA_BIT: u32 = 1 << 31;
 
 /// The routes of all slots, and the peers that they refer to.
 ///
@@ -85,7 +85,7 @@ impl Default for Routing {
     /// A single node owns every slot.
     fn default() -> Self {
         Self {
-            words: (0..SLOTS).map(|_| AtomicU32::new(MINE)).collect(),
+            words: (0..SLOTS).map(|_| AtomicU32::new(ROUTE_MINE)).collect(),
             peers: RwLock::default(),
             peers_version: AtomicU64::new(0),
             busy: RwLock::default(),
@@ -103,13 +103,13 @@ impl Routing {
     #[inline]
     #[must_use]
     pub fn route(&self, slot: u16) -> Route {
-        match self.words[usize::from(slot)].load(Ordering::Relaxed) & !REPLICA {
-            MINE => Route::Mine,
-            PARKED => Route::Parked,
-            ORPHANED if self.refuses_writes() => Route::Down,
+        match self.words[usize::from(slot)].load(Ordering::Relaxed) & !HAS_REPLICA_BIT {
+            ROUTE_MINE => Route::Mine,
+            ROUTE_PARKED => Route::Parked,
+            ROUTE_OWNER_DEAD if self.refuses_writes() => Route::Down,
             // A replica is about to become the owner.
-            ORPHANED => Route::Parked,
-            word => Route::Peer(PeerIndex((word - PEERS_FROM) as u16)),
+            ROUTE_OWNER_DEAD => Route::Parked,
+            word => Route::Peer(PeerIndex((word - ROUTE_PEER_BASE) as u16)),
         }
     }
 
@@ -117,32 +117,32 @@ impl Routing {
     #[inline]
     #[must_use]
     pub fn is_mine(&self, slot: u16) -> bool {
-        self.words[usize::from(slot)].load(Ordering::Relaxed) & !REPLICA == MINE
+        self.words[usize::from(slot)].load(Ordering::Relaxed) & !HAS_REPLICA_BIT == ROUTE_MINE
     }
 
     /// Whether this node has a replica in sync of a slot that another node owns.
     #[inline]
     #[must_use]
     pub fn is_replica(&self, slot: u16) -> bool {
-        self.words[usize::from(slot)].load(Ordering::Relaxed) & REPLICA != 0
+        self.words[usize::from(slot)].load(Ordering::Relaxed) & HAS_REPLICA_BIT != 0
     }
 
     /// Changes a slot's route. [`Route::Down`] means that the slot's owner is dead; it is read as [`Route::Parked`]
-    /// while failover is allowed. The caller has locked the slot's shard, and calls [`Routing::publish`] after the last
-    /// change.
+    /// while failover is allowed. The caller has locked the slot's shard, and calls [`Routing::notify_routes_changed`]
+    /// after the last change.
     pub fn set(&self, slot: u16, route: Route, is_replica: bool) {
         let word = match route {
-            Route::Mine => MINE,
-            Route::Parked => PARKED,
-            Route::Down => ORPHANED,
-            Route::Peer(PeerIndex(index)) => PEERS_FROM + u32::from(index),
+            Route::Mine => ROUTE_MINE,
+            Route::Parked => ROUTE_PARKED,
+            Route::Down => ROUTE_OWNER_DEAD,
+            Route::Peer(PeerIndex(index)) => ROUTE_PEER_BASE + u32::from(index),
         };
-        self.words[usize::from(slot)].store(word | if is_replica { REPLICA } else { 0 }, Ordering::Relaxed);
+        self.words[usize::from(slot)].store(word | if is_replica { HAS_REPLICA_BIT } else { 0 }, Ordering::Relaxed);
     }
 
     /// Records that this node has no complete replica of the slot any more. The caller holds the slot's shard.
     pub fn forget_replica(&self, slot: u16) {
-        self.words[usize::from(slot)].fetch_and(!REPLICA, Ordering::Relaxed);
+        self.words[usize::from(slot)].fetch_and(!HAS_REPLICA_BIT, Ordering::Relaxed);
     }
 
     /// Whether this node rejects writes and does not take over slots: `partition-policy` is `majority`, and it has no
@@ -156,41 +156,41 @@ impl Routing {
     /// Sets `Routing::refuses_writes`, and wakes requests that wait for dead owners if it has changed.
     pub fn set_refuses_writes(&self, refuses_writes: bool) {
         if self.refuses_writes.swap(refuses_writes, Ordering::Relaxed) != refuses_writes {
-            self.publish();
+            self.notify_routes_changed();
         }
     }
 
     /// Records that the whole cluster has stopped, so that no request needs to wait for an owner any more.
-    pub fn close(&self) {
+    pub fn mark_cluster_stopped(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
-        self.publish();
+        self.notify_routes_changed();
     }
 
     /// Whether a waiting request has to give up: its deadline has passed, or the whole cluster has stopped. Always
     /// `false` without a deadline.
-    pub fn is_late(&self, deadline: Option<Instant>, now: Instant) -> bool {
+    pub fn should_stop_waiting(&self, deadline: Option<Instant>, now: Instant) -> bool {
         deadline.is_some_and(|deadline| deadline <= now || self.is_closed.load(Ordering::Relaxed))
     }
 
     /// Wakes the requests that wait for a slot's next owner.
-    pub fn publish(&self) {
+    pub fn notify_routes_changed(&self) {
         self.changes.fetch_add(1, Ordering::Release);
         self.changed.notify_waiters();
     }
 
     /// The number of published route changes so far. Pass it to [`Routing::wait_for_change`].
     #[must_use]
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Waits for a change after `seen`, which [`Routing::changes`] returned.
+    /// Waits for a change after `seen`, which [`Routing::change_count`] returned.
     pub async fn wait_for_change(&self, seen: u64) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            if self.changes() != seen {
+            if self.change_count() != seen {
                 return;
             }
             changed.await;
@@ -211,12 +211,12 @@ impl Routing {
     }
 
     /// Sets the peers at which a script runs for too long.
-    pub fn set_busy<'a>(&self, peers: impl Iterator<Item = &'a Identity>) {
+    pub fn set_peers_with_busy_script<'a>(&self, peers: impl Iterator<Item = &'a Identity>) {
         *self.busy.write() = peers.copied().collect();
     }
 
     /// Whether a script runs for too long at a peer.
-    pub fn is_busy(&self, peer: PeerIndex) -> bool {
+    pub fn has_busy_script(&self, peer: PeerIndex) -> bool {
         let busy = self.busy.read();
         !busy.is_empty() && self.peer(peer).is_some_and(|peer| busy.contains(&peer.identity))
     }
@@ -243,7 +243,7 @@ impl Routing {
 
     /// Whether any other node is alive.
     #[must_use]
-    pub fn has_others(&self) -> bool {
+    pub fn has_live_peers(&self) -> bool {
         self.peers.read().iter().any(|peer| !peer.is_dead)
     }
 
@@ -301,10 +301,10 @@ mod tests {
         let routing = Routing::default();
         routing.set(5, Route::Down, true);
         assert_eq!((routing.route(5), routing.is_replica(5)), (Route::Parked, true));
-        let seen = routing.changes();
+        let seen = routing.change_count();
         routing.set_refuses_writes(true);
         assert_eq!((routing.route(5), routing.is_replica(5)), (Route::Down, true));
-        assert_ne!(routing.changes(), seen, "who waits is told");
+        assert_ne!(routing.change_count(), seen, "who waits is told");
         assert_eq!(routing.route(6), Route::Mine, "what it owns it still serves");
         routing.set_refuses_writes(false);
         assert_eq!(routing.route(5), Route::Parked);

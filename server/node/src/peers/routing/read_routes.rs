@@ -11,7 +11,7 @@ use super::{PeerIndex, Routing};
 use crate::peers::Cluster;
 
 /// The value for slots whose owner serves the reads.
-const OWNER: u32 = 0;
+const READ_FROM_OWNER: u32 = 0;
 
 /// Where reads go for slots that this node neither owns nor replicates.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct ReadRoutes(Box<[AtomicU32]>);
 
 impl Default for ReadRoutes {
     fn default() -> Self {
-        Self((0..SLOTS).map(|_| AtomicU32::new(OWNER)).collect())
+        Self((0..SLOTS).map(|_| AtomicU32::new(READ_FROM_OWNER)).collect())
     }
 }
 
@@ -28,18 +28,24 @@ impl ReadRoutes {
     #[inline]
     #[must_use]
     pub fn peer(&self, slot: u16) -> Option<PeerIndex> {
-        let word = self.0.get(usize::from(slot)).map_or(OWNER, |word| word.load(Relaxed));
+        let word = self.0.get(usize::from(slot)).map_or(READ_FROM_OWNER, |word| word.load(Relaxed));
         u16::try_from(word.checked_sub(1)?).ok().map(PeerIndex)
     }
 
     fn set(&self, slot: u16, peer: Option<PeerIndex>) {
         if let Some(word) = self.0.get(usize::from(slot)) {
-            word.store(peer.map_or(OWNER, |peer| u32::from(peer.0) + 1), Relaxed);
+            word.store(peer.map_or(READ_FROM_OWNER, |peer| u32::from(peer.0) + 1), Relaxed);
         }
     }
 
     /// Chooses the peers of all slots again, after the table, the view or the setting has changed.
-    pub(crate) fn choose(&self, (table, view): (&SlotTable, &View), routing: &Routing, me: &Identity, from: ReadFrom) {
+    pub(crate) fn recompute(
+        &self,
+        (table, view): (&SlotTable, &View),
+        routing: &Routing,
+        me: &Identity,
+        from: ReadFrom,
+    ) {
         let zone_of = |node: &Identity| view.get(node).map_or("", |member| member.info.zone.as_str());
         let my_zone = zone_of(me);
         let is_near = |node: &Identity| !my_zone.is_empty() && zone_of(node) == my_zone;
@@ -51,22 +57,28 @@ impl ReadRoutes {
                 _ if is_here => None,
                 ReadFrom::Owner => None,
                 ReadFrom::Nearest if owner.as_ref().is_some_and(is_near) => None,
-                ReadFrom::Nearest => one_of(slot, replicas.iter().filter(|replica| is_near(replica))),
-                ReadFrom::Replica => one_of(slot, replicas.iter().filter(|replica| is_near(replica)))
-                    .or_else(|| one_of(slot, replicas.iter())),
+                ReadFrom::Nearest => pick_by_slot(slot, replicas.iter().filter(|replica| is_near(replica))),
+                ReadFrom::Replica => pick_by_slot(slot, replicas.iter().filter(|replica| is_near(replica)))
+                    .or_else(|| pick_by_slot(slot, replicas.iter())),
             };
             self.set(slot, chosen.and_then(|node| routing.index_of(&node)));
         }
     }
 }
 
-/// The inputs of the last choice: the table's digest, the view's version, and the setting.
+/// The inputs from which the read routes were last computed: the slot table's digest, the view's version, and
+/// `read-from`.
 #[derive(Debug, Default)]
 pub struct ReadRouteInputs(u64, u64, ReadFrom);
 
 impl ReadRouteInputs {
     /// Recomputes the read routes if the slot table, the view or `read-from` has changed.
-    pub fn look(&mut self, cluster: &Cluster, sources: (&SlotTable, &View), read_from: ReadFrom) {
+    pub fn recompute_routes_if_changed(
+        &mut self,
+        cluster: &Cluster,
+        sources: (&SlotTable, &View),
+        read_from: ReadFrom,
+    ) {
         let (table, view) = sources;
         let chosen_by = match read_from {
             // The read routes are not used.
@@ -75,13 +87,13 @@ impl ReadRouteInputs {
         };
         if chosen_by != (self.0, self.1, self.2) {
             *self = Self(chosen_by.0, chosen_by.1, chosen_by.2);
-            cluster.read_routes.choose(sources, &cluster.routing, &cluster.identity, read_from);
+            cluster.read_routes.recompute(sources, &cluster.routing, &cluster.identity, read_from);
         }
     }
 }
 
 /// Picks one of the nodes by slot number, to spread the load.
-fn one_of<'a>(slot: u16, nodes: impl Iterator<Item = &'a Identity> + Clone) -> Option<Identity> {
+fn pick_by_slot<'a>(slot: u16, nodes: impl Iterator<Item = &'a Identity> + Clone) -> Option<Identity> {
     let count = nodes.clone().count();
     nodes.copied().nth(usize::from(slot) % count.max(1))
 }
@@ -129,7 +141,7 @@ mod tests {
     }
 
     /// The node that serves reads of slot 0, which node 2 owns and nodes 3 and 4 replicate.
-    fn chosen(me: u128, zones: &[(u128, &str)], from: ReadFrom) -> Option<u128> {
+    fn chosen_read_replica(me: u128, zones: &[(u128, &str)], from: ReadFrom) -> Option<u128> {
         let (routing, routes, view) = (Routing::default(), ReadRoutes::default(), view(zones));
         for id in 1..=4 {
             routing.put_peer(Peer { identity: node(id), addrs: addrs(), is_dead: false });
@@ -138,27 +150,31 @@ mod tests {
 
         let row = Row { replicas: vec![node(3), node(4)], ..Row::first(0, node(2), Claim::firm(1)) };
         table.merge(&row);
-        routes.choose((&table, &view), &routing, &node(me), from);
+        routes.recompute((&table, &view), &routing, &node(me), from);
         routes.peer(0).and_then(|peer| routing.peer(peer)).map(|peer| peer.identity.id.0)
     }
 
     #[test]
     fn replica_in_the_same_zone_is_preferred() {
         let alike = [(1, ""), (2, ""), (3, ""), (4, "")];
-        assert_eq!(chosen(1, &alike, ReadFrom::Replica), Some(3));
-        assert_eq!(chosen(1, &[(1, "b"), (2, "b"), (3, "a"), (4, "b")], ReadFrom::Replica), Some(4));
-        assert_eq!(chosen(1, &[(1, ""), (2, ""), (4, "")], ReadFrom::Replica), Some(4), "the dead are left out");
-        assert_eq!(chosen(3, &alike, ReadFrom::Replica), None, "its own copy is read here");
-        assert_eq!(chosen(1, &alike, ReadFrom::Owner), None);
+        assert_eq!(chosen_read_replica(1, &alike, ReadFrom::Replica), Some(3));
+        assert_eq!(chosen_read_replica(1, &[(1, "b"), (2, "b"), (3, "a"), (4, "b")], ReadFrom::Replica), Some(4));
+        assert_eq!(
+            chosen_read_replica(1, &[(1, ""), (2, ""), (4, "")], ReadFrom::Replica),
+            Some(4),
+            "the dead are left out"
+        );
+        assert_eq!(chosen_read_replica(3, &alike, ReadFrom::Replica), None, "its own copy is read here");
+        assert_eq!(chosen_read_replica(1, &alike, ReadFrom::Owner), None);
     }
 
     #[test]
     fn nearest_node_is_in_the_same_zone_or_the_owner() {
-        assert_eq!(chosen(1, &[(1, "a"), (2, "b"), (3, "b"), (4, "a")], ReadFrom::Nearest), Some(4));
-        assert_eq!(chosen(1, &[(1, "a"), (2, "a"), (3, "b"), (4, "a")], ReadFrom::Nearest), None);
-        assert_eq!(chosen(1, &[(1, "a"), (2, "b"), (3, "b"), (4, "b")], ReadFrom::Nearest), None);
+        assert_eq!(chosen_read_replica(1, &[(1, "a"), (2, "b"), (3, "b"), (4, "a")], ReadFrom::Nearest), Some(4));
+        assert_eq!(chosen_read_replica(1, &[(1, "a"), (2, "a"), (3, "b"), (4, "a")], ReadFrom::Nearest), None);
+        assert_eq!(chosen_read_replica(1, &[(1, "a"), (2, "b"), (3, "b"), (4, "b")], ReadFrom::Nearest), None);
         assert_eq!(
-            chosen(1, &[(1, ""), (2, ""), (3, ""), (4, "")], ReadFrom::Nearest),
+            chosen_read_replica(1, &[(1, ""), (2, ""), (3, ""), (4, "")], ReadFrom::Nearest),
             None,
             "no zone is not the same"
         );

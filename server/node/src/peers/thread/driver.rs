@@ -28,19 +28,19 @@ use tokio::{
 };
 
 use super::{
-    joining::{ClusterSearch, SeedPoll, Welcome},
-    net::{Command, Joined, Merge},
+    joining::{ClusterSearch, JoinResult, SeedPoll},
+    net::{ClusterMergeStep, DriverCommand, JoinedCluster},
     reach::Reachability,
 };
 use crate::{
     peers::{
         bus::{
-            control::{Answer, Control, Introduction, Question},
+            control::{Answer, ClusterDescription, Control, Question},
             credentials::Credentials,
-            dial::{dial, tell},
+            dial::{dial, send_one_way},
             links::ControlLinks,
             listener::Inbound,
-            paths::Path,
+            paths::ConnectOutcome,
         },
         problems::Problems,
         status::GossipStats,
@@ -53,9 +53,9 @@ use crate::{
 /// once.
 const EAGER_LINKS_MAX: usize = 32;
 /// Datagrams that are read before other events are handled.
-const DATAGRAMS_AT_ONCE: usize = 64;
+const DATAGRAM_BATCH_MAX: usize = 64;
 /// Messages and questions that are handled before other events.
-const INBOUND_AT_ONCE: usize = 64;
+const INBOUND_BATCH_MAX: usize = 64;
 /// Bounds of the interval at which a member polls its seeds for unknown nodes: another cluster, or a forgotten part of
 /// its own. The interval is 1/8 of the node's uptime, because such splits mostly arise at startup.
 const SEED_POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -71,15 +71,15 @@ const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 pub(super) struct DriverChannels {
     pub(super) udp: UdpSocket,
     pub(super) inbound: mpsc::Receiver<Inbound>,
-    pub(super) commands: mpsc::Receiver<Command>,
+    pub(super) commands: mpsc::Receiver<DriverCommand>,
     pub(super) absent: mpsc::Receiver<Identity>,
     pub(super) absent_sender: mpsc::Sender<Identity>,
     pub(super) view: watch::Sender<Arc<View>>,
-    pub(super) joined: watch::Sender<Option<Joined>>,
+    pub(super) joined: watch::Sender<Option<JoinedCluster>>,
     pub(super) control: mpsc::Sender<(Identity, Control)>,
     pub(super) scripts: mpsc::Sender<(Identity, Control)>,
     pub(super) links: ControlLinks,
-    pub(super) merges: mpsc::Sender<Merge>,
+    pub(super) merges: mpsc::Sender<ClusterMergeStep>,
     pub(super) stats: Arc<GossipStats>,
     pub(super) problems: Arc<Problems>,
 }
@@ -134,18 +134,19 @@ impl Driver {
         };
         if !this.search.has_addresses() {
             // The node was alone before, or is new.
-            this.enter_cluster(this.search.begin());
+            this.enter_cluster(this.search.start_or_restart_cluster());
         }
-        this.publish();
+        this.publish_view();
         this
     }
 
     pub(super) async fn run(mut self) {
-        let mut keys = self.credentials.keys();
+        let mut keys = self.credentials.watch_keys();
         // The secrets may have changed since the sealer was made.
         keys.mark_changed();
         if self.sealer.is_none() {
-            let mut search = pin!(self.search.clone().join(self.credentials.clone(), self.membership.me().clone()));
+            let mut search =
+                pin!(self.search.clone().join_or_start_cluster(self.credentials.clone(), self.membership.me().clone()));
             loop {
                 tokio::select! {
                     welcome = &mut search => {
@@ -158,7 +159,7 @@ impl Driver {
             }
         }
         loop {
-            self.act();
+            self.process_membership_outputs();
             let due = self.started + Duration::from_millis(self.membership.next_due_ms());
             tokio::select! {
                 readable = self.ends.udp.readable() => match readable {
@@ -169,18 +170,18 @@ impl Driver {
                 },
                 Some(inbound) = self.ends.inbound.recv() => {
                     self.on_inbound(inbound);
-                    for _ in 1..INBOUND_AT_ONCE {
+                    for _ in 1..INBOUND_BATCH_MAX {
                         let Ok(inbound) = self.ends.inbound.try_recv() else { break };
                         self.on_inbound(inbound);
                     }
                 }
-                Some(absent) = self.ends.absent.recv() => self.membership.on_absent(self.now_ms(), absent),
+                Some(absent) = self.ends.absent.recv() => self.membership.on_connection_refused(self.now_ms(), absent),
                 Some(command) = self.ends.commands.recv() => self.on_command(command),
-                Ok(()) = keys.changed() => self.adopt_secrets(),
+                Ok(()) = keys.changed() => self.update_datagram_secrets(),
                 Some(_) = self.probes.join_next() => {}
                 Some(Ok(lookout)) = self.seed_polls.join_next() => self.on_seed_poll(lookout),
-                paths = self.credentials.paths.take() => paths.into_iter().for_each(|(to, path)| self.on_path(to, path)),
-                Some(payloads) = self.reach.next_checked() => payloads.iter().for_each(|held| self.on_payload(held)),
+                paths = self.credentials.paths.take() => paths.into_iter().for_each(|(to, path)| self.on_connect_outcome(to, path)),
+                Some(payloads) = self.reach.next_released_payloads() => payloads.iter().for_each(|held| self.on_gossip_payload(held)),
                 () = sleep_until(due) => {}
             }
             // Checked after every event, so that timers also run in time during a flood of datagrams. Datagrams that
@@ -196,24 +197,24 @@ impl Driver {
         self.started.elapsed().as_millis() as u64
     }
 
-    fn enter_cluster(&mut self, welcome: Welcome) {
-        let Welcome { facts, datagram_key, other_keys, members, role } = welcome;
-        if !self.credentials.join(facts) {
+    fn enter_cluster(&mut self, welcome: JoinResult) {
+        let JoinResult { facts, datagram_key, other_keys, members, role } = welcome;
+        if !self.credentials.set_cluster_once(facts) {
             return;
         }
         tracing::info!(cluster = %facts.id, "this node is in a cluster");
         self.sealer = Some(Sealer::new(&datagram_key, self.credentials.identity()));
-        self.adopt_secrets();
-        self.learn_keys(&other_keys);
-        self.membership.on_welcome(self.now_ms(), members);
+        self.update_datagram_secrets();
+        self.add_datagram_keys(&other_keys);
+        self.membership.on_seed_member_list(self.now_ms(), members);
         // The view is published first, because the threads that wait for the node to join read it next.
-        self.publish();
-        self.ends.joined.send_replace(Some(Joined { facts, role }));
+        self.publish_view();
+        self.ends.joined.send_replace(Some(JoinedCluster { facts, role }));
     }
 
-    fn adopt_secrets(&mut self) {
+    fn update_datagram_secrets(&mut self) {
         if let Some(sealer) = &mut self.sealer {
-            sealer.set_secrets(self.credentials.keys().borrow().all());
+            sealer.set_secrets(self.credentials.watch_keys().borrow().all());
         }
     }
 
@@ -231,14 +232,14 @@ impl Driver {
             let (me, view) = (self.membership.me().clone(), self.membership.view());
             self.seed_polls.spawn(self.search.clone().poll_seeds(self.credentials.clone(), me, view));
         }
-        self.reach.raise(&self.ends.problems);
+        self.reach.report_problems(&self.ends.problems);
         self.count_traffic();
     }
 
     fn count_traffic(&mut self) {
         let (view, stats) = (self.membership.view(), &self.ends.stats);
         let zone = &self.membership.me().zone;
-        self.credentials.traffic.take(|peer, bytes| {
+        self.credentials.traffic.drain_sent_bytes(|peer, bytes| {
             let is_away = || view.get(peer).is_some_and(|member| member.info.zone != *zone);
             if bytes > 0 {
                 if is_away() { &stats.bytes_to_other_zones } else { &stats.bytes_in_zone }.fetch_add(bytes, Relaxed);
@@ -254,27 +255,28 @@ impl Driver {
             self.ends.problems.raise(2 * SEED_POLL_INTERVAL_MAX, refusal, remedy);
         }
         if let Some(welcome) = welcome {
-            self.learn_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
-            self.membership.on_welcome(self.now_ms(), welcome.members);
+            self.add_datagram_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
+            self.membership.on_seed_member_list(self.now_ms(), welcome.members);
         }
         self.at_seeds = others.iter().map(|other| other.facts.id).collect();
-        let Some(own) = self.introduction(false) else { return };
-        let is_mutual = |other: &Introduction| other.at_seeds.contains(&own.facts.id);
-        others.iter().for_each(|other| self.raise_other_cluster(other.facts.id, "is among this node's seeds"));
+        let Some(own) = self.describe_cluster(false) else { return };
+        let is_mutual = |other: &ClusterDescription| other.at_seeds.contains(&own.facts.id);
+        others.iter().for_each(|other| self.report_foreign_cluster(other.facts.id, "is among this node's seeds"));
         // Consider only the highest-ranked cluster. Otherwise two lesser clusters could merge first, and then outrank
         // it.
-        let winner = others.into_iter().max_by_key(Introduction::rank).filter(is_mutual);
+        let winner = others.into_iter().max_by_key(ClusterDescription::merge_priority).filter(is_mutual);
         // Check versions now. A merging member drops its keys before the other cluster could refuse it.
         let view = self.membership.view();
-        let suits_all = |version| view.live().all(|member| version::check(version, member.info.protocol).is_ok());
+        let suits_all =
+            |version| view.live().all(|member| version::check_compatible(version, member.info.protocol).is_ok());
         let winner = winner.filter(|winner| winner.version.is_some_and(suits_all));
-        if let Some(winner) = winner.filter(|winner| winner.rank() > own.rank()) {
+        if let Some(winner) = winner.filter(|winner| winner.merge_priority() > own.merge_priority()) {
             // If the channel is full, the next poll of the seeds tries again.
-            let _ = self.ends.merges.try_send(Merge::Yield(winner));
+            let _ = self.ends.merges.try_send(ClusterMergeStep::Yield(winner));
         }
     }
 
-    fn raise_other_cluster(&mut self, id: ClusterId, relation: &str) {
+    fn report_foreign_cluster(&mut self, id: ClusterId, relation: &str) {
         let now = Instant::now();
         self.other_clusters.retain(|_, (_, last)| now - *last < MERGE_WARNING_DELAY);
         let (first, last) = self.other_clusters.entry(id).or_insert_with(|| {
@@ -293,21 +295,21 @@ impl Driver {
         );
     }
 
-    fn introduction(&mut self, with_members: bool) -> Option<Introduction> {
+    fn describe_cluster(&mut self, with_members: bool) -> Option<ClusterDescription> {
         let (facts, view, me) = (self.credentials.facts()?, self.membership.view(), self.membership.me());
         let others = view.live().map(|member| &member.info).filter(|info| with_members && info.identity != me.identity);
-        Some(Introduction {
+        Some(ClusterDescription {
             facts,
             members: std::iter::once(me).chain(others).cloned().collect(),
-            counted: view.counted(),
+            counted: view.quorum_population(),
             since_ms: view.oldest()?.info.identity.generation,
             at_seeds: self.at_seeds.clone(),
             version: self.credentials.version(),
         })
     }
 
-    fn on_path(&mut self, doubted: Identity, path: Path) {
-        if self.reach.on_path(doubted, path) {
+    fn on_connect_outcome(&mut self, doubted: Identity, path: ConnectOutcome) {
+        if self.reach.on_connect_outcome(doubted, path) {
             let (me, view) = (self.credentials.identity(), self.membership.view());
             let others = view.live().map(|member| member.info.identity).filter(|to| ![me, doubted].contains(to));
             self.ends.links.send_all(others, &Control::Doubt(doubted));
@@ -318,7 +320,7 @@ impl Driver {
     fn read_datagrams(&mut self) -> bool {
         // One byte more, so that a datagram that is too long is recognised.
         let mut buf = [0; DATAGRAM_LEN_MAX + 1];
-        for _ in 0..DATAGRAMS_AT_ONCE {
+        for _ in 0..DATAGRAM_BATCH_MAX {
             match self.ends.udp.try_recv_from(&mut buf) {
                 Ok((len, from)) => self.on_datagram(&buf[..len], from),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
@@ -331,7 +333,7 @@ impl Driver {
 
     fn on_datagram(&mut self, datagram: &[u8], from: SocketAddr) {
         let Some(sealer) = &mut self.sealer else { return };
-        if let Err(refusal) = self.credentials.admits(from.ip()) {
+        if let Err(refusal) = self.credentials.check_peer_allowed(from.ip()) {
             return self.refuse_datagram(from, None, &refusal);
         }
         let opened = sealer.open(datagram);
@@ -342,7 +344,7 @@ impl Driver {
             Err(error) => return self.refuse_datagram(from, Some(*error), error),
         };
         counter.fetch_add(1, Relaxed);
-        self.on_opened(datagram, opened.ok(), false);
+        self.on_decrypted_datagram(datagram, opened.ok(), false);
     }
 
     /// Handles the copy of a datagram that has come over TCP.
@@ -350,37 +352,37 @@ impl Driver {
         // Read the UDP socket first: the original datagram has usually arrived already.
         self.read_datagrams();
         if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
-            self.on_opened(datagram, Some(payload), true);
+            self.on_decrypted_datagram(datagram, Some(payload), true);
         }
     }
 
     /// Handles a decrypted datagram. `payload` is `None` for a duplicate.
-    fn on_opened(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_via_tcp: bool) {
-        let Some(from) = Sealer::sender(datagram) else { return };
+    fn on_decrypted_datagram(&mut self, datagram: &[u8], payload: Option<Vec<u8>>, is_via_tcp: bool) {
+        let Some(from) = Sealer::claimed_sender(datagram) else { return };
         self.reach.note_datagram(from, is_via_tcp);
-        if let Some(payload) = payload.and_then(|payload| self.reach.admit(from, payload)) {
-            self.on_payload(&payload);
+        if let Some(payload) = payload.and_then(|payload| self.reach.accept_or_hold_gossip(from, payload)) {
+            self.on_gossip_payload(&payload);
         }
     }
 
-    fn on_payload(&mut self, payload: &[u8]) {
-        if let Err(error) = self.membership.on_payload(self.now_ms(), payload) {
+    fn on_gossip_payload(&mut self, payload: &[u8]) {
+        if let Err(error) = self.membership.on_gossip_payload(self.now_ms(), payload) {
             self.ends.stats.datagrams_senseless.fetch_add(1, Relaxed);
             tracing::debug!(%error, "dropped a datagram");
         }
     }
 
-    fn keys(&self) -> Option<Control> {
+    fn datagram_keys_message(&self) -> Option<Control> {
         self.sealer.as_ref().map(|sealer| Control::DatagramKeys(sealer.keys().collect()))
     }
 
     /// Adds datagram keys. If any is new, sends all known keys to up to `EAGER_LINKS_MAX` live members. Members that
     /// restarted the cluster independently have different keys.
-    fn learn_keys(&mut self, keys: &[DatagramKey]) {
+    fn add_datagram_keys(&mut self, keys: &[DatagramKey]) {
         let Some(sealer) = &mut self.sealer else { return };
-        let new_count = keys.iter().filter(|key| sealer.learn(key)).count();
+        let new_count = keys.iter().filter(|key| sealer.add_decryption_key(key)).count();
         if new_count > 0
-            && let Some(keys) = self.keys()
+            && let Some(keys) = self.datagram_keys_message()
         {
             let (me, view) = (self.credentials.identity(), self.ends.view.borrow().clone());
             let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
@@ -405,9 +407,11 @@ impl Driver {
                 }
             }
             Inbound::Control(_, Control::Datagram(datagram)) => self.on_tcp_datagram(&datagram),
-            Inbound::Control(_, Control::Doubt(doubted)) => self.reach.check(doubted.id),
-            Inbound::Control(_, Control::Yield(winner)) => _ = self.ends.merges.try_send(Merge::Yield(*winner)),
-            Inbound::Control(_, Control::DatagramKeys(keys)) => self.learn_keys(&keys),
+            Inbound::Control(_, Control::Doubt(doubted)) => self.reach.start_check(doubted.id),
+            Inbound::Control(_, Control::Yield(winner)) => {
+                _ = self.ends.merges.try_send(ClusterMergeStep::Yield(*winner))
+            }
+            Inbound::Control(_, Control::DatagramKeys(keys)) => self.add_datagram_keys(&keys),
             Inbound::Control(from, message) => {
                 let is_about_scripts = matches!(message, Control::Kill(_) | Control::Busy);
                 let queue = if is_about_scripts { &self.ends.scripts } else { &self.ends.control };
@@ -429,32 +433,34 @@ impl Driver {
             Question::Introduce { is_seed } => {
                 let other = peer.cluster.filter(|id| is_seed && *id != facts.id);
                 if let Some(other) = other.filter(|id| !self.at_seeds.contains(id)) {
-                    self.raise_other_cluster(other, "has this node among its seeds");
+                    self.report_foreign_cluster(other, "has this node among its seeds");
                     self.next_seed_poll_at = self.next_seed_poll_at.min(Instant::now() + SEED_POLL_INTERVAL_MIN / 4);
                 }
                 let with_members = is_seed && peer.cluster != Some(facts.id);
-                self.introduction(with_members).map_or(Answer::NoCluster, Answer::Introduction)
+                self.describe_cluster(with_members).map_or(Answer::NoCluster, Answer::Introduction)
             }
             Question::Join(id, info) if id == facts.id => {
                 self.membership.on_joiner(self.now_ms(), *info);
-                Answer::Welcome { facts, datagram_key, members: self.membership.entries() }
+                Answer::Welcome { facts, datagram_key, members: self.membership.member_records() }
             }
             Question::Join(..) => Answer::NoCluster,
             Question::IsAlive(who) => Answer::IsAlive(self.membership.view().is_alive(&who)),
-            Question::Outdate(outdated) => return drop(self.ends.merges.try_send(Merge::Outdate(outdated, answer))),
+            Question::Outdate(outdated) => {
+                return drop(self.ends.merges.try_send(ClusterMergeStep::Outdate(outdated, answer)));
+            }
             Question::Datagram(datagram) => return self.on_tcp_datagram(&datagram),
         };
         let _ = answer.send(reply);
     }
 
-    fn on_command(&mut self, command: Command) {
+    fn on_command(&mut self, command: DriverCommand) {
         let now_ms = self.now_ms();
         match command {
-            Command::Change(change) => self.membership.change(now_ms, change),
-            Command::Forget(member) => _ = self.membership.forget(now_ms, member),
+            DriverCommand::Change(change) => self.membership.update_own_info(now_ms, change),
+            DriverCommand::Forget(member) => _ = self.membership.forget(now_ms, member),
             // The node has not joined a cluster, so there is no member to notify.
-            Command::Depart(told) if self.sealer.is_none() => drop(told.send(())),
-            Command::Depart(told) => {
+            DriverCommand::Depart(told) if self.sealer.is_none() => drop(told.send(())),
+            DriverCommand::Depart(told) => {
                 self.membership.depart(now_ms);
                 self.departure = Some((told, Instant::now() + Duration::from_millis(500)));
             }
@@ -462,14 +468,14 @@ impl Driver {
     }
 
     /// Carries out the membership's outputs and publishes the view.
-    fn act(&mut self) {
+    fn process_membership_outputs(&mut self) {
         for output in self.membership.take_outputs() {
             match output {
-                Output::Datagram { to, payload } => self.send(to, &payload),
+                Output::Datagram { to, payload } => self.send_datagram(to, &payload),
                 Output::Control { to, message } => {
                     // The keys are sent first, because members that the message names may use another key than the
                     // receiver's.
-                    if let Some(keys) = self.keys() {
+                    if let Some(keys) = self.datagram_keys_message() {
                         self.ends.links.send(to, &keys);
                     }
                     self.ends.links.send(to, &Control::Members(message));
@@ -477,12 +483,12 @@ impl Driver {
                 Output::Probe(of) => self.probe(of),
             }
         }
-        self.publish();
+        self.publish_view();
     }
 
-    fn send(&mut self, to: SocketAddr, payload: &[u8]) {
+    fn send_datagram(&mut self, to: SocketAddr, payload: &[u8]) {
         let Some(sealer) = &mut self.sealer else { return };
-        if self.credentials.admits(to.ip()).is_err() {
+        if self.credentials.check_peer_allowed(to.ip()).is_err() {
             return;
         }
         // Do not send to this node's own address: the member there is an earlier run of this node.
@@ -496,7 +502,7 @@ impl Driver {
             self.ends.links.send(member.info.identity, &Control::Datagram(datagram));
         } else if self.probes.len() < ONE_OFF_CONNECTIONS_MAX {
             let credentials = self.credentials.clone();
-            self.probes.spawn(async move { _ = tell(to, &credentials, &Question::Datagram(datagram)).await });
+            self.probes.spawn(async move { _ = send_one_way(to, &credentials, &Question::Datagram(datagram)).await });
         }
     }
 
@@ -505,13 +511,13 @@ impl Driver {
         let Some(addr) = view.get(&of).map(|member| member.info.addrs.bus) else { return };
         let (credentials, absent) = (self.credentials.clone(), self.ends.absent_sender.clone());
         self.probes.spawn(async move {
-            if dial(addr, &credentials, Purpose::Ask, Some(of)).await.is_err_and(|error| error.proves_absence()) {
+            if dial(addr, &credentials, Purpose::Ask, Some(of)).await.is_err_and(|error| error.proves_peer_is_gone()) {
                 let _ = absent.send(of).await;
             }
         });
     }
 
-    fn publish(&mut self) {
+    fn publish_view(&mut self) {
         self.ends.stats.refuted_deaths.store(self.membership.refuted_deaths(), Relaxed);
         let view = self.membership.view();
         let has_changed = self.ends.view.send_if_modified(|shown| {

@@ -28,31 +28,31 @@ use tokio::{
 use super::{
     net::JoinedAs,
     resolve::resolve,
-    seeds::{Found, Founding, Seed},
+    seeds::{BootstrapDecider, Seed, SeedProbeResult},
 };
 use crate::peers::{
     bus::{
-        control::{Answer, Introduction, Question},
+        control::{Answer, ClusterDescription, Question},
         credentials::{ClusterFacts, Credentials},
-        dial::{DialError, ask, check_advertised},
+        dial::{DialError, ask, check_advertised_addr},
     },
     saved::SavedCluster,
 };
 
 /// The pause between two rounds of asking the seeds, while some seed replies.
-const PAUSE_MIN: Duration = Duration::from_millis(300);
+const SEED_RETRY_BACKOFF_MIN: Duration = Duration::from_millis(300);
 /// The maximum backoff between two rounds while no seed replies.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const SEED_RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How often the log says that the node is still looking for its cluster.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many former members are asked in a round.
-const MEMBERS_AT_ONCE: usize = 16;
+const FORMER_MEMBERS_PER_ROUND: usize = 16;
 /// How many former members are asked in a round once the node has joined its cluster.
-const MEMBERS_AT_ONCE_LATER: usize = 3;
+const FORMER_MEMBERS_PER_ROUND_AFTER_JOIN: usize = 3;
 
 /// The data that a node needs to enter a cluster that it has joined or started.
 #[derive(Debug)]
-pub(super) struct Welcome {
+pub(super) struct JoinResult {
     pub(super) facts: ClusterFacts,
     /// The key with which this node encrypts its datagrams.
     pub(super) datagram_key: DatagramKey,
@@ -63,9 +63,9 @@ pub(super) struct Welcome {
 }
 
 /// Starts a new cluster with this node alone.
-fn found(whole_databases: WholeDatabases) -> Welcome {
+fn start_new_cluster(whole_databases: WholeDatabases) -> JoinResult {
     let facts = ClusterFacts { id: ClusterId(fastrand::u128(..)), hash_seed: secret_u64(), whole_databases };
-    Welcome {
+    JoinResult {
         facts,
         datagram_key: DatagramKey::random(),
         other_keys: Vec::new(),
@@ -76,10 +76,10 @@ fn found(whole_databases: WholeDatabases) -> Welcome {
 
 /// Starts a cluster again that this node was in. The other members count as dead. So there is no quorum, and this
 /// node's claims stay provisional, until enough of them are back at their addresses.
-fn begin_again(saved: &SavedCluster) -> Welcome {
+fn restart_saved_cluster(saved: &SavedCluster) -> JoinResult {
     let infos = saved.members.iter().map(|member| member.info.clone());
     let members = infos.map(|info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) }).collect();
-    Welcome {
+    JoinResult {
         facts: saved.facts,
         datagram_key: DatagramKey::random(),
         other_keys: Vec::new(),
@@ -103,11 +103,11 @@ pub struct ClusterSearch {
 
 /// The result of one round over the seeds and the former members.
 #[derive(Debug, Default)]
-struct Round {
+struct SearchRound {
     /// The members of clusters that have answered, each with the address at which it was asked.
-    members: Vec<(SocketAddr, Introduction)>,
+    members: Vec<(SocketAddr, ClusterDescription)>,
     /// The results at the addresses where no member of a cluster answered.
-    found: Vec<Found>,
+    found: Vec<SeedProbeResult>,
     /// Problems by address, for the log.
     troubles: Vec<String>,
     /// The `troubles` that are caused by incompatible versions.
@@ -118,9 +118,9 @@ struct Round {
 #[derive(Debug)]
 pub(super) struct SeedPoll {
     /// The reply from a part of this node's own cluster that it had lost contact with, and has now rejoined.
-    pub(super) welcome: Option<Welcome>,
+    pub(super) welcome: Option<JoinResult>,
     /// Other clusters.
-    pub(super) others: Vec<Introduction>,
+    pub(super) others: Vec<ClusterDescription>,
     /// An error text for each node with which this one has no cluster version in common.
     pub(super) version_refusals: Vec<String>,
 }
@@ -132,24 +132,25 @@ impl ClusterSearch {
     }
 
     /// Restarts the node's previous cluster, or starts a new cluster if it had none.
-    pub(super) fn begin(&self) -> Welcome {
-        self.saved.as_ref().map_or_else(|| found(self.whole_databases), begin_again)
+    pub(super) fn start_or_restart_cluster(&self) -> JoinResult {
+        self.saved.as_ref().map_or_else(|| start_new_cluster(self.whole_databases), restart_saved_cluster)
     }
 
     /// Looks for the cluster until one is found or started.
-    pub(super) async fn join(self, credentials: Arc<Credentials>, me: MemberInfo) -> Welcome {
+    pub(super) async fn join_or_start_cluster(self, credentials: Arc<Credentials>, me: MemberInfo) -> JoinResult {
         let own = self.saved.as_ref().map(|saved| saved.facts.id);
-        let mut founding = Founding::new(own.is_some(), self.nodes_expected);
-        let (mut pause, began) = (PAUSE_MIN, Instant::now());
+        let mut founding = BootstrapDecider::new(own.is_some(), self.nodes_expected);
+        let (mut pause, began) = (SEED_RETRY_BACKOFF_MIN, Instant::now());
         let mut mentioned: Option<Instant> = None;
         loop {
-            let mut round = self.look(&credentials, &me, own, MEMBERS_AT_ONCE, &[]).await;
+            let mut round = self.run_search_round(&credentials, &me, own, FORMER_MEMBERS_PER_ROUND, &[]).await;
             let clusters = round.members.iter().map(|(_, cluster)| cluster);
-            if let Some(best) = clusters.max_by_key(|cluster| (Some(cluster.facts.id) == own, cluster.rank())) {
-                if let Some(welcome) = round.enter(best.facts.id, &credentials, &me).await {
+            if let Some(best) = clusters.max_by_key(|cluster| (Some(cluster.facts.id) == own, cluster.merge_priority()))
+            {
+                if let Some(welcome) = round.join_cluster(best.facts.id, &credentials, &me).await {
                     return welcome;
                 }
-                round.found.push(Found::Refusal);
+                round.found.push(SeedProbeResult::Refusal);
             }
             if founding.should_start_cluster(me.identity, &round.found) {
                 match own {
@@ -161,11 +162,16 @@ impl ClusterSearch {
                     ),
                     None => tracing::info!("no seed knows a cluster: this node starts one"),
                 }
-                return self.begin();
+                return self.start_or_restart_cluster();
             }
-            let is_answered =
-                round.found.iter().any(|found| matches!(found, Found::Itself | Found::Former | Found::Seeker(_)));
-            pause = if is_answered || own.is_some() { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
+            let is_answered = round.found.iter().any(|found| {
+                matches!(found, SeedProbeResult::Itself | SeedProbeResult::Former | SeedProbeResult::Seeker(_))
+            });
+            pause = if is_answered || own.is_some() {
+                SEED_RETRY_BACKOFF_MIN
+            } else {
+                (pause * 2).min(SEED_RETRY_BACKOFF_MAX)
+            };
             // Seeds that reply usually agree within a second or two, which is not worth a log line.
             let quiet_since = mentioned.or((is_answered && round.members.is_empty()).then_some(began));
             if quiet_since.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -187,10 +193,12 @@ impl ClusterSearch {
     /// it finds. Skips the addresses of live members.
     pub(super) async fn poll_seeds(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> SeedPoll {
         let own = credentials.facts().map(|facts| facts.id);
-        let mut round = self.look(&credentials, &me, own, MEMBERS_AT_ONCE_LATER, &view.bus_addrs_except(&[])).await;
+        let mut round = self
+            .run_search_round(&credentials, &me, own, FORMER_MEMBERS_PER_ROUND_AFTER_JOIN, &view.bus_addrs_except(&[]))
+            .await;
         round.members.retain(|(_, cluster)| cluster.members.first().is_some_and(|info| !view.is_alive(&info.identity)));
         let welcome = match own {
-            Some(own) => round.enter(own, &credentials, &me).await,
+            Some(own) => round.join_cluster(own, &credentials, &me).await,
             None => None,
         };
         for trouble in round.troubles {
@@ -202,18 +210,18 @@ impl ClusterSearch {
     }
 
     /// Asks the seeds, and up to `members_max` former members. Skips the addresses in `known`.
-    async fn look(
+    async fn run_search_round(
         &self,
         credentials: &Arc<Credentials>,
         me: &MemberInfo,
         own: Option<ClusterId>,
         members_max: usize,
         known: &[SocketAddr],
-    ) -> Round {
-        let mut round = Round::default();
+    ) -> SearchRound {
+        let mut round = SearchRound::default();
         let mut seeds = resolve(&self.seeds, &mut round.troubles).await;
         // Behind NAT a node may be unable to reach its own address.
-        round.found.extend(seeds.extract_if(.., |addr| *addr == me.addrs.bus).map(|_| Found::Itself));
+        round.found.extend(seeds.extract_if(.., |addr| *addr == me.addrs.bus).map(|_| SeedProbeResult::Itself));
         let former = self.saved.iter().flat_map(|saved| &saved.members).map(|member| member.info.addrs.bus);
         let former = fastrand::choose_multiple(
             former.filter(|addr| !seeds.contains(addr) && !known.contains(addr)),
@@ -229,7 +237,7 @@ impl ClusterSearch {
         while let Some(answered) = asked.join_next().await {
             let Ok((addr, is_seed, answer)) = answered else { continue };
             let is_foreign = |cluster: Option<ClusterId>| !is_seed && cluster != own;
-            let stranger = || (Found::Stranger, "a node of another cluster has this address now".to_owned());
+            let stranger = || (SeedProbeResult::Stranger, "a node of another cluster has this address now".to_owned());
             let (found, trouble) = match answer {
                 Ok((_, Answer::Introduction(cluster))) if is_foreign(Some(cluster.facts.id)) => stranger(),
                 Ok((_, Answer::Introduction(cluster))) => {
@@ -240,14 +248,14 @@ impl ClusterSearch {
                     // A new node must not start a new cluster beside a former member, whose snapshot would be useless there.
                     let is_returning = answer == Answer::Returning;
                     let found = match is_returning == own.is_some() {
-                        true => Found::Seeker(peer.identity),
-                        false if is_returning => Found::Former,
-                        false => Found::Nobody,
+                        true => SeedProbeResult::Seeker(peer.identity),
+                        false if is_returning => SeedProbeResult::Former,
+                        false => SeedProbeResult::Nobody,
                     };
                     (found, "it is looking for a cluster too".to_owned())
                 }
                 Err(DialError::Hello(HelloError::Refusing(Refusal::Itself))) => {
-                    round.found.push(Found::Itself);
+                    round.found.push(SeedProbeResult::Itself);
                     continue;
                 }
                 Err(DialError::Hello(HelloError::Refused(Refusal::WrongSecret { mine }))) if is_foreign(mine) => {
@@ -256,9 +264,9 @@ impl ClusterSearch {
                 Err(DialError::Hello(HelloError::Refused(Refusal::NoSecret))) if !is_seed => stranger(),
                 Err(DialError::Hello(HelloError::Refusing(refusal @ Refusal::NoCommonVersion { .. }))) => {
                     round.version_refusals.push(format!("{addr}: {refusal}"));
-                    (Found::Refusal, refusal.to_string())
+                    (SeedProbeResult::Refusal, refusal.to_string())
                 }
-                Err(error) => (found_by(&error), error.to_string()),
+                Err(error) => (classify_dial_error(&error), error.to_string()),
             };
             round.found.push(found);
             round.troubles.push(format!("{addr}: {trouble}"));
@@ -267,28 +275,33 @@ impl ClusterSearch {
     }
 }
 
-fn found_by(error: &DialError) -> Found {
+fn classify_dial_error(error: &DialError) -> SeedProbeResult {
     match error {
         DialError::Hello(HelloError::Refused(Refusal::NotRondache) | HelloError::Refusing(Refusal::NotRondache)) => {
-            Found::Stranger
+            SeedProbeResult::Stranger
         }
-        DialError::Hello(HelloError::Refused(_) | HelloError::Refusing(_)) => Found::Refusal,
-        _ if error.proves_absence() => Found::Nobody,
-        _ => Found::Silence,
+        DialError::Hello(HelloError::Refused(_) | HelloError::Refusing(_)) => SeedProbeResult::Refusal,
+        _ if error.proves_peer_is_gone() => SeedProbeResult::Nobody,
+        _ => SeedProbeResult::Silence,
     }
 }
 
-impl Round {
+impl SearchRound {
     /// Sends a join request to each member of cluster `id` that has answered, and merges their replies. These members
     /// may not know each other yet, and this node then connects them. `None`: no member has admitted this node.
-    async fn enter(&mut self, id: ClusterId, credentials: &Arc<Credentials>, me: &MemberInfo) -> Option<Welcome> {
+    async fn join_cluster(
+        &mut self,
+        id: ClusterId,
+        credentials: &Arc<Credentials>,
+        me: &MemberInfo,
+    ) -> Option<JoinResult> {
         let mut asked = JoinSet::new();
         for (addr, cluster) in self.members.iter().filter(|(_, cluster)| cluster.facts.id == id) {
             let Some(member) = cluster.members.first().cloned() else { continue };
             let (addr, credentials, question) = (*addr, credentials.clone(), Question::Join(id, Box::new(me.clone())));
             asked.spawn(async move { (addr, ask_to_join(addr, &member, &credentials, &question).await) });
         }
-        let mut joined: Option<Welcome> = None;
+        let mut joined: Option<JoinResult> = None;
         while let Some(answered) = asked.join_next().await {
             match (answered, &mut joined) {
                 (Ok((_, Ok(welcome))), None) => joined = Some(welcome),
@@ -309,16 +322,17 @@ async fn ask_to_join(
     member: &MemberInfo,
     credentials: &Credentials,
     question: &Question,
-) -> Result<Welcome, String> {
+) -> Result<JoinResult, String> {
     if member.addrs.bus != addr {
-        check_advertised(member, credentials).await?;
+        check_advertised_addr(member, credentials).await?;
     }
     match ask(addr, credentials, None, question).await.map_err(|error| error.to_string())?.1 {
         Answer::Welcome { facts, datagram_key, members } => {
             // This node must be able to communicate with all members.
             let mut live = members.iter().filter(|entry| entry.dead_for_ms.is_none());
-            live.try_for_each(|entry| credentials.admits(entry.info.addrs.bus.ip())).map_err(|no| no.to_string())?;
-            Ok(Welcome { facts, datagram_key, other_keys: Vec::new(), members, role: JoinedAs::Member })
+            live.try_for_each(|entry| credentials.check_peer_allowed(entry.info.addrs.bus.ip()))
+                .map_err(|no| no.to_string())?;
+            Ok(JoinResult { facts, datagram_key, other_keys: Vec::new(), members, role: JoinedAs::Member })
         }
         Answer::Refused(reason) => Err(reason),
         _ => Err("it is not in that cluster any more".to_owned()),

@@ -46,13 +46,13 @@ use tokio_util::sync::CancellationToken;
 use self::{
     driver::Driver,
     joining::ClusterSearch,
-    net::{ClusterNet, Merge},
+    net::{ClusterMergeStep, ClusterNet},
 };
 use super::{
     bus::{
         control::Control,
-        credentials::{AddressCheck, Credentials, cut},
-        handshakes::Handshakes,
+        credentials::{AddressCheck, Credentials, truncate_name},
+        handshakes::HandshakeLimiter,
         links::ControlLinks,
         listener::{BusListener, OnRefusal, OnStream},
     },
@@ -62,13 +62,13 @@ use super::{
 use crate::memory::Memory;
 
 /// The capacity of the channel from the bus port to the driver. When it is full, the links wait.
-const INBOUND_LEN_MAX: usize = 256;
+const INBOUND_CHANNEL_CAPACITY: usize = 256;
 /// Control messages that may wait for the coordinator. Beyond that, the newest is dropped and counted.
-const CONTROL_LEN_MAX: usize = 4096;
+const CONTROL_CHANNEL_CAPACITY: usize = 4096;
 /// Commands that may wait for the driver. Beyond that, the sender waits.
-const COMMANDS_LEN_MAX: usize = 64;
+const COMMAND_CHANNEL_CAPACITY: usize = 64;
 /// Reports of absent members that may wait for the driver. Further ones are dropped, because they are repeated.
-const ABSENT_LEN_MAX: usize = 64;
+const ABSENT_MEMBER_CHANNEL_CAPACITY: usize = 64;
 /// Bytes of datagrams that the system buffers while the thread is busy.
 const UDP_BUFFER_LEN: usize = 1024 * 1024;
 /// Connections that the system queues before they are accepted.
@@ -153,7 +153,7 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 
 /// The thread, and its channels.
 #[derive(Debug)]
-pub struct Started {
+pub struct ClusterThreadHandles {
     /// The part that other threads use.
     pub net: ClusterNet,
     /// Control messages for the coordinator, each with its sender.
@@ -161,7 +161,7 @@ pub struct Started {
     /// Control messages about scripts. They bypass the coordinator, which may wait for the shards of a script.
     pub scripts: mpsc::Receiver<(Identity, Control)>,
     /// The steps of a merge with another cluster.
-    pub merges: mpsc::Receiver<Merge>,
+    pub merges: mpsc::Receiver<ClusterMergeStep>,
     /// The thread's runtime, for other tasks of the cluster layer. It ends with the thread.
     pub runtime: tokio::runtime::Handle,
     /// The thread.
@@ -172,7 +172,7 @@ pub struct Started {
 ///
 /// # Errors
 /// The system's error for a thread, a runtime or a socket.
-pub fn start(options: Options) -> io::Result<Started> {
+pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
     let Options {
         mut me,
         cluster_name,
@@ -188,19 +188,19 @@ pub fn start(options: Options) -> io::Result<Started> {
         memory,
         shutdown,
     } = options;
-    me.name = cut(&me.name).to_owned();
-    me.zone = cut(&me.zone).to_owned();
-    let runtime = memory.runtime()?;
+    me.name = truncate_name(&me.name).to_owned();
+    me.zone = truncate_name(&me.zone).to_owned();
+    let runtime = memory.build_metered_runtime()?;
     let credentials = Arc::new(Credentials::new(me.identity, &cluster_name, &secret, admits));
     let (view_sender, view) = watch::channel(Arc::new(View::default()));
     let (joined_sender, joined) = watch::channel(None);
     let (links, keeper) = ControlLinks::new();
-    let (inbound_sender, inbound) = mpsc::channel(INBOUND_LEN_MAX);
-    let (control_sender, control) = mpsc::channel(CONTROL_LEN_MAX);
-    let (scripts_sender, scripts) = mpsc::channel(CONTROL_LEN_MAX);
-    let (merges_sender, merges) = mpsc::channel(COMMANDS_LEN_MAX);
-    let (commands_sender, commands) = mpsc::channel(COMMANDS_LEN_MAX);
-    let (absent_sender, absent) = mpsc::channel(ABSENT_LEN_MAX);
+    let (inbound_sender, inbound) = mpsc::channel(INBOUND_CHANNEL_CAPACITY);
+    let (control_sender, control) = mpsc::channel(CONTROL_CHANNEL_CAPACITY);
+    let (scripts_sender, scripts) = mpsc::channel(CONTROL_CHANNEL_CAPACITY);
+    let (merges_sender, merges) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
+    let (commands_sender, commands) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
+    let (absent_sender, absent) = mpsc::channel(ABSENT_MEMBER_CHANNEL_CAPACITY);
     let net = ClusterNet {
         view: view.clone(),
         joined,
@@ -210,7 +210,7 @@ pub fn start(options: Options) -> io::Result<Started> {
     };
     let bus = Arc::new(BusListener {
         credentials: credentials.clone(),
-        handshakes: Handshakes::default(),
+        handshakes: HandshakeLimiter::default(),
         view: view.clone(),
         on_stream,
         on_refusal,
@@ -244,7 +244,7 @@ pub fn start(options: Options) -> io::Result<Started> {
         search,
         tuning,
     );
-    let thread = memory.spawn("cluster", move || {
+    let thread = memory.spawn_metered_thread("cluster", move || {
         runtime.block_on(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
@@ -256,5 +256,5 @@ pub fn start(options: Options) -> io::Result<Started> {
         // Tasks that others have spawned here may still block. They are not worth waiting for.
         runtime.shutdown_background();
     })?;
-    Ok(Started { net, control, scripts, merges, runtime: handle, thread })
+    Ok(ClusterThreadHandles { net, control, scripts, merges, runtime: handle, thread })
 }

@@ -7,13 +7,13 @@ use rondache_protocol::bus::identity::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::peers::bus::{
-    control::{Answer, Introduction, Outdated},
+    control::{Answer, ClusterDescription, OutdatedKeys},
     credentials::{ClusterFacts, Credentials},
     links::ControlLinks,
 };
 
 /// Commands to the driver.
-pub(super) enum Command {
+pub(super) enum DriverCommand {
     Change(Box<dyn FnOnce(&mut MemberInfo) + Send>),
     Forget(NodeId),
     Depart(oneshot::Sender<()>),
@@ -21,16 +21,16 @@ pub(super) enum Command {
 
 /// A step of a merge of two clusters.
 #[derive(Debug)]
-pub enum Merge {
+pub enum ClusterMergeStep {
     /// This node's cluster has to merge into the described cluster.
-    Yield(Introduction),
+    Yield(ClusterDescription),
     /// A node of a cluster that merges into this one sends its changes, and waits for the answer.
-    Outdate(Outdated, oneshot::Sender<Answer>),
+    Outdate(OutdatedKeys, oneshot::Sender<Answer>),
 }
 
 /// The cluster that the node is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinedCluster {
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
     /// How the node entered the cluster.
@@ -54,12 +54,12 @@ pub struct ClusterNet {
     /// The latest view.
     pub view: watch::Receiver<Arc<View>>,
     /// The cluster, once the node has joined or started one.
-    pub joined: watch::Receiver<Option<Joined>>,
+    pub joined: watch::Receiver<Option<JoinedCluster>>,
     /// Sends control messages.
     pub links: ControlLinks,
     /// This node's credentials, to open connections with.
     pub credentials: Arc<Credentials>,
-    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) commands: mpsc::Sender<DriverCommand>,
 }
 
 impl std::fmt::Debug for ClusterNet {
@@ -76,21 +76,21 @@ impl ClusterNet {
     }
 
     /// Changes this node's own info (weight, addresses, whether it is leaving …) and sends it to the others.
-    pub async fn change(&self, change: impl FnOnce(&mut MemberInfo) + Send + 'static) {
+    pub async fn update_own_info(&self, change: impl FnOnce(&mut MemberInfo) + Send + 'static) {
         // Fails only when the thread has ended because the node shuts down.
-        let _ = self.commands.send(Command::Change(Box::new(change))).await;
+        let _ = self.commands.send(DriverCommand::Change(Box::new(change))).await;
     }
 
     /// Removes a dead member from the quorum count, here and at the other members.
     pub async fn forget(&self, member: NodeId) {
-        let _ = self.commands.send(Command::Forget(member)).await;
+        let _ = self.commands.send(DriverCommand::Forget(member)).await;
     }
 
     /// Leaves the cluster, after the node has handed over its slots. Returns once the others have been notified. From
     /// then on the node ignores their messages.
     pub async fn depart(&self) {
         let (sender, told) = oneshot::channel();
-        if self.commands.send(Command::Depart(sender)).await.is_ok() {
+        if self.commands.send(DriverCommand::Depart(sender)).await.is_ok() {
             let _ = told.await;
         }
     }

@@ -21,26 +21,25 @@ use rondache_protocol::bus::{
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::peers::{
-    bus::{credentials::Credentials, paths::Path, relay::try_paths},
+    bus::{credentials::Credentials, paths::ConnectOutcome, relay::dial_direct_or_relayed},
     problems,
     problems::Problems,
 };
 
 /// The maximum number of gossip payloads per member that wait for a reachability check. Further ones are dropped.
-const HELD_MAX: usize = 16;
+const HELD_PAYLOADS_MAX: usize = 16;
 /// UDP from a member counts as blocked after this many datagrams have arrived only by TCP, over at least
 /// [`UDP_SILENCE_MIN`].
-const COPIES_WITHOUT_UDP: u32 = 5;
+const TCP_ONLY_DATAGRAMS_THRESHOLD: u32 = 5;
 const UDP_SILENCE_MIN: Duration = Duration::from_secs(3);
 /// A member that gossips but cannot be reached is remembered for this long after its last datagram.
-const GOSSIP_KEPT: Duration = Duration::from_secs(60);
+const UNREACHABLE_MEMBER_RETENTION: Duration = Duration::from_secs(60);
 
 /// How long a member counts as relayed. A relayed connection is reopened every minute, so this is slightly longer.
-const RELAYED_KEPT: Duration = Duration::from_secs(65);
+const RELAYED_STATE_TTL: Duration = Duration::from_secs(65);
 
-/// The reachability of one member.
 #[derive(Debug)]
-struct Member {
+struct MemberReachability {
     identity: Identity,
     name: String,
     addr: SocketAddr,
@@ -60,8 +59,8 @@ struct Member {
 pub(super) struct Reachability {
     credentials: Arc<Credentials>,
     view: Arc<View>,
-    members: HashMap<NodeId, Member>,
-    checks: JoinSet<(NodeId, Option<Path>)>,
+    members: HashMap<NodeId, MemberReachability>,
+    checks: JoinSet<(NodeId, Option<ConnectOutcome>)>,
 }
 
 impl Reachability {
@@ -72,10 +71,10 @@ impl Reachability {
     pub(super) fn set_view(&mut self, view: Arc<View>) {
         self.members.retain(|id, member| match view.members.get(id) {
             Some(known) => known.info.identity == member.identity,
-            None => member.gossiped.is_some_and(|at| at.elapsed() < GOSSIP_KEPT),
+            None => member.gossiped.is_some_and(|at| at.elapsed() < UNREACHABLE_MEMBER_RETENTION),
         });
         for info in view.members.values().map(|member| &member.info) {
-            self.members.entry(info.identity.id).or_insert_with(|| Member {
+            self.members.entry(info.identity.id).or_insert_with(|| MemberReachability {
                 identity: info.identity,
                 name: info.name.clone(),
                 addr: info.addrs.bus,
@@ -91,21 +90,21 @@ impl Reachability {
 
     /// Handles the result of an attempt to connect to a member. A new failure starts a reachability check. Returns
     /// whether the other members should check their paths, too.
-    pub(super) fn on_path(&mut self, to: Identity, path: Path) -> bool {
+    pub(super) fn on_connect_outcome(&mut self, to: Identity, path: ConnectOutcome) -> bool {
         let Some(member) = self.members.get_mut(&to.id).filter(|member| member.identity == to) else { return false };
-        if matches!(path, Path::Direct | Path::Relayed) {
-            member.reached(path);
+        if matches!(path, ConnectOutcome::Direct | ConnectOutcome::Relayed) {
+            member.mark_reachable(path);
             return false;
         }
         let is_news = !member.is_unreachable && member.held.is_none();
         if is_news {
-            self.check(to.id);
+            self.start_check(to.id);
         }
-        is_news && path == Path::Silent && self.view.is_alive(&to)
+        is_news && path == ConnectOutcome::Silent && self.view.is_alive(&to)
     }
 
     /// Starts a reachability check, unless one is running.
-    pub(super) fn check(&mut self, id: NodeId) {
+    pub(super) fn start_check(&mut self, id: NodeId) {
         let me = self.credentials.identity();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.held.is_none() && id != me.id) else {
             return;
@@ -113,21 +112,22 @@ impl Reachability {
         member.held = Some(Vec::new());
         let (to, addr, credentials) = (member.identity, member.addr, self.credentials.clone());
         let others = self.view.bus_addrs_except(&[to, me]);
-        self.checks.spawn(async move { (id, try_paths(addr, &credentials, Purpose::Ask, to, others).await.0) });
+        self.checks
+            .spawn(async move { (id, dial_direct_or_relayed(addr, &credentials, Purpose::Ask, to, others).await.0) });
     }
 
     /// Waits for the end of a check, and returns the payloads that may be used now. `None`: no check is running.
-    pub(super) async fn next_checked(&mut self) -> Option<Vec<Vec<u8>>> {
+    pub(super) async fn next_released_payloads(&mut self) -> Option<Vec<Vec<u8>>> {
         let Ok((id, path)) = self.checks.join_next().await? else { return Some(Vec::new()) };
         let Some(member) = self.members.get_mut(&id) else { return Some(Vec::new()) };
         let payloads = member.held.take().unwrap_or_default();
-        if matches!(path, Some(Path::Silent | Path::Refused)) {
+        if matches!(path, Some(ConnectOutcome::Silent | ConnectOutcome::Refused)) {
             member.is_unreachable = true;
             member.gossiped = (!payloads.is_empty()).then(Instant::now).or(member.gossiped);
             return Some(Vec::new());
         }
         // A rejected handshake also proves that the member is reachable.
-        member.reached(path.unwrap_or(Path::Direct));
+        member.mark_reachable(path.unwrap_or(ConnectOutcome::Direct));
         Some(payloads)
     }
 
@@ -137,12 +137,12 @@ impl Reachability {
     }
 
     /// Returns the gossip payload if its sender is reachable. Otherwise holds it back, and starts a reachability check.
-    pub(super) fn admit(&mut self, from: NodeId, payload: Vec<u8>) -> Option<Vec<u8>> {
+    pub(super) fn accept_or_hold_gossip(&mut self, from: NodeId, payload: Vec<u8>) -> Option<Vec<u8>> {
         if self.accepts_gossip_of(from) {
             return Some(payload);
         }
-        self.check(from);
-        self.members.get_mut(&from)?.held.as_mut().filter(|held| held.len() < HELD_MAX)?.push(payload);
+        self.start_check(from);
+        self.members.get_mut(&from)?.held.as_mut().filter(|held| held.len() < HELD_PAYLOADS_MAX)?.push(payload);
         None
     }
 
@@ -155,10 +155,10 @@ impl Reachability {
     }
 
     /// Reports reachability problems. Call it at least once a second.
-    pub(super) fn raise(&self, problems: &Problems) {
-        for Member { identity, name, addr, gossiped, relayed, copies, .. } in self.members.values() {
-            let raise = |what, remedy| problems.raise(problems::SHOW_ONGOING_FOR, what, remedy);
-            if gossiped.is_some_and(|at| at.elapsed() < GOSSIP_KEPT) {
+    pub(super) fn report_problems(&self, problems: &Problems) {
+        for MemberReachability { identity, name, addr, gossiped, relayed, copies, .. } in self.members.values() {
+            let raise = |what, remedy| problems.raise(problems::ONGOING_PROBLEM_TTL, what, remedy);
+            if gossiped.is_some_and(|at| at.elapsed() < UNREACHABLE_MEMBER_RETENTION) {
                 raise(
                     format!("{name} sends gossip, but TCP to {addr} fails, so this node counts it as unreachable"),
                     "open that port, and check that the network carries packets as large as the MTU",
@@ -166,13 +166,15 @@ impl Reachability {
             } else if !self.view.is_alive(identity) {
                 continue;
             }
-            if relayed.is_some_and(|at| at.elapsed() < RELAYED_KEPT) {
+            if relayed.is_some_and(|at| at.elapsed() < RELAYED_STATE_TTL) {
                 raise(
                     format!("{name} at {addr} is reached only through a third node"),
                     "check routes, firewalls and the MTU between the two",
                 );
             }
-            if copies.is_some_and(|(since, count)| count >= COPIES_WITHOUT_UDP && since.elapsed() >= UDP_SILENCE_MIN) {
+            if copies.is_some_and(|(since, count)| {
+                count >= TCP_ONLY_DATAGRAMS_THRESHOLD && since.elapsed() >= UDP_SILENCE_MIN
+            }) {
                 raise(
                     format!("no UDP arrives from {name}, so gossip uses TCP"),
                     "the cluster works so, but lost packets delay its gossip more: open the bus port for UDP, too",
@@ -182,8 +184,9 @@ impl Reachability {
     }
 }
 
-impl Member {
-    fn reached(&mut self, path: Path) {
-        (self.is_unreachable, self.gossiped, self.relayed) = (false, None, (path == Path::Relayed).then(Instant::now));
+impl MemberReachability {
+    fn mark_reachable(&mut self, path: ConnectOutcome) {
+        (self.is_unreachable, self.gossiped, self.relayed) =
+            (false, None, (path == ConnectOutcome::Relayed).then(Instant::now));
     }
 }

@@ -17,15 +17,15 @@ use tokio::{
 use super::seeds::Seed;
 
 /// Timeout for resolving a seed.
-const DEADLINE: Duration = Duration::from_secs(5);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one name server's answer.
-const SERVER_DEADLINE: Duration = Duration::from_secs(1);
+const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the bus addresses of all seeds, without duplicates. Adds a text to `troubles` for each seed that fails.
 pub(super) async fn resolve(seeds: &[Seed], troubles: &mut Vec<String>) -> Vec<SocketAddr> {
     let mut addrs = Vec::new();
     for seed in seeds {
-        match timeout(DEADLINE, add_addrs(seed, &mut addrs)).await {
+        match timeout(RESOLVE_TIMEOUT, resolve_seed_into(seed, &mut addrs)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => troubles.push(format!("{} cannot be resolved: {error}", seed.host)),
             Err(_) => troubles.push(format!("{} does not resolve in time", seed.host)),
@@ -36,7 +36,7 @@ pub(super) async fn resolve(seeds: &[Seed], troubles: &mut Vec<String>) -> Vec<S
     addrs
 }
 
-async fn add_addrs(seed: &Seed, addrs: &mut Vec<SocketAddr>) -> io::Result<()> {
+async fn resolve_seed_into(seed: &Seed, addrs: &mut Vec<SocketAddr>) -> io::Result<()> {
     let targets = match seed.srv_name() {
         Some(name) => srv_targets(name).await?,
         None => vec![(seed.host.clone(), seed.bus_port)],
@@ -58,7 +58,10 @@ async fn srv_targets(name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut error = io::Error::other("it has no SRV records");
     for name in &names {
         for server in &servers {
-            match timeout(SERVER_DEADLINE, ask(*server, name)).await.unwrap_or_else(|late| Err(late.into())) {
+            match timeout(NAME_SERVER_TIMEOUT, query_srv_records(*server, name))
+                .await
+                .unwrap_or_else(|late| Err(late.into()))
+            {
                 Ok(targets) if targets.is_empty() => break,
                 Ok(targets) => return Ok(targets),
                 Err(failed) => error = io::Error::other(format!("TCP to the name server {server}: {failed}")),
@@ -69,7 +72,7 @@ async fn srv_targets(name: &str) -> io::Result<Vec<(String, u16)>> {
 }
 
 /// Queries a name server for SRV records. Uses TCP, because the records of a large cluster do not fit into a datagram.
-async fn ask(server: IpAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
+async fn query_srv_records(server: IpAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut query = Packet::new_query(fastrand::u16(..));
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let name = Name::new(name).map_err(io::Error::other)?;

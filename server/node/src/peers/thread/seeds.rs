@@ -13,14 +13,14 @@ use rondache_protocol::bus::identity::Identity;
 pub(crate) const DEFAULT_PORT: u16 = 6379;
 /// In how many consecutive rounds the seeds must agree that there is no cluster. Together the rounds take about a
 /// second. In that time the seeds of a fleet that starts at once can find each other.
-const ROUNDS_TO_FOUND: u32 = 4;
+const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
 
 /// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
 /// for this many rounds, of a second or more each, in case the network comes up later than the node.
-const ROUNDS_IN_SILENCE: u32 = 8;
-/// For how many rounds a former member waits for an older one to start the cluster again. The older one may not be able
-/// to.
-const ROUNDS_BEHIND_OTHERS: u32 = 16;
+const ROUNDS_AWAITING_SILENT_MEMBERS: u32 = 8;
+/// For how many rounds a former member waits for an older member to restart the cluster, before it restarts the cluster
+/// itself.
+const ROUNDS_AWAITING_OLDER_MEMBER: u32 = 16;
 
 /// An address where a member of the cluster may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl fmt::Display for Seed {
 
 /// The result of contacting one seed address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SeedProbeResult {
     /// This node.
     Itself,
     /// A node that also looks for a cluster.
@@ -96,53 +96,54 @@ pub enum Found {
 /// seeds, and none of them knows a cluster for some rounds. A former member of a cluster starts that one again, also if
 /// it is not a seed.
 #[derive(Debug, Default)]
-pub struct Founding {
+pub struct BootstrapDecider {
     rounds: u32,
     was_member: bool,
     nodes_expected: usize,
 }
 
-impl Founding {
+impl BootstrapDecider {
     /// `was_member`: the node was in a cluster before. Otherwise it waits for `nodes_expected`, itself included.
     pub fn new(was_member: bool, nodes_expected: usize) -> Self {
         Self { rounds: 0, was_member, nodes_expected }
     }
 
     /// How many more nodes a first start waits for.
-    pub(crate) fn nodes_missing(&self, found: &[Found]) -> usize {
-        let seekers =
-            found.iter().filter_map(|found| if let Found::Seeker(other) = found { Some(other) } else { None });
+    pub(crate) fn nodes_missing(&self, found: &[SeedProbeResult]) -> usize {
+        let seekers = found
+            .iter()
+            .filter_map(|found| if let SeedProbeResult::Seeker(other) = found { Some(other) } else { None });
         if self.was_member { 0 } else { self.nodes_expected.saturating_sub(1 + BTreeSet::from_iter(seekers).len()) }
     }
 
     /// Handles a round in which no seed knew a cluster. Returns whether `me` has to start it now.
-    pub fn should_start_cluster(&mut self, me: Identity, found: &[Found]) -> bool {
+    pub fn should_start_cluster(&mut self, me: Identity, found: &[SeedProbeResult]) -> bool {
         if self.was_member {
             return self.should_restart_cluster(me, found);
         }
-        let is_seed = found.contains(&Found::Itself);
+        let is_seed = found.contains(&SeedProbeResult::Itself);
         let is_lowest = found.iter().all(|found| match found {
-            Found::Seeker(other) => me <= *other,
-            Found::Former | Found::Refusal | Found::Stranger => false,
-            Found::Itself | Found::Nobody | Found::Silence => true,
+            SeedProbeResult::Seeker(other) => me <= *other,
+            SeedProbeResult::Former | SeedProbeResult::Refusal | SeedProbeResult::Stranger => false,
+            SeedProbeResult::Itself | SeedProbeResult::Nobody | SeedProbeResult::Silence => true,
         });
         self.rounds = if is_seed && is_lowest && self.nodes_missing(found) == 0 { self.rounds + 1 } else { 0 };
-        self.rounds >= ROUNDS_TO_FOUND
+        self.rounds >= ROUNDS_BEFORE_BOOTSTRAP
     }
 
-    fn should_restart_cluster(&mut self, me: Identity, found: &[Found]) -> bool {
-        if found.contains(&Found::Refusal) {
+    fn should_restart_cluster(&mut self, me: Identity, found: &[SeedProbeResult]) -> bool {
+        if found.contains(&SeedProbeResult::Refusal) {
             // The cluster may be running, and this node may have the wrong secret.
             self.rounds = 0;
             return false;
         }
         self.rounds += 1;
-        let is_behind = found.iter().any(|found| matches!(found, Found::Seeker(other) if *other < me));
+        let is_behind = found.iter().any(|found| matches!(found, SeedProbeResult::Seeker(other) if *other < me));
         self.rounds
-            >= match found.contains(&Found::Silence) {
-                _ if is_behind => ROUNDS_BEHIND_OTHERS,
-                true => ROUNDS_IN_SILENCE,
-                false => ROUNDS_TO_FOUND,
+            >= match found.contains(&SeedProbeResult::Silence) {
+                _ if is_behind => ROUNDS_AWAITING_OLDER_MEMBER,
+                true => ROUNDS_AWAITING_SILENT_MEMBERS,
+                false => ROUNDS_BEFORE_BOOTSTRAP,
             }
     }
 }
@@ -179,49 +180,73 @@ mod tests {
         Identity { generation: 1, id: NodeId(id) }
     }
 
-    fn founds(me: Identity, found: &[Found]) -> bool {
-        let mut founding = Founding::default();
-        (0..ROUNDS_TO_FOUND).any(|_| founding.should_start_cluster(me, found))
+    fn would_start_cluster(me: Identity, found: &[SeedProbeResult]) -> bool {
+        let mut founding = BootstrapDecider::default();
+        (0..ROUNDS_BEFORE_BOOTSTRAP).any(|_| founding.should_start_cluster(me, found))
     }
 
     #[test]
     fn only_the_lowest_reachable_seed_starts_the_cluster() {
-        assert!(founds(node(1), &[Found::Itself, Found::Seeker(node(2)), Found::Nobody]));
-        assert!(!founds(node(2), &[Found::Seeker(node(1)), Found::Itself]));
-        assert!(!founds(node(1), &[Found::Seeker(node(2))]), "not a seed itself");
-        assert!(!founds(node(1), &[Found::Itself, Found::Refusal]), "another cluster may be there");
+        assert!(would_start_cluster(
+            node(1),
+            &[SeedProbeResult::Itself, SeedProbeResult::Seeker(node(2)), SeedProbeResult::Nobody]
+        ));
+        assert!(!would_start_cluster(node(2), &[SeedProbeResult::Seeker(node(1)), SeedProbeResult::Itself]));
+        assert!(!would_start_cluster(node(1), &[SeedProbeResult::Seeker(node(2))]), "not a seed itself");
+        assert!(
+            !would_start_cluster(node(1), &[SeedProbeResult::Itself, SeedProbeResult::Refusal]),
+            "another cluster may be there"
+        );
     }
 
     #[test]
     fn first_start_waits_for_the_expected_nodes() {
-        let founds = |found: &[Found]| {
-            let mut founding = Founding::new(false, 3);
-            (0..ROUNDS_TO_FOUND).any(|_| founding.should_start_cluster(node(1), found))
+        let founds = |found: &[SeedProbeResult]| {
+            let mut founding = BootstrapDecider::new(false, 3);
+            (0..ROUNDS_BEFORE_BOOTSTRAP).any(|_| founding.should_start_cluster(node(1), found))
         };
-        assert!(!founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(2)), Found::Silence]));
-        assert!(founds(&[Found::Itself, Found::Seeker(node(2)), Found::Seeker(node(3))]));
+        assert!(!founds(&[
+            SeedProbeResult::Itself,
+            SeedProbeResult::Seeker(node(2)),
+            SeedProbeResult::Seeker(node(2)),
+            SeedProbeResult::Silence
+        ]));
+        assert!(founds(&[SeedProbeResult::Itself, SeedProbeResult::Seeker(node(2)), SeedProbeResult::Seeker(node(3))]));
     }
 
     #[test]
     fn former_member_restarts_its_cluster_after_enough_rounds() {
-        let rounds = |me: Identity, found: &[Found]| {
-            let mut founding = Founding::new(true, 5);
+        let rounds = |me: Identity, found: &[SeedProbeResult]| {
+            let mut founding = BootstrapDecider::new(true, 5);
             (1..100).find(|_| founding.should_start_cluster(me, found))
         };
-        assert_eq!(rounds(node(1), &[Found::Seeker(node(2)), Found::Nobody]), Some(ROUNDS_TO_FOUND));
-        assert_eq!(rounds(node(1), &[Found::Nobody, Found::Silence]), Some(ROUNDS_IN_SILENCE));
-        assert_eq!(rounds(node(2), &[Found::Seeker(node(1))]), Some(ROUNDS_BEHIND_OTHERS));
-        assert_eq!(rounds(node(1), &[Found::Nobody, Found::Refusal]), None);
-        assert_eq!(rounds(node(1), &[Found::Stranger]), Some(ROUNDS_TO_FOUND), "it has the place of a former member");
+        assert_eq!(
+            rounds(node(1), &[SeedProbeResult::Seeker(node(2)), SeedProbeResult::Nobody]),
+            Some(ROUNDS_BEFORE_BOOTSTRAP)
+        );
+        assert_eq!(
+            rounds(node(1), &[SeedProbeResult::Nobody, SeedProbeResult::Silence]),
+            Some(ROUNDS_AWAITING_SILENT_MEMBERS)
+        );
+        assert_eq!(rounds(node(2), &[SeedProbeResult::Seeker(node(1))]), Some(ROUNDS_AWAITING_OLDER_MEMBER));
+        assert_eq!(rounds(node(1), &[SeedProbeResult::Nobody, SeedProbeResult::Refusal]), None);
+        assert_eq!(
+            rounds(node(1), &[SeedProbeResult::Stranger]),
+            Some(ROUNDS_BEFORE_BOOTSTRAP),
+            "it has the place of a former member"
+        );
     }
 
     #[test]
     fn seed_waits_for_a_lower_one_that_appears_in_time() {
-        let mut founding = Founding::default();
-        for _ in 1..ROUNDS_TO_FOUND {
-            assert!(!founding.should_start_cluster(node(2), &[Found::Itself, Found::Nobody]));
+        let mut founding = BootstrapDecider::default();
+        for _ in 1..ROUNDS_BEFORE_BOOTSTRAP {
+            assert!(!founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Nobody]));
         }
-        assert!(!founding.should_start_cluster(node(2), &[Found::Itself, Found::Seeker(node(1))]));
-        assert!(!founding.should_start_cluster(node(2), &[Found::Itself, Found::Nobody]), "counted anew");
+        assert!(!founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Seeker(node(1))]));
+        assert!(
+            !founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Nobody]),
+            "counted anew"
+        );
     }
 }

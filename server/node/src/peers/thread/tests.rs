@@ -18,14 +18,14 @@ use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Options, Started, bind, joining::ClusterSearch, seeds::Seed, start};
+use super::{ClusterThreadHandles, Options, bind, joining::ClusterSearch, seeds::Seed, start};
 use crate::peers::{bus::credentials::ClusterFacts, saved::SavedCluster, status::GossipStats};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Node {
     stats: Arc<GossipStats>,
-    started: Started,
+    started: ClusterThreadHandles,
     shutdown: CancellationToken,
     me: MemberInfo,
     bus: SocketAddr,
@@ -42,19 +42,19 @@ impl Node {
         seed(self.bus)
     }
 
-    async fn sees(&self, what: impl Fn(&View) -> bool) {
+    async fn wait_for_view(&self, what: impl Fn(&View) -> bool) {
         let mut view = self.started.net.view.clone();
-        let seen = timeout(PATIENCE, view.wait_for(|view| what(view))).await;
+        let seen = timeout(WAIT_TIMEOUT, view.wait_for(|view| what(view))).await;
         assert!(seen.is_ok(), "{:?} sees {:#?}", self.me.identity, self.started.net.view());
     }
 
-    async fn sees_live(&self, count: usize) {
-        self.sees(|view| view.live().count() == count).await;
+    async fn wait_for_live_members(&self, count: usize) {
+        self.wait_for_view(|view| view.live().count() == count).await;
     }
 
-    async fn cluster(&self) -> ClusterFacts {
+    async fn wait_until_joined(&self) -> ClusterFacts {
         let mut joined = self.started.net.joined.clone();
-        let joined = timeout(PATIENCE, joined.wait_for(Option::is_some)).await.expect("it joins in time");
+        let joined = timeout(WAIT_TIMEOUT, joined.wait_for(Option::is_some)).await.expect("it joins in time");
         joined.expect("the thread runs").expect("it was waited for").facts
     }
 }
@@ -91,14 +91,14 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
     (options, bus)
 }
 
-fn node(id: u128, secret: &str, seeds: &[Seed]) -> Node {
+fn start_node(id: u128, secret: &str, seeds: &[Seed]) -> Node {
     let shutdown = CancellationToken::new();
     let (mut options, bus) = options(id, secret, &shutdown);
     options.search.seeds = seeds.to_vec();
-    begin(options, &shutdown, bus)
+    start_node_with(options, &shutdown, bus)
 }
 
-fn begin(options: Options, shutdown: &CancellationToken, bus: SocketAddr) -> Node {
+fn start_node_with(options: Options, shutdown: &CancellationToken, bus: SocketAddr) -> Node {
     let (me, stats) = (options.me.clone(), options.stats.clone());
     Node { started: start(options).expect("a thread"), shutdown: shutdown.clone(), me, bus, stats }
 }
@@ -106,7 +106,7 @@ fn begin(options: Options, shutdown: &CancellationToken, bus: SocketAddr) -> Nod
 /// Ends the node's thread, which closes its sockets as a crash does.
 async fn crash(node: Node) {
     node.shutdown.cancel();
-    timeout(PATIENCE, async {
+    timeout(WAIT_TIMEOUT, async {
         while !node.started.thread.is_finished() {
             tokio::task::yield_now().await;
         }
@@ -117,19 +117,19 @@ async fn crash(node: Node) {
 
 #[tokio::test]
 async fn nodes_join_and_a_crash_is_detected_at_once() {
-    let first = node(1, "s", &[]);
-    let others = [node(2, "s", &[first.seed()]), node(3, "s", &[first.seed()])];
-    first.sees_live(3).await;
+    let first = start_node(1, "s", &[]);
+    let others = [start_node(2, "s", &[first.seed()]), start_node(3, "s", &[first.seed()])];
+    first.wait_for_live_members(3).await;
     for other in &others {
-        other.sees_live(3).await;
-        assert_eq!(other.cluster().await, first.cluster().await);
+        other.wait_for_live_members(3).await;
+        assert_eq!(other.wait_until_joined().await, first.wait_until_joined().await);
     }
     let [second, third] = others;
     let victim = third.me.identity;
     let crashed = std::time::Instant::now();
     crash(third).await;
-    first.sees(|view| view.get(&victim).is_some_and(|member| member.health == Health::Dead)).await;
-    second.sees(|view| !view.is_alive(&victim)).await;
+    first.wait_for_view(|view| view.get(&victim).is_some_and(|member| member.health == Health::Dead)).await;
+    second.wait_for_view(|view| !view.is_alive(&victim)).await;
     assert!(crashed.elapsed() < Duration::from_secs(5), "{:?}", crashed.elapsed());
 }
 
@@ -141,29 +141,29 @@ async fn nodes_that_start_with_the_same_seeds_form_one_cluster() {
     let mut nodes = Vec::new();
     for (mut options, bus) in prepared {
         options.search.seeds.clone_from(&seeds);
-        nodes.push(begin(options, &shutdown, bus));
+        nodes.push(start_node_with(options, &shutdown, bus));
     }
     for node in &nodes {
-        node.sees_live(3).await;
-        assert_eq!(node.cluster().await, nodes[0].cluster().await);
+        node.wait_for_live_members(3).await;
+        assert_eq!(node.wait_until_joined().await, nodes[0].wait_until_joined().await);
     }
 }
 
 #[tokio::test]
 async fn separately_restarted_parts_of_a_cluster_merge() {
-    let facts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL };
+    let facts = ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL_BUT_DB_0 };
     let again = |id| {
         let shutdown = CancellationToken::new();
         let (mut options, bus) = options(id, "s", &shutdown);
         options.search.saved = Some(SavedCluster { name: "shop".to_owned(), facts, dir_id: None, members: Vec::new() });
-        begin(options, &shutdown, bus)
+        start_node_with(options, &shutdown, bus)
     };
     let (first, second) = (again(1), again(2));
-    assert_eq!((first.cluster().await, second.cluster().await), (facts, facts));
-    let third = node(3, "s", &[first.seed(), second.seed()]);
+    assert_eq!((first.wait_until_joined().await, second.wait_until_joined().await), (facts, facts));
+    let third = start_node(3, "s", &[first.seed(), second.seed()]);
     let nodes = [first, second, third];
     for node in &nodes {
-        node.sees_live(3).await;
+        node.wait_for_live_members(3).await;
     }
     // Check that each node can decrypt the others' datagrams: no node is missing for longer than it takes to declare a
     // death.
@@ -176,29 +176,29 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
 
 #[tokio::test]
 async fn node_with_the_wrong_secret_does_not_join() {
-    let first = node(1, "s", &[]);
-    let stranger = node(2, "wrong", &[first.seed()]);
-    let second = node(3, "s", &[first.seed()]);
-    first.sees_live(2).await;
-    second.sees_live(2).await;
+    let first = start_node(1, "s", &[]);
+    let stranger = start_node(2, "wrong", &[first.seed()]);
+    let second = start_node(3, "s", &[first.seed()]);
+    first.wait_for_live_members(2).await;
+    second.wait_for_live_members(2).await;
     assert_eq!(*stranger.started.net.joined.borrow(), None);
 }
 
 #[tokio::test]
 async fn changed_info_and_departure_reach_other_members() {
-    let first = node(1, "s", &[]);
-    let second = node(2, "s", &[first.seed()]);
-    first.sees_live(2).await;
+    let first = start_node(1, "s", &[]);
+    let second = start_node(2, "s", &[first.seed()]);
+    first.wait_for_live_members(2).await;
     let id = second.me.identity.id;
-    second.started.net.change(|info| info.is_leaving = true).await;
-    first.sees(|view| view.members.get(&id).is_some_and(|member| member.info.is_leaving)).await;
+    second.started.net.update_own_info(|info| info.is_leaving = true).await;
+    first.wait_for_view(|view| view.members.get(&id).is_some_and(|member| member.info.is_leaving)).await;
     second.started.net.depart().await;
-    first.sees(|view| !view.is_alive(&second.me.identity)).await;
+    first.wait_for_view(|view| !view.is_alive(&second.me.identity)).await;
 }
 
 #[tokio::test]
 async fn node_can_join_during_a_flood_of_invalid_datagrams() {
-    let first = node(1, "s", &[]);
+    let first = start_node(1, "s", &[]);
     let (bus, ended) = (first.bus, CancellationToken::new());
     // The most expensive garbage for the receiver: it is recognised only by decrypting it.
     let garbage = Sealer::new(&DatagramKey::new([0; 32]), info(2, 1).identity).seal(&[0; 1300]).expect("a number");
@@ -215,8 +215,8 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
         })
         .collect();
     let began = std::time::Instant::now();
-    let second = node(2, "s", &[first.seed()]);
-    second.cluster().await;
+    let second = start_node(2, "s", &[first.seed()]);
+    second.wait_until_joined().await;
     let joined_after = began.elapsed();
     ended.cancel();
     floods.into_iter().for_each(|flood| flood.join().expect("no panic"));
@@ -225,15 +225,15 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
 
 #[tokio::test]
 async fn forged_and_foreign_datagrams_are_dropped_and_counted() {
-    let first = node(1, "s", &[]);
-    first.cluster().await;
+    let first = start_node(1, "s", &[]);
+    first.wait_until_joined().await;
     let stranger = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let forged = Sealer::new(&DatagramKey::new([0; 32]), info(2, 1).identity).seal(b"you are dead").expect("a number");
     for datagram in [&b"garbage"[..], &forged, &[0; 3000]] {
         stranger.send_to(datagram, first.bus).await.expect("it is sent");
     }
     let refused = &first.stats.datagrams_refused;
-    timeout(PATIENCE, async {
+    timeout(WAIT_TIMEOUT, async {
         while refused.load(std::sync::atomic::Ordering::Relaxed) < 3 {
             tokio::task::yield_now().await;
         }

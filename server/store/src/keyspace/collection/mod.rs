@@ -14,51 +14,51 @@ use crate::{
     },
 };
 
-/// A write compresses a compressed hash again, because one pass of writes could otherwise triple the node's memory. One
-/// write in this many leaves it plain for the compactor, so that a hash with many writes does not pay for each.
-const PLAIN_ONE_IN: u64 = 128;
+/// A compressed hash is recompressed after a write, because one pass of writes could otherwise triple the node's
+/// memory. One write in this many leaves the hash uncompressed, so that a hot hash is not recompressed on every write.
+const SKIP_RECOMPRESSION_ONE_IN: u64 = 128;
 
-/// A collection that is borrowed for changes. The store has them once this is dropped.
-pub struct Edit<'a, 's, T: Typed + Flatten>(Target<'a, 's, T>);
+/// A mutably borrowed collection. Dropping this guard writes the changes back to the store.
+pub struct CollectionMut<'a, 's, T: CollectionType + Flatten>(EditTarget<'a, 's, T>);
 
-enum Target<'a, 's, T> {
+enum EditTarget<'a, 's, T> {
     InPlace(&'a mut T),
     Flat(T, &'a mut Table, Location),
     Compressed(T, &'a mut Table, Location),
     New(T, &'a mut Keyspace<'s>, &'a Key<'a>),
 }
 
-impl<T: Typed + Flatten> Deref for Edit<'_, '_, T> {
+impl<T: CollectionType + Flatten> Deref for CollectionMut<'_, '_, T> {
     type Target = T;
     #[inline]
     fn deref(&self) -> &T {
         match &self.0 {
-            Target::InPlace(value) => value,
-            Target::Flat(value, ..) | Target::Compressed(value, ..) | Target::New(value, ..) => value,
+            EditTarget::InPlace(value) => value,
+            EditTarget::Flat(value, ..) | EditTarget::Compressed(value, ..) | EditTarget::New(value, ..) => value,
         }
     }
 }
 
-impl<T: Typed + Flatten> DerefMut for Edit<'_, '_, T> {
+impl<T: CollectionType + Flatten> DerefMut for CollectionMut<'_, '_, T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
         match &mut self.0 {
-            Target::InPlace(value) => value,
-            Target::Flat(value, ..) | Target::Compressed(value, ..) | Target::New(value, ..) => value,
+            EditTarget::InPlace(value) => value,
+            EditTarget::Flat(value, ..) | EditTarget::Compressed(value, ..) | EditTarget::New(value, ..) => value,
         }
     }
 }
 
-impl<T: Typed + Flatten> Drop for Edit<'_, '_, T> {
+impl<T: CollectionType + Flatten> Drop for CollectionMut<'_, '_, T> {
     #[inline]
     fn drop(&mut self) {
         match &mut self.0 {
-            Target::InPlace(_) => {}
-            Target::Flat(value, table, place) => write_back(value, table, *place),
-            Target::Compressed(value, table, place) => compress_back(value, table, *place),
-            Target::New(value, ks, key) => {
+            EditTarget::InPlace(_) => {}
+            EditTarget::Flat(value, table, place) => write_back(value, table, *place),
+            EditTarget::Compressed(value, table, place) => write_back_compressed(value, table, *place),
+            EditTarget::New(value, ks, key) => {
                 let entry =
-                    EntryBox::of_object(key.bytes, std::mem::take(value).into_object(), None, ks.fresh_access());
+                    EntryBox::of_object(key.bytes, std::mem::take(value).into_object(), None, ks.initial_access_bits());
                 ks.insert(key, entry);
             }
         }
@@ -66,16 +66,16 @@ impl<T: Typed + Flatten> Drop for Edit<'_, '_, T> {
 }
 
 #[cold]
-fn compress_back<T: Typed>(value: &mut T, table: &mut Table, place: Location) {
+fn write_back_compressed<T: CollectionType>(value: &mut T, table: &mut Table, place: Location) {
     let entry = EntryBox::recompressed(table.entry(place), std::mem::take(value).into_object());
     drop(table.replace(place, entry));
 }
 
-fn write_back<T: Typed + Flatten>(value: &mut T, table: &mut Table, place: Location) {
+fn write_back<T: CollectionType + Flatten>(value: &mut T, table: &mut Table, place: Location) {
     let mut entry = table.entry_mut(place);
     let replacement = match value.flatten() {
-        Some(mut form) => entry.rewrite(&mut form),
-        None => Some(EntryBox::replacing(entry.as_ref(), Payload::Object(std::mem::take(value).into_object()))),
+        Some(mut form) => entry.rewrite_flat_collection(&mut form),
+        None => Some(EntryBox::with_metadata_of(entry.as_ref(), Payload::Object(std::mem::take(value).into_object()))),
     };
     if let Some(replacement) = replacement {
         drop(table.replace(place, replacement));
@@ -83,72 +83,89 @@ fn write_back<T: Typed + Flatten>(value: &mut T, table: &mut Table, place: Locat
 }
 
 impl<'s> Keyspace<'s> {
-    /// A collection.
+    /// Returns the collection at `key`, or `None` if there is no such key.
     ///
     /// # Errors
     /// The key holds another type.
     #[inline]
-    pub fn read_object<T: Typed + Flatten + Clone>(&self, key: &Key<'_>) -> Result<Option<Cow<'_, T>>, WrongType> {
+    pub fn read_object<T: CollectionType + Flatten + Clone>(
+        &self,
+        key: &Key<'_>,
+    ) -> Result<Option<Cow<'_, T>>, WrongType> {
         self.read(key).map(|entry| entry.value().as_typed::<T>()).transpose()
     }
 
-    /// Whether there is such a key. Counts as the access of a write, and copies nothing.
+    /// Whether the key holds a collection of type `T`. Records an access as a write does, but does not copy the
+    /// collection.
     ///
     /// # Errors
     /// The key holds another type.
-    pub fn has_object<T: Typed>(&mut self, key: &Key<'_>) -> Result<bool, WrongType> {
+    pub fn has_object<T: CollectionType>(&mut self, key: &Key<'_>) -> Result<bool, WrongType> {
         let Some(place) = self.locate_and_touch(key) else { return Ok(false) };
         if self.db_mut(key).table.entry(place).value().kind() == T::KIND { Ok(true) } else { Err(WrongType) }
     }
 
-    /// A collection, for changes. `None` if there is no such key.
+    /// Borrows the collection at `key` mutably. `None` if there is no such key.
     ///
     /// After removing members, the handler must call [`Keyspace::remove_if_empty`].
     ///
     /// # Errors
     /// The key holds another type.
     #[inline]
-    pub fn object_mut<T: Typed + Flatten>(&mut self, key: &Key<'_>) -> Result<Option<Edit<'_, 's, T>>, WrongType> {
+    pub fn object_mut<T: CollectionType + Flatten>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<Option<CollectionMut<'_, 's, T>>, WrongType> {
         let Some(place) = self.locate_and_touch(key) else { return Ok(None) };
         self.edit_at(key, place).map(Some)
     }
 
-    /// A collection, for changes. Creates an empty one if there is no such key, and the handler must add a member then.
+    /// Borrows the collection at `key` mutably. If the key is missing, creates an empty collection, to which the caller
+    /// must add a member.
     ///
     /// # Errors
     /// The key holds another type.
     #[inline]
-    pub fn object_or_insert<'a, T: Typed + Flatten>(
+    pub fn object_or_insert<'a, T: CollectionType + Flatten>(
         &'a mut self,
         key: &'a Key<'a>,
-    ) -> Result<Edit<'a, 's, T>, WrongType> {
+    ) -> Result<CollectionMut<'a, 's, T>, WrongType> {
         match self.locate_and_touch(key) {
             Some(place) => self.edit_at(key, place),
-            None => Ok(Edit(Target::New(T::unflatten(T::EMPTY, Buffer::for_copy(0), |_| 0), self, key))),
+            None => Ok(CollectionMut(EditTarget::New(
+                T::unflatten(T::EMPTY_ENCODING, Buffer::take_spare_or_allocate(0), |_| 0),
+                self,
+                key,
+            ))),
         }
     }
 
     #[inline]
-    fn edit_at<T: Typed + Flatten>(&mut self, key: &Key<'_>, place: Location) -> Result<Edit<'_, 's, T>, WrongType> {
-        let may_turn_plain = self.next_random() > u64::MAX - u64::MAX / PLAIN_ONE_IN;
+    fn edit_at<T: CollectionType + Flatten>(
+        &mut self,
+        key: &Key<'_>,
+        place: Location,
+    ) -> Result<CollectionMut<'_, 's, T>, WrongType> {
+        let may_turn_plain = self.next_random() > u64::MAX - u64::MAX / SKIP_RECOMPRESSION_ONE_IN;
         let table = &mut self.db_mut(key).table;
         let entry = table.entry(place);
         let copy = match entry.value() {
-            Value::Flat(flat) if flat.kind() == T::KIND => Some(flat.copy::<T>()),
+            Value::Flat(flat) if flat.kind() == T::KIND => Some(flat.to_collection::<T>()),
             Value::Object(_) => None,
             _ => return Err(WrongType),
         };
         entry.unmark_raw();
-        Ok(Edit(match copy {
-            Some(copy) if entry.is_compressed() && !may_turn_plain => Target::Compressed(copy, table, place),
-            Some(copy) => Target::Flat(copy, table, place),
-            None => {
-                Target::InPlace(table.entry_mut(place).into_object_mut().and_then(T::from_object_mut).ok_or(WrongType)?)
-            }
+        Ok(CollectionMut(match copy {
+            Some(copy) if entry.is_compressed() && !may_turn_plain => EditTarget::Compressed(copy, table, place),
+            Some(copy) => EditTarget::Flat(copy, table, place),
+            None => EditTarget::InPlace(
+                table.entry_mut(place).into_object_mut().and_then(T::from_object_mut).ok_or(WrongType)?,
+            ),
         }))
     }
 
-    /// As [`Keyspace::read_object`]. A stream is never flat.
+    /// Returns the stream at `key`, or `None` if there is no such key. Streams are never stored flat, so nothing is
+    /// copied.
     ///
     /// # Errors
     /// The key holds another type.
@@ -160,7 +177,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// A stream, for changes. `None` if there is no such key.
+    /// Borrows the stream at `key` mutably. `None` if there is no such key.
     ///
     /// # Errors
     /// The key holds another type.
@@ -169,14 +186,15 @@ impl<'s> Keyspace<'s> {
         self.stream_at(key, place).map(Some)
     }
 
-    /// A stream, for changes. Creates an empty one if there is no such key.
+    /// Borrows the stream at `key` mutably. Creates an empty one if there is no such key.
     ///
     /// # Errors
     /// The key holds another type.
     pub fn stream_or_insert(&mut self, key: &Key<'_>) -> Result<&mut Stream, WrongType> {
         let place = self.locate_and_touch(key).unwrap_or_else(|| {
-            let entry = EntryBox::of_object(key.bytes, Stream::default().into_object(), None, self.fresh_access());
-            self.insert_at(key, entry)
+            let entry =
+                EntryBox::of_object(key.bytes, Stream::default().into_object(), None, self.initial_access_bits());
+            self.insert_and_locate(key, entry)
         });
         self.stream_at(key, place)
     }

@@ -1,4 +1,4 @@
-//! Collections in the store against twins that are never flat.
+//! Compares stored collections with twins: reference copies outside the store, which are never flattened.
 
 use std::fmt::Debug;
 
@@ -11,10 +11,10 @@ use crate::{
     types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, zset::ZSet},
 };
 
-/// An operation, a number and a text.
-type Step = (u8, u8, Vec<u8>);
+/// One random edit: the code of the operation, its numeric argument and its text argument.
+type EditStep = (u8, u8, Vec<u8>);
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn arbitrary_edit_steps() -> impl Strategy<Value = Vec<EditStep>> {
     let text = prop_oneof![
         12 => (0..40_u32).prop_map(|bits| (1_i64 << bits).to_string().into_bytes()),
         6 => proptest::collection::vec(any::<u8>(), 0..20),
@@ -24,22 +24,23 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec((0..8_u8, 0..8_u8, text), 1..40)
 }
 
-fn with_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
+fn with_locked_empty_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
     thread_local!(static STORE: Store = Store::new(1));
     STORE.with(|store| {
-        let (mut ks, key) = (Keyspace::new(store, &NoObserver, CommandContext::at(0)), store.key(0, b"key:00000000"));
-        ks.hold_one(key.shard());
+        let (mut ks, key) =
+            (Keyspace::new(store, &NoObserver, CommandContext::background_at(0)), store.key(0, b"key:00000000"));
+        ks.hold_shard(key.shard());
         ks.remove(&key);
         test(&mut ks, &key);
     });
 }
 
-fn compare<T: Typed + Flatten + Clone + PartialEq + Debug>(
-    steps: &[Step],
-    apply: impl Fn(&mut T, &Step, &EncodingLimits),
+fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + Debug>(
+    steps: &[EditStep],
+    apply: impl Fn(&mut T, &EditStep, &EncodingLimits),
 ) {
     let (mut twin, limits) = (T::default(), EncodingLimits { list_max_listpack_size: 12, ..EncodingLimits::default() });
-    with_key(|ks, key| {
+    with_locked_empty_key(|ks, key| {
         let mut deadline_ms = None;
         for (at, step) in steps.iter().enumerate() {
             apply(&mut twin, step, &limits);
@@ -54,14 +55,14 @@ fn compare<T: Typed + Flatten + Clone + PartialEq + Debug>(
                 ks.set_deadline(key, deadline_ms);
             } else if at % 7 == 6 {
                 let (taken, deadline_ms) = ks.take(key).unwrap();
-                ks.put_taken(key, taken, deadline_ms);
+                ks.put_owned_value(key, taken, deadline_ms);
             }
             let (value, object) = (ks.peek(key).unwrap().value(), twin.clone().into_object());
             assert_eq!(
                 (ks.read_object::<T>(key).unwrap().as_deref(), ks.deadline_ms(key)),
                 (Some(&twin), Some(deadline_ms))
             );
-            assert_eq!(rdb::dump_copy(value), rdb::dump_copy(Value::Object(&object)));
+            assert_eq!(rdb::dump_for_replica(value), rdb::dump_for_replica(Value::Object(&object)));
             assert_eq!(value.as_object().unwrap().encoding(), object.encoding());
             assert!(!matches!(value, Value::Flat(flat) if flat.encoding() != object.encoding()));
         }
@@ -70,8 +71,8 @@ fn compare<T: Typed + Flatten + Clone + PartialEq + Debug>(
 
 proptest! {
     #[test]
-    fn stored_list_equals_its_twin(steps in steps()) {
-        compare::<List>(&steps, |list, (op, number, text), limits| match op {
+    fn stored_list_equals_its_twin(steps in arbitrary_edit_steps()) {
+        assert_stored_matches_twin::<List>(&steps, |list, (op, number, text), limits| match op {
             0 | 1 => list.push_front(text, limits),
             2 => list.push_back(text, limits),
             3 => list.insert(usize::from(*number), text, limits),
@@ -83,8 +84,8 @@ proptest! {
     }
 
     #[test]
-    fn stored_set_equals_its_twin(steps in steps()) {
-        compare::<Set>(&steps, |set, (op, number, text), limits| match op {
+    fn stored_set_equals_its_twin(steps in arbitrary_edit_steps()) {
+        assert_stored_matches_twin::<Set>(&steps, |set, (op, number, text), limits| match op {
             0..5 => _ = set.add(text, limits),
             5 => _ = set.remove(text),
             _ => _ = set.pop_random(&mut fastrand::Rng::with_seed(u64::from(*number))),
@@ -92,8 +93,8 @@ proptest! {
     }
 
     #[test]
-    fn stored_sorted_set_equals_its_twin(steps in steps()) {
-        compare::<ZSet>(&steps, |zset, (op, number, text), limits| match op {
+    fn stored_sorted_set_equals_its_twin(steps in arbitrary_edit_steps()) {
+        assert_stored_matches_twin::<ZSet>(&steps, |zset, (op, number, text), limits| match op {
             0..5 => _ = zset.insert(text, (-300.0_f64).powi(i32::from(*number)), limits),
             5 => _ = zset.remove(text),
             _ => _ = zset.pop_min(),
@@ -101,8 +102,8 @@ proptest! {
     }
 
     #[test]
-    fn stored_hash_equals_its_twin(steps in steps()) {
-        compare::<Hash>(&steps, |hash, (op, number, text), limits| match (op, number) {
+    fn stored_hash_equals_its_twin(steps in arbitrary_edit_steps()) {
+        assert_stored_matches_twin::<Hash>(&steps, |hash, (op, number, text), limits| match (op, number) {
             (0..5, _) => _ = hash.insert(&[*number], text, 0, limits),
             (5, 0) => _ = hash.set_deadline(&[0], 50, 0),
             _ => _ = hash.remove(&[*number], 0),
@@ -113,9 +114,9 @@ proptest! {
 #[test]
 fn flat_collection_is_never_taken_for_a_string() {
     for len in [5, 1024] {
-        with_key(|ks, key| {
+        with_locked_empty_key(|ks, key| {
             ks.object_or_insert::<Hash>(key).unwrap().insert(b"f", &vec![b'v'; len], 0, &EncodingLimits::default());
-            let form = ks.peek(key).unwrap().stored().as_bytes().expect("it is flat").into_owned();
+            let form = ks.peek(key).unwrap().stored_representation().as_bytes().expect("it is flat").into_owned();
             assert!(ks.read_string(key).is_err() && ks.string_bytes_mut(key).is_err());
             assert!(ks.resize_string(key, form.len()).is_err() && ks.object_mut::<Set>(key).is_err());
             ks.put_string(key, &form, Ttl::Clear);
@@ -126,7 +127,7 @@ fn flat_collection_is_never_taken_for_a_string() {
 
 #[test]
 fn pop_leaves_room_for_the_next_push() {
-    with_key(|ks, key| {
+    with_locked_empty_key(|ks, key| {
         let limits = EncodingLimits::default();
         let len = |ks: &Keyspace<'_>| ks.peek(key).filter(|entry| !entry.is_compressed()).map(EntryRef::memory_usage);
         (0..3).for_each(|_| ks.object_or_insert::<List>(key).unwrap().push_front(&[b'v'; 40], &limits));

@@ -8,8 +8,8 @@
 //! an idle stream sends at once, and a busy one sends few large frames, as with Nagle's algorithm (RFC 896). One
 //! million SETs over 50 connections with 16 commands in flight take about 4,000 writes to the socket.
 //!
-//! Where the sender gathers records by time, acknowledgements need not pace it. It then lets the replica delay them, as
-//! long as nothing waits for one. If a client begins to wait, the next frame asks for the acknowledgement.
+//! A sender that batches records on a timer does not need acknowledgements to pace it. It lets the replica delay them
+//! while nothing waits for one. If a client begins to wait, the next frame asks for the acknowledgement.
 //!
 //! Bound: [`UNACKED_BYTES_MAX`], and the [`Backlog`] of all streams. Beyond it all waiting records are discarded. Every replica that the stream feeds is
 //! lost then, and is made again.
@@ -39,14 +39,15 @@ const FRAME_LEN_MAX: usize = 128 * 1024;
 /// replicated.
 pub const UNACKED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// With more unacknowledged bytes, the replica must acknowledge at once.
-const DELAYED_BYTES_MAX: usize = 16 * 1024;
+/// If more bytes than this are unacknowledged, the replica must not delay its acknowledgement.
+const DELAYED_ACK_BYTES_MAX: usize = 16 * 1024;
 
 /// The number of frame buffers that are kept for reuse.
-const SPARE_MAX: usize = 8;
+const SPARE_BUFFERS_MAX: usize = 8;
 
-/// A larger buffer is only kept if its frame has needed a good part of it. So the buffers of a past burst are freed.
-const SPARE_LEN_MIN: usize = 8 * 1024;
+/// A buffer above this capacity is reused only if its frame filled at least an eighth of it. So the buffers of a past
+/// burst are freed.
+const ALWAYS_REUSABLE_CAPACITY: usize = 8 * 1024;
 
 /// The memory of the unacknowledged frames of all streams of a node, and its limit.
 #[derive(Debug, Default)]
@@ -86,7 +87,7 @@ impl Backlog {
     }
 
     /// Records that a stream's share of the backlog has changed from `before` to `now` bytes.
-    fn count(&self, before: usize, now: usize) {
+    fn update_stream_share(&self, before: usize, now: usize) {
         self.bytes.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         self.streams.fetch_add(usize::from(now > 0).wrapping_sub(usize::from(before > 0)), Ordering::Relaxed);
     }
@@ -101,7 +102,7 @@ pub struct Frame {
     pub bytes: Vec<u8>,
     /// The owner's time when the first record was appended (Unix time in ms).
     began_ms: u64,
-    /// The stream's number of records including this frame.
+    /// The total number of records appended to the stream, up to the end of this frame.
     records: u64,
 }
 
@@ -110,7 +111,7 @@ pub struct Frame {
 pub(crate) struct Appended {
     /// The record's frame. When it is acknowledged, the record was applied.
     pub(crate) position: u64,
-    /// Whether the sender is asleep. The caller must call [`Outgoing::wake`] after the batch.
+    /// Whether the sender is asleep. The caller must call [`Outgoing::wake_sender`] after the batch.
     pub(crate) owes_wake: bool,
 }
 
@@ -143,11 +144,11 @@ pub struct Outgoing {
     /// Whether the replica's node has to compress before it can take more keys.
     pub is_replica_behind: AtomicBool,
     /// Lock order: after a shard. No other lock is taken while it is held.
-    buffer: Mutex<Buffer>,
+    buffer: Mutex<SendBuffer>,
 }
 
 #[derive(Debug)]
-struct Buffer {
+struct SendBuffer {
     /// The frame that is being filled: room for its header, then records. Empty if there is none.
     open: Vec<u8>,
     open_began_ms: u64,
@@ -197,9 +198,9 @@ impl Outgoing {
         Self::with_limit(to, stream, backlog, UNACKED_BYTES_MAX)
     }
 
-    /// An empty stream with another limit of unacknowledged bytes.
+    /// An empty stream that overflows beyond `unacked_bytes_max` unacknowledged bytes.
     fn with_limit(to: Identity, stream: u16, backlog: Arc<Backlog>, unacked_bytes_max: usize) -> Arc<Self> {
-        let buffer = Buffer {
+        let buffer = SendBuffer {
             open: Vec::new(),
             open_began_ms: 0,
             frames: VecDeque::new(),
@@ -239,7 +240,7 @@ impl Outgoing {
     }
 
     /// The number of overflows so far. A replica that is started now is lost when this changes.
-    pub(crate) fn generation(&self) -> u64 {
+    pub(crate) fn overflow_count(&self) -> u64 {
         self.buffer.lock().generation
     }
 
@@ -255,12 +256,12 @@ impl Outgoing {
         if buffer.generation != generation {
             return Err(Overflowed);
         }
-        if buffer.is_too_long() {
-            buffer.overflow();
+        if buffer.is_over_limit() {
+            buffer.discard_on_overflow();
             return Err(Overflowed);
         }
         let position = buffer.append(now_ms, write);
-        Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_due() })
+        Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_ready_to_send() })
     }
 
     /// Allows the stream to exceed its limits by `bytes` for the pieces of one large value, as it may for a single
@@ -272,30 +273,30 @@ impl Outgoing {
 
     /// Closes the open frame, so that the next record begins a new one.
     pub(crate) fn close_frame(&self) {
-        self.buffer.lock().close();
+        self.buffer.lock().close_open_frame();
     }
 
     /// Reports an event when everything up to `position` was applied, or at once if it was already.
-    pub(crate) fn mark(&self, position: u64, event: StreamEvent) {
+    pub(crate) fn queue_event_on_ack(&self, position: u64, event: StreamEvent) {
         let mut buffer = self.buffer.lock();
-        if position <= self.acked() {
+        if position <= self.acked_position() {
             buffer.events.push(event);
         } else {
             let at = buffer.marks.partition_point(|(of, _)| *of <= position);
             buffer.marks.insert(at, (position, event));
-            buffer.wake_gathering();
+            buffer.wake_batching_sender();
         }
     }
 
     /// Cancels the `CaughtUp` event of a slot.
-    pub(crate) fn unmark_caught_up(&self, slot: u16) {
+    pub(crate) fn cancel_caught_up_event(&self, slot: u16) {
         let mut buffer = self.buffer.lock();
         buffer.marks.retain(|(_, event)| !event.is_caught_up_of(slot));
         buffer.events.retain(|event| !event.is_caught_up_of(slot));
     }
 
     /// Cancels all events of a slot whose replica no longer exists.
-    pub(crate) fn unmark(&self, slot: u16) {
+    pub(crate) fn cancel_slot_events(&self, slot: u16) {
         let mut buffer = self.buffer.lock();
         buffer.marks.retain(|(_, event)| event.slot() != slot);
         buffer.events.retain(|event| event.slot() != slot);
@@ -303,13 +304,13 @@ impl Outgoing {
 
     pub(crate) fn push_event(&self, event: StreamEvent) {
         self.buffer.lock().events.push(event);
-        self.wake();
+        self.wake_sender();
     }
 
     /// Discards all waiting records. The replicas that the stream feeds are lost.
     pub fn discard_unacked(&self) {
-        self.buffer.lock().overflow();
-        self.wake();
+        self.buffer.lock().discard_on_overflow();
+        self.wake_sender();
     }
 
     /// Ends the stream and discards all waiting records, because its peer will not return.
@@ -342,7 +343,7 @@ impl Outgoing {
     }
 
     /// Wakes the sender if it is asleep.
-    pub fn wake(&self) {
+    pub fn wake_sender(&self) {
         let waker = {
             let mut buffer = self.buffer.lock();
             buffer.is_asleep = false;
@@ -354,7 +355,7 @@ impl Outgoing {
     }
 
     /// Sends a heartbeat. Does nothing if records are waiting for their acknowledgement anyway.
-    pub fn beat(&self, now_ms: u64) {
+    pub fn send_heartbeat_if_idle(&self, now_ms: u64) {
         {
             let mut buffer = self.buffer.lock();
             if buffer.is_closed || !buffer.frames.is_empty() || buffer.open.len() > FRAME_HEAD_LEN {
@@ -362,13 +363,13 @@ impl Outgoing {
             }
             buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
         }
-        self.wake();
+        self.wake_sender();
     }
 
     /// Ready if there is something to send or to report, or if the stream has ended.
     pub fn poll_work(&self, cx: &Context<'_>) -> Poll<()> {
         let mut buffer = self.buffer.lock();
-        if buffer.is_due() || !buffer.events.is_empty() || buffer.is_closed {
+        if buffer.is_ready_to_send() || !buffer.events.is_empty() || buffer.is_closed {
             buffer.is_asleep = false;
             return Poll::Ready(());
         }
@@ -380,7 +381,7 @@ impl Outgoing {
     /// Ready if the sender must not wait for more records: a frame is full, or something waits for an acknowledgement.
     pub fn poll_urgent(&self, cx: &Context<'_>) -> Poll<()> {
         let mut buffer = self.buffer.lock();
-        if buffer.is_awaited() || buffer.has_unsent_frame() || !buffer.events.is_empty() || buffer.is_closed {
+        if buffer.is_ack_awaited() || buffer.has_unsent_frame() || !buffer.events.is_empty() || buffer.is_closed {
             return Poll::Ready(());
         }
         buffer.sender = Some(cx.waker().clone());
@@ -388,34 +389,34 @@ impl Outgoing {
     }
 
     /// Ends the sender's wait for more records.
-    pub fn hurry(&self) {
+    pub fn request_immediate_send(&self) {
         let mut buffer = self.buffer.lock();
         buffer.is_hurried = true;
-        buffer.wake_gathering();
+        buffer.wake_batching_sender();
     }
 
     /// Takes frames to send, the oldest first: at least one if there is any, and up to about `bytes_max` bytes.
     pub fn take_frames(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize) {
-        self.take_frames_with(frames, bytes_max, false);
+        self.take_frames_with_ack_delay(frames, bytes_max, false);
     }
 
     /// Appends the unsent frames to `frames`, oldest first, up to about `bytes_max` bytes. Returns whether the replica
     /// may delay its acknowledgement: `may_delay` is set, nothing waits for it, and few bytes are unacknowledged.
-    pub fn take_frames_with(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize, may_delay: bool) -> bool {
+    pub fn take_frames_with_ack_delay(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize, may_delay: bool) -> bool {
         let mut buffer = self.buffer.lock();
-        let is_awaited = buffer.is_awaited();
+        let is_awaited = buffer.is_ack_awaited();
         buffer.is_hurried = false;
         if is_awaited && buffer.is_ack_delayed {
             let now_ms = buffer.open_began_ms;
             buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
         }
         let mut bytes = 0;
-        while bytes < bytes_max && (buffer.has_unsent_frame() || buffer.close()) {
+        while bytes < bytes_max && (buffer.has_unsent_frame() || buffer.close_open_frame()) {
             let at = (buffer.sent + 1).saturating_sub(buffer.frames[0].position) as usize;
             let frame = buffer.frames[at].clone();
             bytes += frame.bytes.len();
             buffer.sent = frame.position;
-            buffer.is_ack_delayed = may_delay && !is_awaited && buffer.unacked_bytes <= DELAYED_BYTES_MAX;
+            buffer.is_ack_delayed = may_delay && !is_awaited && buffer.unacked_bytes <= DELAYED_ACK_BYTES_MAX;
             frames.push(frame);
         }
         buffer.is_ack_delayed
@@ -430,7 +431,7 @@ impl Outgoing {
     /// Continues after a new connection. `applied` is the position that the replica reports. Later frames are sent
     /// again. If the position is lower than an earlier one, the replica has lost data, and all of its slots are lost.
     pub fn resume(&self, applied: u64) {
-        if applied < self.acked() {
+        if applied < self.acked_position() {
             self.discard_unacked();
         }
         self.acknowledge(applied);
@@ -447,7 +448,7 @@ impl Outgoing {
             // Frames that were never sent cannot have been applied.
             let position = position.min(buffer.sent);
             while buffer.frames.front().is_some_and(|frame| frame.position <= position) {
-                buffer.drop_front();
+                buffer.drop_oldest_frame();
             }
             buffer.is_ack_delayed &= position < buffer.sent;
             self.acked.fetch_max(position, Ordering::AcqRel);
@@ -462,7 +463,7 @@ impl Outgoing {
                     at += 1;
                 }
             }
-            if buffer.is_asleep && buffer.is_due() {
+            if buffer.is_asleep && buffer.is_ready_to_send() {
                 buffer.is_asleep = false;
                 ready.extend(buffer.sender.take());
             }
@@ -486,7 +487,7 @@ impl Outgoing {
             (1..=buffer.discarded).contains(&position)
                 || buffer.refused.get(&slot).is_some_and(|refused| *refused >= position)
         };
-        self.acked() >= position && !is_lost()
+        self.acked_position() >= position && !is_lost()
     }
 
     /// The position of the frame with the latest record.
@@ -498,20 +499,20 @@ impl Outgoing {
 
     /// The last position that the replica has applied or refused.
     #[must_use]
-    pub fn acked(&self) -> u64 {
+    pub fn acked_position(&self) -> u64 {
         self.acked.load(Ordering::Acquire)
     }
 
     /// Ready when the replica has acknowledged `position`. It may have refused records: check with `is_applied`.
     pub fn poll_acked(&self, position: u64, cx: &Context<'_>) -> Poll<()> {
         let mut buffer = self.buffer.lock();
-        if position <= self.acked() {
+        if position <= self.acked_position() {
             return Poll::Ready(());
         }
         if !buffer.waiting.iter().any(|(of, waker)| *of == position && waker.will_wake(cx.waker())) {
             buffer.waiting.push((position, cx.waker().clone()));
         }
-        buffer.wake_gathering();
+        buffer.wake_batching_sender();
         Poll::Pending
     }
 
@@ -531,25 +532,25 @@ impl Outgoing {
     }
 }
 
-impl Drop for Buffer {
+impl Drop for SendBuffer {
     fn drop(&mut self) {
-        self.backlog.count(self.counted_bytes, 0);
+        self.backlog.update_stream_share(self.counted_bytes, 0);
     }
 }
 
-impl Buffer {
-    fn is_too_long(&self) -> bool {
+impl SendBuffer {
+    fn is_over_limit(&self) -> bool {
         // Allow twice the longest record, because a frame's capacity may be twice its length.
         self.unacked_bytes + self.open.len() > self.unacked_bytes_max + self.record_len_max
             || self.counted_bytes > 0 && self.backlog.is_exceeded_by(self.counted_bytes, 2 * self.record_len_max)
     }
 
     /// Updates the backlog. A stream that keeps up has less than a full frame, and does not touch the shared counters.
-    fn set_held(&mut self, bytes: usize) {
+    fn set_held_bytes(&mut self, bytes: usize) {
         self.held_bytes = bytes;
         let counted = if bytes < FRAME_LEN_MAX { 0 } else { bytes };
         if counted != self.counted_bytes {
-            self.backlog.count(std::mem::replace(&mut self.counted_bytes, counted), counted);
+            self.backlog.update_stream_share(std::mem::replace(&mut self.counted_bytes, counted), counted);
         }
         if bytes == 0 {
             self.record_len_max = 0;
@@ -558,7 +559,7 @@ impl Buffer {
 
     fn append(&mut self, now_ms: u64, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
         if self.open.len() >= FRAME_LEN_MAX {
-            self.close();
+            self.close_open_frame();
         }
         self.begin_frame(now_ms);
         let from = self.open.len();
@@ -580,7 +581,7 @@ impl Buffer {
             let (piece, behind) = rest.split_at(rest.len().min(PART_LEN_MAX));
             rest = behind;
             if self.open.len() > FRAME_HEAD_LEN {
-                self.close();
+                self.close_open_frame();
                 self.begin_frame(now_ms);
             }
             put_part(&mut self.open, piece, rest.is_empty());
@@ -595,7 +596,7 @@ impl Buffer {
     }
 
     /// Closes the open frame. Returns `false` if it is empty.
-    fn close(&mut self) -> bool {
+    fn close_open_frame(&mut self) -> bool {
         if self.open.len() <= FRAME_HEAD_LEN {
             return false;
         }
@@ -606,7 +607,7 @@ impl Buffer {
         };
         let bytes = std::mem::replace(&mut self.open, fresh);
         self.unacked_bytes += bytes.len();
-        self.set_held(self.held_bytes + bytes.capacity());
+        self.set_held_bytes(self.held_bytes + bytes.capacity());
         let (position, began_ms, records) = (self.next, self.open_began_ms, self.records);
         self.frames.push_back(Arc::new(Frame { position, bytes, began_ms, records }));
         self.next += 1;
@@ -614,15 +615,15 @@ impl Buffer {
     }
 
     /// Whether there is something to send now: full frames, or a partial one if nothing else is on its way.
-    fn is_due(&self) -> bool {
+    fn is_ready_to_send(&self) -> bool {
         let is_under_way = self.frames.front().is_some_and(|first| first.position <= self.sent);
         let has_records = self.open.len() > FRAME_HEAD_LEN;
         self.has_unsent_frame()
-            || if self.is_ack_delayed { has_records || self.is_awaited() } else { has_records && !is_under_way }
+            || if self.is_ack_delayed { has_records || self.is_ack_awaited() } else { has_records && !is_under_way }
     }
 
     /// Whether a client or a slot waits for an acknowledgement.
-    fn is_awaited(&self) -> bool {
+    fn is_ack_awaited(&self) -> bool {
         self.is_hurried || !self.waiting.is_empty() || !self.marks.is_empty()
     }
 
@@ -631,21 +632,21 @@ impl Buffer {
     }
 
     /// Wakes the sender if it is in [`Outgoing::poll_urgent`], or has to ask for a delayed acknowledgement.
-    fn wake_gathering(&mut self) {
+    fn wake_batching_sender(&mut self) {
         if let Some(sender) = self.sender.take_if(|_| !self.is_asleep || self.is_ack_delayed) {
             sender.wake();
         }
     }
 
-    fn drop_front(&mut self) {
+    fn drop_oldest_frame(&mut self) {
         let Some(frame) = self.frames.pop_front() else { return };
         self.unacked_bytes -= frame.bytes.len();
-        self.set_held(self.held_bytes - frame.bytes.capacity());
+        self.set_held_bytes(self.held_bytes - frame.bytes.capacity());
         self.records_acked = frame.records;
         // The sender may still use the buffer.
         if let Some(frame) = Arc::into_inner(frame)
-            && self.spare.len() < SPARE_MAX
-            && frame.bytes.capacity() <= (8 * frame.bytes.len()).clamp(SPARE_LEN_MIN, FRAME_LEN_MAX / 2)
+            && self.spare.len() < SPARE_BUFFERS_MAX
+            && frame.bytes.capacity() <= (8 * frame.bytes.len()).clamp(ALWAYS_REUSABLE_CAPACITY, FRAME_LEN_MAX / 2)
         {
             let mut bytes = frame.bytes;
             bytes.clear();
@@ -653,13 +654,13 @@ impl Buffer {
         }
     }
 
-    fn overflow(&mut self) {
+    fn discard_on_overflow(&mut self) {
         self.generation += 1;
         (self.has_overflowed, self.is_ack_delayed) = (true, false);
         self.open = Vec::new();
         self.frames.clear();
         self.unacked_bytes = 0;
-        self.set_held(0);
+        self.set_held_bytes(0);
         self.marks.clear();
         self.records_acked = self.records;
         // Skip the open frame's position, so that the replica notices a gap.

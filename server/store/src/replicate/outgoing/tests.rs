@@ -9,12 +9,12 @@ fn stream(limit: usize) -> Arc<Outgoing> {
     Outgoing::with_limit(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default(), limit)
 }
 
-fn beat(stream: &Outgoing, now_ms: u64) -> Result<Appended, Overflowed> {
+fn append_heartbeat(stream: &Outgoing, now_ms: u64) -> Result<Appended, Overflowed> {
     stream.append(0, now_ms, |buf| put_heartbeat(buf, now_ms))
 }
 
 /// Takes all frames: their positions and heartbeats.
-fn taken(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
+fn take_heartbeat_frames(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
     let mut frames = Vec::new();
     stream.take_frames(&mut frames, usize::MAX);
     let beats = |records| {
@@ -38,32 +38,32 @@ fn taken(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
 #[test]
 fn heartbeats_are_sent_only_if_nothing_else_waits() {
     let stream = stream(1 << 20);
-    stream.beat(5);
-    stream.beat(6);
-    assert_eq!(taken(&stream), [(1, vec![5])]);
-    stream.beat(7);
+    stream.send_heartbeat_if_idle(5);
+    stream.send_heartbeat_if_idle(6);
+    assert_eq!(take_heartbeat_frames(&stream), [(1, vec![5])]);
+    stream.send_heartbeat_if_idle(7);
     assert_eq!(stream.lag(9).records, 1);
     stream.acknowledge(1);
-    stream.beat(8);
-    assert_eq!(taken(&stream), [(2, vec![8])]);
+    stream.send_heartbeat_if_idle(8);
+    assert_eq!(take_heartbeat_frames(&stream), [(2, vec![8])]);
 }
 
 #[test]
 fn client_never_waits_for_a_delayed_acknowledgement() {
-    struct Sender(AtomicBool);
-    impl std::task::Wake for Sender {
+    struct WakeFlag(AtomicBool);
+    impl std::task::Wake for WakeFlag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
-    let (stream, sender, mut rng) = (stream(1 << 20), Arc::new(Sender(true.into())), fastrand::Rng::with_seed(1));
+    let (stream, sender, mut rng) = (stream(1 << 20), Arc::new(WakeFlag(true.into())), fastrand::Rng::with_seed(1));
     let waker = Waker::from(sender.clone());
     let (mut last, mut awaited, mut requested, mut delayed) = (0, 0, 0, 0);
     for step in 0..10_000 {
         match rng.u8(..10) {
             0 => {
                 awaited = last;
-                stream.hurry();
+                stream.request_immediate_send();
             }
             1 => {
                 awaited = last;
@@ -71,22 +71,22 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
             }
             2..5 => stream.acknowledge(requested),
             _ => {
-                let appended = beat(&stream, step).unwrap();
+                let appended = append_heartbeat(&stream, step).unwrap();
                 last = appended.position;
                 if appended.owes_wake {
-                    stream.wake();
+                    stream.wake_sender();
                 }
             }
         }
         let is_woken = sender.0.swap(false, Ordering::Relaxed);
         while is_woken && stream.poll_work(&Context::from_waker(&waker)).is_ready() {
             let mut frames = Vec::new();
-            match stream.take_frames_with(&mut frames, usize::MAX, rng.u8(..4) > 0) {
+            match stream.take_frames_with_ack_delay(&mut frames, usize::MAX, rng.u8(..4) > 0) {
                 true => delayed += 1,
                 false => requested = frames.last().unwrap().position,
             }
         }
-        assert!(awaited <= stream.acked() || requested > stream.acked(), "step {step}");
+        assert!(awaited <= stream.acked_position() || requested > stream.acked_position(), "step {step}");
     }
     assert!(delayed > 100, "{delayed}");
 }
@@ -94,12 +94,12 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
 #[test]
 fn records_of_a_batch_share_a_frame() {
     let stream = stream(1 << 20);
-    assert_eq!(beat(&stream, 5).unwrap().position, 1);
-    assert_eq!(beat(&stream, 6).unwrap().position, 1);
-    assert_eq!(taken(&stream), [(1, vec![5, 6])]);
-    assert_eq!(beat(&stream, 7).unwrap().position, 2);
-    assert_eq!(taken(&stream), [(2, vec![7])]);
-    assert_eq!(taken(&stream), []);
+    assert_eq!(append_heartbeat(&stream, 5).unwrap().position, 1);
+    assert_eq!(append_heartbeat(&stream, 6).unwrap().position, 1);
+    assert_eq!(take_heartbeat_frames(&stream), [(1, vec![5, 6])]);
+    assert_eq!(append_heartbeat(&stream, 7).unwrap().position, 2);
+    assert_eq!(take_heartbeat_frames(&stream), [(2, vec![7])]);
+    assert_eq!(take_heartbeat_frames(&stream), []);
 }
 
 #[test]
@@ -107,32 +107,32 @@ fn records_are_collected_while_a_frame_is_on_its_way() {
     let stream = stream(1 << 20);
     let cx = Context::from_waker(Waker::noop());
     assert!(stream.poll_work(&cx).is_pending());
-    assert!(beat(&stream, 1).unwrap().owes_wake, "an idle stream sends at once");
+    assert!(append_heartbeat(&stream, 1).unwrap().owes_wake, "an idle stream sends at once");
     assert!(stream.poll_work(&cx).is_ready());
-    taken(&stream);
+    take_heartbeat_frames(&stream);
     assert!(stream.poll_work(&cx).is_pending());
-    assert!(!beat(&stream, 2).unwrap().owes_wake && !beat(&stream, 3).unwrap().owes_wake);
+    assert!(!append_heartbeat(&stream, 2).unwrap().owes_wake && !append_heartbeat(&stream, 3).unwrap().owes_wake);
     assert!(stream.poll_work(&cx).is_pending());
     stream.acknowledge(1);
     assert!(stream.poll_work(&cx).is_ready());
-    assert_eq!(taken(&stream), [(2, vec![2, 3])]);
+    assert_eq!(take_heartbeat_frames(&stream), [(2, vec![2, 3])]);
 }
 
 #[test]
 fn full_frame_is_sent_at_once() {
     let stream = stream(1 << 20);
     let cx = Context::from_waker(Waker::noop());
-    beat(&stream, 1).unwrap();
-    taken(&stream);
-    while beat(&stream, 2).unwrap().position == 2 {}
+    append_heartbeat(&stream, 1).unwrap();
+    take_heartbeat_frames(&stream);
+    while append_heartbeat(&stream, 2).unwrap().position == 2 {}
     assert!(stream.poll_work(&cx).is_ready());
 }
 
 #[test]
 fn overflow_ends_all_waits() {
     let stream = stream(100);
-    beat(&stream, 1).unwrap();
-    taken(&stream);
+    append_heartbeat(&stream, 1).unwrap();
+    take_heartbeat_frames(&stream);
     stream.discard_unacked();
     stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap();
     assert!(stream.poll_work(&Context::from_waker(Waker::noop())).is_ready());
@@ -142,12 +142,12 @@ fn overflow_ends_all_waits() {
 fn unacknowledged_frames_are_sent_again_after_a_reconnect() {
     let stream = stream(1 << 20);
     for now_ms in 1..4 {
-        beat(&stream, now_ms).unwrap();
-        taken(&stream);
+        append_heartbeat(&stream, now_ms).unwrap();
+        take_heartbeat_frames(&stream);
     }
     stream.acknowledge(1);
     stream.resume(2);
-    assert_eq!(taken(&stream), [(3, vec![3])]);
+    assert_eq!(take_heartbeat_frames(&stream), [(3, vec![3])]);
     stream.acknowledge(3);
     assert_eq!(stream.lag(100), StreamLag::default());
 }
@@ -155,20 +155,20 @@ fn unacknowledged_frames_are_sent_again_after_a_reconnect() {
 #[test]
 fn overflow_loses_the_replicas_and_leaves_a_gap() {
     let stream = stream(100);
-    while beat(&stream, 1).is_ok() {}
-    assert_eq!((beat(&stream, 1), stream.generation()), (Err(Overflowed), 1));
+    while append_heartbeat(&stream, 1).is_ok() {}
+    assert_eq!((append_heartbeat(&stream, 1), stream.overflow_count()), (Err(Overflowed), 1));
     let began = stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap();
-    assert_eq!(taken(&stream), [(began.position, vec![9])]);
+    assert_eq!(take_heartbeat_frames(&stream), [(began.position, vec![9])]);
     assert!(began.position > 1);
 }
 
 #[test]
 fn acknowledgement_after_an_overflow_confirms_no_discarded_record() {
     let stream = stream(1 << 20);
-    let discarded = beat(&stream, 1).unwrap().position;
+    let discarded = append_heartbeat(&stream, 1).unwrap().position;
     stream.discard_unacked();
     let later = stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap().position;
-    taken(&stream);
+    take_heartbeat_frames(&stream);
     stream.acknowledge(later);
     assert_eq!([discarded, later].map(|position| stream.is_applied(0, position)), [false, true]);
 }
@@ -176,33 +176,33 @@ fn acknowledgement_after_an_overflow_confirms_no_discarded_record() {
 #[test]
 fn replica_with_a_lower_position_than_before_is_lost() {
     let stream = stream(1 << 20);
-    beat(&stream, 1).unwrap();
-    taken(&stream);
+    append_heartbeat(&stream, 1).unwrap();
+    take_heartbeat_frames(&stream);
     stream.acknowledge(1);
     stream.resume(0);
-    assert_eq!(stream.generation(), 1);
+    assert_eq!(stream.overflow_count(), 1);
 }
 
 #[test]
 fn unsent_frames_cannot_be_acknowledged() {
     let stream = stream(1 << 20);
-    beat(&stream, 1).unwrap();
+    append_heartbeat(&stream, 1).unwrap();
     stream.acknowledge(u64::MAX);
-    assert_eq!(stream.acked(), 0);
-    assert_eq!(taken(&stream), [(1, vec![1])]);
+    assert_eq!(stream.acked_position(), 0);
+    assert_eq!(take_heartbeat_frames(&stream), [(1, vec![1])]);
 }
 
 #[test]
 fn event_is_reported_when_its_frame_was_applied() {
     let stream = stream(1 << 20);
     let event = StreamEvent::Synced { slot: 1, epoch: 2 };
-    let position = beat(&stream, 1).unwrap().position;
-    stream.mark(position, event);
-    taken(&stream);
+    let position = append_heartbeat(&stream, 1).unwrap().position;
+    stream.queue_event_on_ack(position, event);
+    take_heartbeat_frames(&stream);
     assert_eq!(stream.take_events(), []);
     stream.acknowledge(position);
     assert_eq!(stream.take_events(), [event]);
-    stream.mark(position, event);
+    stream.queue_event_on_ack(position, event);
     assert_eq!(stream.take_events(), [event], "it is applied already");
 }
 
@@ -210,7 +210,7 @@ fn event_is_reported_when_its_frame_was_applied() {
 fn large_record_is_sent_in_parts() {
     let stream = stream(1 << 20);
     let large = vec![7_u8; 3 * PART_LEN_MAX / 2];
-    beat(&stream, 1).unwrap();
+    append_heartbeat(&stream, 1).unwrap();
     let appended = stream.append(0, 2, |buf| buf.extend_from_slice(&large)).unwrap();
     let mut frames = Vec::new();
     stream.take_frames(&mut frames, usize::MAX);
@@ -228,8 +228,8 @@ fn large_record_is_sent_in_parts() {
 #[test]
 fn acknowledgement_wakes_waiting_tasks() {
     let stream = stream(1 << 20);
-    let position = beat(&stream, 1).unwrap().position;
-    taken(&stream);
+    let position = append_heartbeat(&stream, 1).unwrap().position;
+    take_heartbeat_frames(&stream);
     let cx = Context::from_waker(Waker::noop());
     assert!(stream.poll_acked(position, &cx).is_pending());
     stream.acknowledge(position);

@@ -37,12 +37,12 @@ impl Position {
 
     /// The score that stands for this position, or `None` if it is off the map.
     pub fn to_score(self) -> Option<f64> {
-        self.is_valid().then(|| Cell::around(self, WEB_MERCATOR, MAX_STEP).bits() as f64)
+        self.is_valid().then(|| Cell::containing(self, WEB_MERCATOR, MAX_BITS_PER_COORDINATE).interleaved_bits() as f64)
     }
 
     /// The centre of a score's cell. Any score gives a position, also one that no GEOADD has produced.
     pub fn from_score(score: f64) -> Self {
-        let extent = Cell::from_bits(score as u64, MAX_STEP).extent();
+        let extent = Cell::from_bits(score as u64, MAX_BITS_PER_COORDINATE).extent();
         let middle = |(low, high): (f64, f64), (min, max): (f64, f64)| ((low + high) / 2.0).clamp(min, max);
         Self {
             longitude: middle(extent.longitude, WEB_MERCATOR.longitude),
@@ -52,11 +52,11 @@ impl Position {
 
     /// The great-circle distance in metres (haversine).
     pub fn distance_m(self, other: Self) -> f64 {
-        let half_lon = ((other.longitude.to_radians_c() - self.longitude.to_radians_c()) / 2.0).sin();
+        let half_lon = ((other.longitude.to_radians_like_redis() - self.longitude.to_radians_like_redis()) / 2.0).sin();
         if half_lon == 0.0 {
             return latitude_distance_m(self.latitude, other.latitude);
         }
-        let (lat1, lat2) = (self.latitude.to_radians_c(), other.latitude.to_radians_c());
+        let (lat1, lat2) = (self.latitude.to_radians_like_redis(), other.latitude.to_radians_like_redis());
         let half_lat = ((lat2 - lat1) / 2.0).sin();
         let a = half_lat * half_lat + lat1.cos() * lat2.cos() * half_lon * half_lon;
         2.0 * EARTH_RADIUS_M * a.sqrt().asin()
@@ -65,24 +65,24 @@ impl Position {
 
 /// The distance between two parallels, in metres.
 fn latitude_distance_m(a: f64, b: f64) -> f64 {
-    EARTH_RADIUS_M * (b.to_radians_c() - a.to_radians_c()).abs()
+    EARTH_RADIUS_M * (b.to_radians_like_redis() - a.to_radians_like_redis()).abs()
 }
 
 /// Angles, converted with exactly the operations that Redis's C code uses: other roundings would be visible in printed
 /// distances.
 trait Angle {
-    fn to_radians_c(self) -> f64;
-    fn to_degrees_c(self) -> f64;
+    fn to_radians_like_redis(self) -> f64;
+    fn to_degrees_like_redis(self) -> f64;
 }
 
 const RADIANS_PER_DEGREE: f64 = std::f64::consts::PI / 180.0;
 
 impl Angle for f64 {
-    fn to_radians_c(self) -> f64 {
+    fn to_radians_like_redis(self) -> f64 {
         self * RADIANS_PER_DEGREE
     }
 
-    fn to_degrees_c(self) -> f64 {
+    fn to_degrees_like_redis(self) -> f64 {
         self / RADIANS_PER_DEGREE
     }
 }
@@ -92,7 +92,7 @@ impl Angle for f64 {
 /// The standard divides the latitudes from pole to pole, so the position is encoded anew. 52 bits fill ten characters; the
 /// eleventh is always `0`.
 pub fn geohash_text(score: f64) -> [u8; GEOHASH_CHARS] {
-    let bits = Cell::around(Position::from_score(score), WHOLE_GLOBE, MAX_STEP).bits();
+    let bits = Cell::containing(Position::from_score(score), WHOLE_GLOBE, MAX_BITS_PER_COORDINATE).interleaved_bits();
     let mut text = [GEOHASH_ALPHABET[0]; GEOHASH_CHARS];
     for (index, character) in text.iter_mut().take(GEOHASH_CHARS - 1).enumerate() {
         let digit = (bits >> (52 - 5 * (index + 1))) & 0x1f;
@@ -143,7 +143,7 @@ pub fn write_distance(out: &mut Vec<u8>, distance: f64) {
 }
 
 /// The precision of a full geohash score: 26 bits for each coordinate.
-const MAX_STEP: u32 = 26;
+const MAX_BITS_PER_COORDINATE: u32 = 26;
 
 /// Lowest and highest longitude and latitude of an area, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -174,7 +174,7 @@ struct Cell {
 
 impl Cell {
     /// The cell of `map` that contains `position`, at a precision of `step` bits.
-    fn around(position: Position, map: Extent, step: u32) -> Self {
+    fn containing(position: Position, map: Extent, step: u32) -> Self {
         let cells = (1u64 << step) as f64;
         let place = |value: f64, (low, high): (f64, f64)| ((value - low) / (high - low) * cells) as u32;
         Self { column: place(position.longitude, map.longitude), row: place(position.latitude, map.latitude), step }
@@ -185,14 +185,14 @@ impl Cell {
     }
 
     /// Rows in the even bits, columns in the odd ones.
-    fn bits(self) -> u64 {
+    fn interleaved_bits(self) -> u64 {
         spread_to_even_bits(self.row) | (spread_to_even_bits(self.column) << 1)
     }
 
     /// The half-open range of the scores in the cell.
-    fn scores(self) -> (f64, f64) {
-        let shift = 2 * (MAX_STEP - self.step);
-        ((self.bits() << shift) as f64, ((self.bits() + 1) << shift) as f64)
+    fn score_range(self) -> (f64, f64) {
+        let shift = 2 * (MAX_BITS_PER_COORDINATE - self.step);
+        ((self.interleaved_bits() << shift) as f64, ((self.interleaved_bits() + 1) << shift) as f64)
     }
 
     /// The cell that many columns east and rows north, wrapping around the map's edges.
@@ -215,15 +215,21 @@ impl Cell {
 }
 
 /// The masks that spread 32 adjacent bits to every other bit of a word, for interleaving.
-const MASKS: [u64; 5] =
+const INTERLEAVE_MASKS: [u64; 5] =
     [0x0000_ffff_0000_ffff, 0x00ff_00ff_00ff_00ff, 0x0f0f_0f0f_0f0f_0f0f, 0x3333_3333_3333_3333, 0x5555_5555_5555_5555];
 
 fn spread_to_even_bits(value: u32) -> u64 {
-    MASKS.iter().zip([16, 8, 4, 2, 1]).fold(u64::from(value), |bits, (mask, shift)| (bits | (bits << shift)) & mask)
+    INTERLEAVE_MASKS
+        .iter()
+        .zip([16, 8, 4, 2, 1])
+        .fold(u64::from(value), |bits, (mask, shift)| (bits | (bits << shift)) & mask)
 }
 
 fn gather_even_bits(bits: u64) -> u32 {
-    let gathered =
-        MASKS.iter().rev().zip([0, 1, 2, 4, 8]).fold(bits, |bits, (mask, shift)| (bits | (bits >> shift)) & mask);
+    let gathered = INTERLEAVE_MASKS
+        .iter()
+        .rev()
+        .zip([0, 1, 2, 4, 8])
+        .fold(bits, |bits, (mask, shift)| (bits | (bits >> shift)) & mask);
     (gathered | (gathered >> 16)) as u32
 }

@@ -15,10 +15,13 @@ impl Polygon {
     /// A polygon whose last corner is connected to the first.
     pub fn new(corners: Vec<Position>) -> Self {
         let [x, y, z] = corners.iter().fold([0.0_f64; 3], |[x, y, z], corner| {
-            let (east, north) = (corner.longitude.to_radians_c(), corner.latitude.to_radians_c());
+            let (east, north) = (corner.longitude.to_radians_like_redis(), corner.latitude.to_radians_like_redis());
             [x + north.cos() * east.cos(), y + north.cos() * east.sin(), z + north.sin()]
         });
-        let center = Position { longitude: y.atan2(x).to_degrees_c(), latitude: z.atan2(x.hypot(y)).to_degrees_c() };
+        let center = Position {
+            longitude: y.atan2(x).to_degrees_like_redis(),
+            latitude: z.atan2(x.hypot(y)).to_degrees_like_redis(),
+        };
         Self { corners, center }
     }
 
@@ -50,6 +53,6 @@ impl Polygon {
             .map(|(longitude, latitude)| center.distance_m(Position { longitude, latitude }))
             .fold(0.0, f64::max);
         Search { center, shape: Shape::Circle { radius_m } }
-            .ranges_within(Bounds { west, south, east, north }, u32::MAX)
+            .score_ranges_covering(Bounds { west, south, east, north }, u32::MAX)
     }
 }

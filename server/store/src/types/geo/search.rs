@@ -1,9 +1,9 @@
 //! Searches by radius and by box: which scores to read, and which of their positions are inside.
 
-use super::{Angle, Cell, EARTH_RADIUS_M, MAX_STEP, Position, WEB_MERCATOR, latitude_distance_m};
+use super::{Angle, Cell, EARTH_RADIUS_M, MAX_BITS_PER_COORDINATE, Position, WEB_MERCATOR, latitude_distance_m};
 use crate::types::zset::ScoreRange;
 
-/// Half the width of the Web Mercator map, in metres: the size of a cell after no halving.
+/// Half the width of the Web Mercator map, in metres.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
 
 /// The area searched, around its centre, in metres.
@@ -11,7 +11,7 @@ const MERCATOR_MAX_M: f64 = 20_037_726.37;
 pub enum Shape {
     /// Everything within a distance.
     Circle {
-        /// The distance.
+        /// The radius in metres.
         radius_m: f64,
     },
     /// A rectangle along meridians and parallels.
@@ -63,12 +63,12 @@ impl Search {
     /// The score ranges that cover the shape: at most nine. They are in the order in which Redis visits them, because
     /// unsorted replies show it.
     pub fn score_ranges(&self) -> Vec<ScoreRange> {
-        self.ranges_within(self.bounds(), 1)
+        self.score_ranges_covering(self.bounds(), 1)
     }
 
     /// The score ranges that cover any bounds around the centre. Cells that are too small are doubled up to
     /// `doublings_max` times.
-    pub(super) fn ranges_within(&self, bounds: Bounds, doublings_max: u32) -> Vec<ScoreRange> {
+    pub(super) fn score_ranges_covering(&self, bounds: Bounds, doublings_max: u32) -> Vec<ScoreRange> {
         let mut cells: Vec<Cell> = Vec::with_capacity(9);
         for cell in self.covering_cells(bounds, doublings_max) {
             // On a coarse grid neighbours on opposite sides are one cell.
@@ -79,7 +79,7 @@ impl Search {
         cells
             .into_iter()
             .map(|cell| {
-                let (min, max) = cell.scores();
+                let (min, max) = cell.score_range();
                 ScoreRange { min, max, min_exclusive: false, max_exclusive: true }
             })
             .collect()
@@ -88,13 +88,14 @@ impl Search {
     /// The centre's cell and those of its neighbours that the shape may reach into.
     fn covering_cells(&self, bounds: Bounds, doublings_max: u32) -> impl Iterator<Item = Cell> {
         // North, south, east, west, then the corners.
-        const AROUND: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
-        let mut step = self.estimated_step();
+        const CELL_OFFSETS: [(i32, i32); 9] =
+            [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+        let mut step = self.estimated_precision_bits();
         let step_min = step.saturating_sub(doublings_max).max(1);
-        let mut cell = Cell::around(self.center, WEB_MERCATOR, step);
-        while step > step_min && neighbours_fall_short(cell, &bounds) {
+        let mut cell = Cell::containing(self.center, WEB_MERCATOR, step);
+        while step > step_min && bounds_exceed_neighbours(cell, &bounds) {
             step -= 1;
-            cell = Cell::around(self.center, WEB_MERCATOR, step);
+            cell = Cell::containing(self.center, WEB_MERCATOR, step);
         }
         let extent = cell.extent();
         // A centre cell that reaches beyond the shape on one side needs no neighbours there.
@@ -105,14 +106,14 @@ impl Search {
                     || (east < 0 && extent.longitude.0 < bounds.west)
                     || (east > 0 && extent.longitude.1 > bounds.east))
         };
-        AROUND
+        CELL_OFFSETS
             .into_iter()
             .filter(move |&direction| !useless(direction))
             .map(move |(east, north)| cell.neighbour(east, north))
     }
 
     /// How often to halve the map so that a cell is about as large as the shape.
-    fn estimated_step(&self) -> u32 {
+    fn estimated_precision_bits(&self) -> u32 {
         let mut reach_m = match self.shape {
             Shape::Circle { radius_m } => radius_m,
             Shape::Box { width_m, height_m } => {
@@ -120,7 +121,7 @@ impl Search {
             }
         };
         if reach_m.is_nan() || reach_m <= 0.0 {
-            return MAX_STEP;
+            return MAX_BITS_PER_COORDINATE;
         }
         let mut step = 1i32;
         while reach_m < MERCATOR_MAX_M {
@@ -131,7 +132,7 @@ impl Search {
         // Cells are narrower on the ground towards the poles.
         let latitude = self.center.latitude.abs();
         step -= i32::from(latitude > 66.0) + i32::from(latitude > 80.0);
-        step.clamp(1, MAX_STEP as i32) as u32
+        step.clamp(1, MAX_BITS_PER_COORDINATE as i32) as u32
     }
 
     fn bounds(&self) -> Bounds {
@@ -140,10 +141,11 @@ impl Search {
             Shape::Box { width_m, height_m } => (width_m / 2.0, height_m / 2.0),
         };
         let Position { longitude, latitude } = self.center;
-        let latitude_reach = (half_height_m / EARTH_RADIUS_M).to_degrees_c();
+        let latitude_reach = (half_height_m / EARTH_RADIUS_M).to_degrees_like_redis();
         // Meridians converge away from the equator, so the side nearer to the pole spans more degrees.
         let widest = if latitude < 0.0 { latitude - latitude_reach } else { latitude + latitude_reach };
-        let longitude_reach = (half_width_m / EARTH_RADIUS_M / widest.to_radians_c().cos()).to_degrees_c();
+        let longitude_reach =
+            (half_width_m / EARTH_RADIUS_M / widest.to_radians_like_redis().cos()).to_degrees_like_redis();
         Bounds {
             west: longitude - longitude_reach,
             south: latitude - latitude_reach,
@@ -154,7 +156,7 @@ impl Search {
 }
 
 /// Whether the shape reaches beyond a neighbouring cell, as it may when its centre is near the edge of its own.
-fn neighbours_fall_short(cell: Cell, bounds: &Bounds) -> bool {
+fn bounds_exceed_neighbours(cell: Cell, bounds: &Bounds) -> bool {
     cell.neighbour(0, 1).extent().latitude.1 < bounds.north
         || cell.neighbour(0, -1).extent().latitude.0 > bounds.south
         || cell.neighbour(1, 0).extent().longitude.1 < bounds.east

@@ -7,7 +7,7 @@ use super::*;
 const PALERMO: Position = Position { longitude: 13.361389, latitude: 38.115556 };
 const CATANIA: Position = Position { longitude: 15.087269, latitude: 37.502669 };
 
-fn printed(distance: f64) -> String {
+fn format_distance(distance: f64) -> String {
     let mut out = Vec::new();
     write_distance(&mut out, distance);
     String::from_utf8(out).expect("ASCII")
@@ -34,10 +34,10 @@ fn geohashes_equal_the_documented_ones() {
 #[test]
 fn distances_equal_the_documented_ones() {
     let [a, b] = [PALERMO, CATANIA].map(|position| Position::from_score(position.to_score().expect("on the map")));
-    assert_eq!(printed(a.distance_m(b)), "166274.1516");
-    assert_eq!(printed(a.distance_m(b) / Unit::Kilometres.metres()), "166.2742");
-    assert_eq!(printed(a.distance_m(b) / Unit::Miles.metres()), "103.3182");
-    assert_eq!(printed(0.0), "0.0000");
+    assert_eq!(format_distance(a.distance_m(b)), "166274.1516");
+    assert_eq!(format_distance(a.distance_m(b) / Unit::Kilometres.metres()), "166.2742");
+    assert_eq!(format_distance(a.distance_m(b) / Unit::Miles.metres()), "103.3182");
+    assert_eq!(format_distance(0.0), "0.0000");
 }
 
 #[test]

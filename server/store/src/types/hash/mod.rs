@@ -19,10 +19,10 @@ use smallvec::SmallVec;
 
 use super::{
     bytestr::ByteStr,
-    flat::{Buffer, Flatten, Form, Shape},
+    flat::{Buffer, FlatEncoding, FlatForm, Flatten},
     limits::EncodingLimits,
-    packed::SAFE_BYTES_MAX,
-    sample::distinct_indexes,
+    packed::PACKED_BYTES_MAX,
+    sample::random_distinct_indexes,
 };
 use pairs::Pairs;
 use table::FieldTable;
@@ -56,9 +56,10 @@ pub enum FieldDeadline {
 /// After this many random picks that hit an expired field, the live fields are listed instead.
 const RANDOM_TRIES: usize = 16;
 
-/// A packed hash acts as a table up to so many fields and bytes. They bound a search, and the bytes that a write moves.
-const AS_TABLE_LEN_MAX: usize = 32;
-const AS_TABLE_BYTES_MAX: usize = 32 * 1024;
+/// A hash beyond the `listpack` limits stays packed up to this many fields and bytes. That bounds the linear search,
+/// and the bytes that a write moves.
+const PACKED_AS_TABLE_FIELDS_MAX: usize = 32;
+const PACKED_AS_TABLE_BYTES_MAX: usize = 32 * 1024;
 
 impl Default for Hash {
     fn default() -> Self {
@@ -132,14 +133,14 @@ impl Hash {
             Repr::Table(table) => table.insert(field, value, keeps, now_ms),
             Repr::Packed(packed) => {
                 packed.acts_as_table |= field.len().max(value.len()) > limits.hash_max_listpack_value;
-                let bytes_max = if packed.acts_as_table { AS_TABLE_BYTES_MAX } else { SAFE_BYTES_MAX };
+                let bytes_max = if packed.acts_as_table { PACKED_AS_TABLE_BYTES_MAX } else { PACKED_BYTES_MAX };
                 let bytes = packed.buf.len() + field.len() + value.len();
                 if bytes > bytes_max && bytes - packed.get(field).map_or(0, <[u8]>::len) > bytes_max {
                     return self.become_table().insert(field, value, keeps, now_ms);
                 }
                 let is_new = packed.insert(field, value);
                 packed.acts_as_table |= packed.len() > limits.hash_max_listpack_entries;
-                if packed.acts_as_table && packed.len() > AS_TABLE_LEN_MAX {
+                if packed.acts_as_table && packed.len() > PACKED_AS_TABLE_FIELDS_MAX {
                     self.become_table();
                 }
                 is_new
@@ -179,11 +180,11 @@ impl Hash {
     /// All fields in memory, including expired ones, with their deadlines. Inserting them into a new hash in this order
     /// keeps the cursors of scans valid.
     pub fn iter_with_deadlines(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
-        self.stored_from(0)
+        self.iter_stored_from(0)
     }
 
     /// As [`Hash::iter_with_deadlines`], without the first `from` fields.
-    pub(crate) fn stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
+    pub(crate) fn iter_stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
         let (packed, table) = match &self.0 {
             Repr::Packed(_) => (Some(self.iter(0)), None),
             Repr::Table(table) => (None, Some(table)),
@@ -202,7 +203,7 @@ impl Hash {
         match &self.0 {
             Repr::Packed(packed) => packed.iter().nth(rng.usize(..total)),
             Repr::Table(table) => {
-                let quick = (0..RANDOM_TRIES).find_map(|_| table.at(rng.usize(..total), now_ms));
+                let quick = (0..RANDOM_TRIES).find_map(|_| table.live_pair_at(rng.usize(..total), now_ms));
                 quick.or_else(|| {
                     let live: Vec<_> = self.iter(now_ms).collect();
                     rng.choice(live)
@@ -214,10 +215,10 @@ impl Hash {
     /// `count` distinct random fields that have not expired, with their values. Fewer if the hash has fewer.
     pub fn random_distinct(&self, rng: &mut fastrand::Rng, count: usize, now_ms: u64) -> Vec<FieldValue<'_>> {
         let len = self.len(now_ms);
-        let indexes = distinct_indexes(rng, len, count);
+        let indexes = random_distinct_indexes(rng, len, count);
         match &self.0 {
             Repr::Table(table) if len == table.total_len() => {
-                indexes.into_iter().filter_map(|index| table.at(index, now_ms)).collect()
+                indexes.into_iter().filter_map(|index| table.live_pair_at(index, now_ms)).collect()
             }
             _ => {
                 let mut wanted = indexes.into_iter().peekable();
@@ -238,7 +239,7 @@ impl Hash {
             Repr::Packed(packed) if packed.acts_as_table => {
                 let from = if cursor == 0 { packed.len() } else { cursor.min(packed.len() as u64) as usize };
                 let to = from.saturating_sub(count.max(1));
-                let pairs: SmallVec<[_; AS_TABLE_LEN_MAX]> = packed.iter().take(from).skip(to).collect();
+                let pairs: SmallVec<[_; PACKED_AS_TABLE_FIELDS_MAX]> = packed.iter().take(from).skip(to).collect();
                 pairs.iter().rev().for_each(|&(field, value)| visit(field, value));
                 to as u64
             }
@@ -335,12 +336,13 @@ impl Hash {
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Packed(packed) => Some(&packed.buf[..]),
-            Repr::Table(table) => table.typical_block(),
+            Repr::Table(table) => table.largest_heap_block(),
         }
     }
 
-    /// The shape, the count and the elements of a packed hash. Compressed, it is flat whatever its length.
-    pub(crate) fn as_packed(&self) -> Option<(Shape, u16, &[u8])> {
+    /// The encoding, the field count and the bytes of a packed hash, or `None` for a table. There is no limit on the
+    /// bytes, because a compressed hash is stored flat at any length.
+    pub(crate) fn as_packed(&self) -> Option<(FlatEncoding, u16, &[u8])> {
         let Repr::Packed(packed) = &self.0 else { return None };
         Some((packed.shape(), u16::try_from(packed.count).ok()?, &packed.buf[..]))
     }
@@ -356,18 +358,18 @@ impl Hash {
 }
 
 impl Flatten for Hash {
-    const EMPTY: Shape = Shape::Hash;
+    const EMPTY_ENCODING: FlatEncoding = FlatEncoding::Hash;
 
     #[inline]
-    fn unflatten(shape: Shape, mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+    fn unflatten(shape: FlatEncoding, mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
         let count = append(&mut buf.0) as u32;
-        Self(Repr::Packed(Pairs { buf, count, acts_as_table: shape == Shape::HashAsTable }))
+        Self(Repr::Packed(Pairs { buf, count, acts_as_table: shape == FlatEncoding::HashAsTable }))
     }
 
     #[inline]
-    fn flatten(&mut self) -> Option<Form> {
+    fn flatten(&mut self) -> Option<FlatForm> {
         match &mut self.0 {
-            Repr::Packed(packed) => Form::take(packed.shape(), packed.len(), &mut packed.buf, 0),
+            Repr::Packed(packed) => FlatForm::take_if_small(packed.shape(), packed.len(), &mut packed.buf, 0),
             Repr::Table(_) => None,
         }
     }
@@ -389,10 +391,10 @@ impl Eq for Hash {}
 
 /// The fields of a hash that have not expired, with their values.
 #[derive(Clone, Debug)]
-pub struct HashIter<'a>(Walk<'a>);
+pub struct HashIter<'a>(HashIterState<'a>);
 
 #[derive(Clone, Debug)]
-enum Walk<'a> {
+enum HashIterState<'a> {
     Packed(pairs::Iter<'a>),
     Table { table: &'a FieldTable, next: usize, now_ms: u64 },
 }
@@ -400,8 +402,8 @@ enum Walk<'a> {
 impl<'a> HashIter<'a> {
     fn new(hash: &'a Hash, now_ms: u64) -> Self {
         Self(match &hash.0 {
-            Repr::Packed(packed) => Walk::Packed(packed.iter()),
-            Repr::Table(table) => Walk::Table { table, next: 0, now_ms },
+            Repr::Packed(packed) => HashIterState::Packed(packed.iter()),
+            Repr::Table(table) => HashIterState::Table { table, next: 0, now_ms },
         })
     }
 }
@@ -412,11 +414,11 @@ impl<'a> Iterator for HashIter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Walk::Packed(packed) => packed.next(),
-            Walk::Table { table, next, now_ms } => {
+            HashIterState::Packed(packed) => packed.next(),
+            HashIterState::Table { table, next, now_ms } => {
                 while *next < table.total_len() {
                     *next += 1;
-                    if let Some(pair) = table.at(*next - 1, *now_ms) {
+                    if let Some(pair) = table.live_pair_at(*next - 1, *now_ms) {
                         return Some(pair);
                     }
                 }

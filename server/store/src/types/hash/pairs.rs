@@ -8,9 +8,9 @@
 use std::ops::Range;
 
 use super::FieldValue;
-use crate::types::flat::{Buffer, Shape, is_same};
+use crate::types::flat::{Buffer, FlatEncoding, fast_bytes_eq};
 
-const LONG: u8 = u8::MAX;
+const LONG_PAIR_MARKER: u8 = u8::MAX;
 const LONG_HEAD_LEN: usize = 9;
 
 /// Fields with their values, in the order of their insertion.
@@ -29,8 +29,8 @@ impl Pairs {
     }
 
     #[inline]
-    pub(super) fn shape(&self) -> Shape {
-        if self.acts_as_table { Shape::HashAsTable } else { Shape::Hash }
+    pub(super) fn shape(&self) -> FlatEncoding {
+        if self.acts_as_table { FlatEncoding::HashAsTable } else { FlatEncoding::Hash }
     }
 
     #[inline]
@@ -40,12 +40,12 @@ impl Pairs {
 
     #[inline]
     pub(super) fn get(&self, field: &[u8]) -> Option<&[u8]> {
-        self.iter().find(|(name, _)| is_same(name, field)).map(|(_, value)| value)
+        self.iter().find(|(name, _)| fast_bytes_eq(name, field)).map(|(_, value)| value)
     }
 
     /// The fields from an offset on, each with the place of its pair in the buffer.
     #[inline]
-    fn places(&self, from: usize) -> impl Iterator<Item = (&[u8], Range<usize>)> {
+    fn fields_with_byte_ranges(&self, from: usize) -> impl Iterator<Item = (&[u8], Range<usize>)> {
         let (mut rest, end) = (Iter(&self.buf[from..]), self.buf.len());
         std::iter::from_fn(move || {
             let start = end - rest.0.len();
@@ -55,20 +55,20 @@ impl Pairs {
 
     #[inline]
     fn find(&self, field: &[u8]) -> Option<Range<usize>> {
-        self.places(0).find(|(name, _)| is_same(name, field)).map(|(_, place)| place)
+        self.fields_with_byte_ranges(0).find(|(name, _)| fast_bytes_eq(name, field)).map(|(_, place)| place)
     }
 
     /// Sets a field. Returns whether it is new. Both lengths must fit into 32 bits.
     pub(super) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         let (old, end) = (self.find(field), self.buf.len());
         let is_new = old.is_none();
-        let head_len = if field.len().max(value.len()) < usize::from(LONG) { 2 } else { LONG_HEAD_LEN };
-        let pair = self.buf.resize_part(old.unwrap_or(end..end), head_len + field.len() + value.len());
+        let head_len = if field.len().max(value.len()) < usize::from(LONG_PAIR_MARKER) { 2 } else { LONG_HEAD_LEN };
+        let pair = self.buf.resize_range(old.unwrap_or(end..end), head_len + field.len() + value.len());
         let (head, texts) = pair.split_at_mut(head_len);
         if let [field_len, value_len] = head {
             (*field_len, *value_len) = (field.len() as u8, value.len() as u8);
         } else {
-            head[0] = LONG;
+            head[0] = LONG_PAIR_MARKER;
             head[1..5].copy_from_slice(&(field.len() as u32).to_le_bytes());
             head[5..].copy_from_slice(&(value.len() as u32).to_le_bytes());
         }
@@ -81,9 +81,9 @@ impl Pairs {
     /// Removes a field. Returns whether it existed. In a table's order the last field takes its place.
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
         let Some(place) = self.find(field) else { return false };
-        let last = if self.acts_as_table { self.places(place.end).last() } else { None };
+        let last = if self.acts_as_table { self.fields_with_byte_ranges(place.end).last() } else { None };
         let moved_len = last.map_or(0, |(_, last)| last.len());
-        self.buf.resize_part(place.clone(), moved_len);
+        self.buf.resize_range(place.clone(), moved_len);
         if moved_len > 0 {
             let end = self.buf.len() - moved_len;
             self.buf.copy_within(end.., place.start);
@@ -104,7 +104,7 @@ impl<'a> Iterator for Iter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let (field_len, value_len, texts) = match self.0.split_first_chunk::<2>()? {
-            (&[LONG, _], _) => {
+            (&[LONG_PAIR_MARKER, _], _) => {
                 let (field_len, rest) = self.0[1..].split_first_chunk()?;
                 let (value_len, texts) = rest.split_first_chunk()?;
                 (u32::from_le_bytes(*field_len) as usize, u32::from_le_bytes(*value_len) as usize, texts)

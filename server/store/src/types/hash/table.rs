@@ -22,8 +22,7 @@ impl FieldTable {
         self.table.len()
     }
 
-    /// The largest block of a field.
-    pub(super) fn typical_block(&self) -> Option<&[u8]> {
+    pub(super) fn largest_heap_block(&self) -> Option<&[u8]> {
         let pairs = (0..self.total_len()).filter_map(|index| self.table.at(index));
         let blocks =
             pairs.filter_map(|pair| if let Repr::Heap { bytes, .. } = &pair.0 { Some(&**bytes) } else { None });
@@ -31,7 +30,7 @@ impl FieldTable {
     }
 
     pub(super) fn expired_len(&self, now_ms: u64) -> usize {
-        self.deadlines.as_ref().map_or(0, |deadlines| deadlines.passed_count(now_ms))
+        self.deadlines.as_ref().map_or(0, |deadlines| deadlines.expired_count(now_ms))
     }
 
     #[inline]
@@ -47,13 +46,13 @@ impl FieldTable {
 
     /// The field at `index`, unless it expired.
     #[inline]
-    pub(super) fn at(&self, index: usize, now_ms: u64) -> Option<(&[u8], &[u8])> {
-        self.table.at(index).filter(|_| !self.is_expired(index, now_ms)).map(Pair::parts)
+    pub(super) fn live_pair_at(&self, index: usize, now_ms: u64) -> Option<(&[u8], &[u8])> {
+        self.table.at(index).filter(|_| !self.is_expired(index, now_ms)).map(Pair::field_and_value)
     }
 
     /// The field at `index`, expired or not, with its deadline.
     pub(super) fn at_with_deadline(&self, index: usize) -> Option<(&[u8], &[u8], Option<u64>)> {
-        let (field, value) = self.table.at(index)?.parts();
+        let (field, value) = self.table.at(index)?.field_and_value();
         Some((field, value, self.deadline(index)))
     }
 
@@ -94,7 +93,7 @@ impl FieldTable {
     fn remove_at(&mut self, index: usize) -> Option<Pair> {
         let removed = self.table.swap_remove_at(index)?;
         if let Some(deadlines) = &mut self.deadlines {
-            deadlines.forget(removed.index, removed.moved_from);
+            deadlines.on_swap_remove(removed.index, removed.moved_from);
         }
         self.drop_unused_deadlines();
         Some(removed.entry)
@@ -132,11 +131,12 @@ impl FieldTable {
     /// Removes up to `limit` expired fields, the earliest deadline first.
     pub(super) fn take_expired(&mut self, now_ms: u64, limit: usize, mut taken: impl FnMut(&[u8])) {
         for _ in 0..limit {
-            let Some(index) = self.deadlines.as_ref().and_then(|deadlines| deadlines.first_passed(now_ms)) else {
+            let Some(index) = self.deadlines.as_ref().and_then(|deadlines| deadlines.first_expired_index(now_ms))
+            else {
                 return;
             };
             if let Some(pair) = self.remove_at(index) {
-                taken(pair.parts().0);
+                taken(pair.field_and_value().0);
             }
         }
     }
@@ -144,7 +144,7 @@ impl FieldTable {
     pub(super) fn scan(&self, cursor: u64, count: usize, now_ms: u64, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.table.scan(cursor, count, |index, pair| {
             if !self.is_expired(index, now_ms) {
-                let (field, value) = pair.parts();
+                let (field, value) = pair.field_and_value();
                 visit(field, value);
             }
         })
@@ -189,9 +189,8 @@ impl Pair {
         Self(Repr::Heap { field_len: field.len(), bytes: bytes.into_boxed_slice() })
     }
 
-    /// Field and value.
     #[inline]
-    fn parts(&self) -> (&[u8], &[u8]) {
+    fn field_and_value(&self) -> (&[u8], &[u8]) {
         let (field_len, bytes) = match &self.0 {
             Repr::Inline { field_len, value_len, bytes } => {
                 let len = usize::from(*field_len) + usize::from(*value_len);
@@ -204,7 +203,7 @@ impl Pair {
 
     #[inline]
     fn value(&self) -> &[u8] {
-        self.parts().1
+        self.field_and_value().1
     }
 
     /// Replaces the value, in place if its length allows.
@@ -219,7 +218,7 @@ impl Pair {
             Repr::Heap { field_len, bytes } if *field_len + value.len() == bytes.len() => {
                 bytes[*field_len..].copy_from_slice(value);
             }
-            _ => *self = Self::new(self.parts().0, value),
+            _ => *self = Self::new(self.field_and_value().0, value),
         }
     }
 }
@@ -227,7 +226,7 @@ impl Pair {
 impl Entry for Pair {
     #[inline]
     fn key(&self) -> &[u8] {
-        self.parts().0
+        self.field_and_value().0
     }
 
     fn heap_bytes(&self) -> usize {
@@ -238,8 +237,7 @@ impl Entry for Pair {
     }
 }
 
-/// The value that means "no deadline".
-const NEVER: u64 = u64::MAX;
+const NO_DEADLINE: u64 = u64::MAX;
 
 /// Whether a deadline has passed. It counts as passed from its own millisecond on.
 #[inline]
@@ -257,22 +255,22 @@ struct Deadlines {
 impl Deadlines {
     #[inline]
     fn get(&self, index: usize) -> Option<u64> {
-        self.by_index.get(index).copied().filter(|&deadline_ms| deadline_ms != NEVER)
+        self.by_index.get(index).copied().filter(|&deadline_ms| deadline_ms != NO_DEADLINE)
     }
 
     fn has_passed(&self, index: usize, now_ms: u64) -> bool {
         self.get(index).is_some_and(|deadline_ms| has_passed(deadline_ms, now_ms))
     }
 
-    /// Sets or changes a deadline. `u64::MAX` is reserved for "no deadline", so it is stored as the value below.
+    /// Sets or changes a deadline. `u64::MAX` is reserved for "no deadline", so it is stored as `u64::MAX - 1`.
     fn set(&mut self, index: usize, deadline_ms: u64) {
         self.clear(index);
-        let deadline_ms = deadline_ms.min(NEVER - 1);
+        let deadline_ms = deadline_ms.min(NO_DEADLINE - 1);
         if self.by_index.len() <= index {
             if self.by_index.capacity() <= index {
                 self.by_index.reserve_exact(index + 1 + index / 2 - self.by_index.len());
             }
-            self.by_index.resize(index + 1, NEVER);
+            self.by_index.resize(index + 1, NO_DEADLINE);
         }
         self.by_index[index] = deadline_ms;
         self.order.insert((deadline_ms, index as u32));
@@ -281,14 +279,14 @@ impl Deadlines {
     /// Removes a deadline, and returns it.
     fn clear(&mut self, index: usize) -> Option<u64> {
         let deadline_ms = self.get(index)?;
-        self.by_index[index] = NEVER;
+        self.by_index[index] = NO_DEADLINE;
         self.order.remove(&(deadline_ms, index as u32));
         Some(deadline_ms)
     }
 
     /// Updates the deadlines after a removal from the table: the field at `index` is gone, and the one at `moved_from`
     /// has its index now.
-    fn forget(&mut self, index: usize, moved_from: Option<usize>) {
+    fn on_swap_remove(&mut self, index: usize, moved_from: Option<usize>) {
         self.clear(index);
         if let Some(last) = moved_from
             && let Some(deadline_ms) = self.clear(last)
@@ -303,12 +301,12 @@ impl Deadlines {
     }
 
     /// Index of the field that expired first, if any did.
-    fn first_passed(&self, now_ms: u64) -> Option<usize> {
+    fn first_expired_index(&self, now_ms: u64) -> Option<usize> {
         let &(deadline_ms, index) = self.order.first()?;
         has_passed(deadline_ms, now_ms).then_some(index as usize)
     }
 
-    fn passed_count(&self, now_ms: u64) -> usize {
+    fn expired_count(&self, now_ms: u64) -> usize {
         self.order.iter().take_while(|&&(deadline_ms, _)| has_passed(deadline_ms, now_ms)).count()
     }
 
@@ -337,7 +335,7 @@ mod tests {
             for len in lens {
                 let value = vec![b'v'; len];
                 pair.set_value(&value);
-                assert_eq!(pair.parts(), (&field[..], &value[..]));
+                assert_eq!(pair.field_and_value(), (&field[..], &value[..]));
             }
         }
     }

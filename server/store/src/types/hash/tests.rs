@@ -16,11 +16,11 @@ enum Op {
 
 type Model = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
-fn name(number: u8) -> Vec<u8> {
+fn field_name(number: u8) -> Vec<u8> {
     format!("field:{number}").into_bytes()
 }
 
-fn field() -> std::ops::Range<u8> {
+fn field_numbers() -> std::ops::Range<u8> {
     0..40
 }
 
@@ -30,10 +30,10 @@ fn op() -> impl Strategy<Value = Op> {
         1 => proptest::collection::vec(any::<u8>(), 60..70),
     ];
     prop_oneof![
-        8 => (field(), value, any::<bool>()).prop_map(|(field, value, keeps)| Op::Insert { field, value, keeps }),
-        2 => field().prop_map(Op::Remove),
-        3 => (field(), 0..200_u64).prop_map(|(field, after_ms)| Op::SetDeadline(field, after_ms)),
-        1 => field().prop_map(Op::Persist),
+        8 => (field_numbers(), value, any::<bool>()).prop_map(|(field, value, keeps)| Op::Insert { field, value, keeps }),
+        2 => field_numbers().prop_map(Op::Remove),
+        3 => (field_numbers(), 0..200_u64).prop_map(|(field, after_ms)| Op::SetDeadline(field, after_ms)),
+        1 => field_numbers().prop_map(Op::Persist),
         1 => (0..5_usize).prop_map(Op::TakeExpired),
         2 => (0..40_u64).prop_map(Op::Wait),
     ]
@@ -66,27 +66,27 @@ fn apply(op: Op, hash: &mut Hash, model: &mut Model, now_ms: &mut u64, limits: &
     match op {
         Op::Insert { field, value, keeps } => {
             let is_new = if keeps {
-                hash.insert_keeping_deadline(&name(field), &value, now, limits)
+                hash.insert_keeping_deadline(&field_name(field), &value, now, limits)
             } else {
-                hash.insert(&name(field), &value, now, limits)
+                hash.insert(&field_name(field), &value, now, limits)
             };
-            assert_eq!(is_new, insert_in_model(model, name(field), value, keeps, now));
+            assert_eq!(is_new, insert_in_model(model, field_name(field), value, keeps, now));
         }
         Op::Remove(field) => {
-            assert_eq!(hash.remove(&name(field), now), live(model, &name(field)));
-            model.remove(&name(field));
+            assert_eq!(hash.remove(&field_name(field), now), live(model, &field_name(field)));
+            model.remove(&field_name(field));
         }
         Op::SetDeadline(field, after_ms) => {
-            let exists = live(model, &name(field));
-            assert_eq!(hash.set_deadline(&name(field), now + after_ms, now), exists);
-            if let Some(entry) = model.get_mut(&name(field)).filter(|_| exists) {
+            let exists = live(model, &field_name(field));
+            assert_eq!(hash.set_deadline(&field_name(field), now + after_ms, now), exists);
+            if let Some(entry) = model.get_mut(&field_name(field)).filter(|_| exists) {
                 entry.1 = Some(now + after_ms);
             }
         }
         Op::Persist(field) => {
-            let former = hash.persist(&name(field), now);
-            if live(model, &name(field))
-                && let Some((_, deadline)) = model.get_mut(&name(field))
+            let former = hash.persist(&field_name(field), now);
+            if live(model, &field_name(field))
+                && let Some((_, deadline)) = model.get_mut(&field_name(field))
             {
                 assert_eq!(former, deadline.take().map_or(FieldDeadline::Unset, FieldDeadline::At));
             } else {
@@ -103,7 +103,7 @@ fn apply(op: Op, hash: &mut Hash, model: &mut Model, now_ms: &mut u64, limits: &
     }
 }
 
-fn check(hash: &Hash, model: &Model, now_ms: u64, rng: &mut fastrand::Rng) {
+fn assert_matches_model(hash: &Hash, model: &Model, now_ms: u64, rng: &mut fastrand::Rng) {
     let live: HashMap<&[u8], &[u8]> = model
         .iter()
         .filter(|(_, (_, deadline))| is_live(*deadline, now_ms))
@@ -136,14 +136,14 @@ proptest! {
         for (step, op) in ops.into_iter().enumerate() {
             apply(op, &mut hash, &mut model, &mut now_ms, &limits);
             if step % 10 == 0 {
-                check(&hash, &model, now_ms, &mut rng);
+                assert_matches_model(&hash, &model, now_ms, &mut rng);
             }
         }
-        check(&hash, &model, now_ms, &mut rng);
+        assert_matches_model(&hash, &model, now_ms, &mut rng);
     }
 }
 
-fn hash_of(fields: usize) -> Hash {
+fn hash_with_fields(fields: usize) -> Hash {
     let mut hash = Hash::new();
     for number in 0..fields {
         hash.insert(format!("f{number}").as_bytes(), b"v", 0, &EncodingLimits::default());
@@ -153,9 +153,9 @@ fn hash_of(fields: usize) -> Hash {
 
 #[test]
 fn too_many_or_too_long_fields_make_a_table() {
-    assert_eq!(hash_of(512).encoding(), "listpack");
-    assert_eq!(hash_of(513).encoding(), "hashtable");
-    let mut hash = hash_of(1);
+    assert_eq!(hash_with_fields(512).encoding(), "listpack");
+    assert_eq!(hash_with_fields(513).encoding(), "hashtable");
+    let mut hash = hash_with_fields(1);
     hash.insert(b"f0", &[b'v'; 64], 0, &EncodingLimits::default());
     assert_eq!(hash.encoding(), "listpack");
     hash.insert(b"f0", &[b'v'; 65], 0, &EncodingLimits::default());
@@ -165,7 +165,7 @@ fn too_many_or_too_long_fields_make_a_table() {
 
 #[test]
 fn a_field_is_hidden_from_the_millisecond_of_its_deadline_on() {
-    let mut hash = hash_of(2);
+    let mut hash = hash_with_fields(2);
     assert!(hash.set_deadline(b"f0", 100, 0));
     assert_eq!(hash.get(b"f0", 99), Some(&b"v"[..]));
     assert_eq!(hash.get(b"f0", 100), None);
@@ -176,7 +176,7 @@ fn a_field_is_hidden_from_the_millisecond_of_its_deadline_on() {
 
 #[test]
 fn a_scan_skips_expired_fields_and_finds_all_others() {
-    let mut hash = hash_of(1000);
+    let mut hash = hash_with_fields(1000);
     for number in (0..1000).step_by(2) {
         hash.set_deadline(format!("f{number}").as_bytes(), 50, 0);
     }
@@ -194,7 +194,7 @@ fn a_scan_skips_expired_fields_and_finds_all_others() {
 
 #[test]
 fn a_copy_built_from_the_iterator_is_equal() {
-    let mut hash = hash_of(20);
+    let mut hash = hash_with_fields(20);
     hash.set_deadline(b"f3", 500, 0);
     let mut copy = Hash::new();
     for (field, value, deadline_ms) in hash.iter_with_deadlines() {
@@ -211,7 +211,7 @@ fn a_copy_built_from_the_iterator_is_equal() {
 proptest! {
     #[test]
     fn packed_hash_that_acts_as_a_table_has_its_order_and_cursors(
-        edits in proptest::collection::vec((field(), proptest::option::weighted(0.8, 0..400_usize)), 0..80),
+        edits in proptest::collection::vec((field_numbers(), proptest::option::weighted(0.8, 0..400_usize)), 0..80),
         cursor in 0..40_u64,
         count in 0..12_usize,
     ) {
@@ -221,8 +221,8 @@ proptest! {
         for (field, len) in edits {
             let [packed, table] = hashes.each_mut().map(|hash| {
                 let result = match len {
-                    Some(len) => hash.insert(&name(field), &vec![field; len], 0, &limits),
-                    None => hash.remove(&name(field), 0),
+                    Some(len) => hash.insert(&field_name(field), &vec![field; len], 0, &limits),
+                    None => hash.remove(&field_name(field), 0),
                 };
                 let mut page = Vec::new();
                 (result, hash.scan(cursor, count, 0, |field, _| page.push(field.to_vec())), page)

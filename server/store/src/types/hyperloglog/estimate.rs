@@ -5,18 +5,18 @@ use super::REGISTERS;
 /// Bits of the hash that choose the register.
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();
 /// Bits of the hash that are left for the run of zeros.
-const RUN_BITS: usize = 64 - INDEX_BITS as usize;
+const ZERO_RUN_BITS: usize = 64 - INDEX_BITS as usize;
 const HASH_SEED: u64 = 0xadc8_3b19;
 
 /// How many registers hold each value.
 pub(super) type Histogram = [u32; 64];
 
-/// The register of an element and the value it asks for: the position of the first 1 bit in the rest of its hash.
-pub(super) fn place(element: &[u8]) -> (usize, u8) {
+/// Returns an element's register index, and its rank: the position of the first 1 bit in the rest of its hash.
+pub(super) fn register_and_rank(element: &[u8]) -> (usize, u8) {
     let hash = murmur_hash_64a(element, HASH_SEED);
     let index = hash as usize & (REGISTERS - 1);
     // A sentinel bit limits the run of zeros.
-    let run = (hash >> INDEX_BITS) | (1 << RUN_BITS);
+    let run = (hash >> INDEX_BITS) | (1 << ZERO_RUN_BITS);
     (index, run.trailing_zeros() as u8 + 1)
 }
 
@@ -46,12 +46,12 @@ fn murmur_hash_64a(data: &[u8], seed: u64) -> u64 {
 pub(super) fn estimate(histogram: &Histogram) -> u64 {
     const ALPHA_INFINITY: f64 = 0.721_347_520_444_481_7;
     let registers = REGISTERS as f64;
-    let mut z = registers * tau((registers - f64::from(histogram[RUN_BITS + 1])) / registers);
-    for &count in histogram[1..=RUN_BITS].iter().rev() {
+    let mut z = registers * tau((registers - f64::from(histogram[ZERO_RUN_BITS + 1])) / registers);
+    for &count in histogram[1..=ZERO_RUN_BITS].iter().rev() {
         z = (z + f64::from(count)) * 0.5;
     }
     z += registers * sigma(f64::from(histogram[0]) / registers);
-    // A saturating cast; corrupted registers may make it anything.
+    // The cast saturates, because corrupted registers can produce any estimate.
     (ALPHA_INFINITY * registers * registers / z).round() as u64
 }
 

@@ -14,16 +14,16 @@ mod sparse;
 
 use thiserror::Error;
 
-use estimate::{Histogram, estimate, place};
+use estimate::{Histogram, estimate, register_and_rank};
 use sparse::SetOutcome;
 
 /// Number of registers; an estimate's standard error is 1.04 / √16,384 = 0.81 %.
 pub const REGISTERS: usize = 1 << 14;
 
 const MAGIC: &[u8; 4] = b"HYLL";
-const ENCODING_AT: usize = 4;
+const ENCODING_OFFSET: usize = 4;
 /// The offset of the cached estimate.
-pub const CARDINALITY_AT: usize = 8;
+pub const CACHED_CARDINALITY_OFFSET: usize = 8;
 const HEADER_BYTES: usize = 16;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
@@ -62,7 +62,7 @@ impl HllEncoding {
 pub fn create() -> Vec<u8> {
     let mut hll = vec![0; HEADER_BYTES];
     hll[..4].copy_from_slice(MAGIC);
-    hll[ENCODING_AT] = SPARSE;
+    hll[ENCODING_OFFSET] = SPARSE;
     sparse::write_empty(&mut hll);
     hll
 }
@@ -75,8 +75,8 @@ pub fn validate(hll: &[u8]) -> Result<HllEncoding, HllError> {
     if hll.len() < HEADER_BYTES || !hll.starts_with(MAGIC) {
         return Err(HllError::NotHll);
     }
-    match hll[ENCODING_AT] {
-        DENSE if hll.len() == HEADER_BYTES + dense::BYTES => Ok(HllEncoding::Dense),
+    match hll[ENCODING_OFFSET] {
+        DENSE if hll.len() == HEADER_BYTES + dense::ALL_REGISTERS_BYTES => Ok(HllEncoding::Dense),
         SPARSE => Ok(HllEncoding::Sparse),
         _ => Err(HllError::NotHll),
     }
@@ -90,7 +90,7 @@ pub fn validate(hll: &[u8]) -> Result<HllEncoding, HllError> {
 /// The string is not a HyperLogLog, or its registers cannot be read. It is not changed then.
 pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max_bytes: usize) -> Result<bool, HllError> {
     let encoding = validate(hll)?;
-    let (index, value) = place(element);
+    let (index, value) = register_and_rank(element);
     let changed = set(hll, encoding, index, value, sparse_max_bytes)?;
     if changed {
         invalidate_cache(hll);
@@ -106,8 +106,8 @@ pub fn add_dense(hll: &mut [u8], element: &[u8]) -> Result<bool, HllError> {
     if validate(hll)? != HllEncoding::Dense {
         return Err(HllError::NotHll);
     }
-    let (index, value) = place(element);
-    let changed = dense::set(&mut hll[HEADER_BYTES..], index, value);
+    let (index, value) = register_and_rank(element);
+    let changed = dense::raise_register(&mut hll[HEADER_BYTES..], index, value);
     if changed {
         invalidate_cache(hll);
     }
@@ -129,7 +129,7 @@ fn set(
             SetOutcome::NoRoom => to_dense(hll)?,
         }
     }
-    Ok(dense::set(&mut hll[HEADER_BYTES..], index, value))
+    Ok(dense::raise_register(&mut hll[HEADER_BYTES..], index, value))
 }
 
 /// Changes to the dense encoding, and keeps the cached cardinality.
@@ -142,11 +142,11 @@ pub fn to_dense(hll: &mut Vec<u8>) -> Result<(), HllError> {
     }
     let registers = registers(hll)?;
     hll.truncate(HEADER_BYTES);
-    hll.reserve_exact(dense::BYTES);
-    hll.resize(HEADER_BYTES + dense::BYTES, 0);
-    hll[ENCODING_AT] = DENSE;
+    hll.reserve_exact(dense::ALL_REGISTERS_BYTES);
+    hll.resize(HEADER_BYTES + dense::ALL_REGISTERS_BYTES, 0);
+    hll[ENCODING_OFFSET] = DENSE;
     for (index, &value) in registers.iter().enumerate() {
-        dense::set(&mut hll[HEADER_BYTES..], index, value);
+        dense::raise_register(&mut hll[HEADER_BYTES..], index, value);
     }
     Ok(())
 }
@@ -194,13 +194,13 @@ fn merge_into(registers: &mut [u8], hll: &[u8]) -> Result<(), HllError> {
 
 /// The cached cardinality, if it is not stale.
 pub fn cached_count(hll: &[u8]) -> Option<u64> {
-    let bytes = hll.get(CARDINALITY_AT..)?.first_chunk::<8>()?;
+    let bytes = hll.get(CACHED_CARDINALITY_OFFSET..)?.first_chunk::<8>()?;
     let cardinality = u64::from_le_bytes(*bytes);
     (cardinality >> 63 == 0).then_some(cardinality)
 }
 
 fn invalidate_cache(hll: &mut [u8]) {
-    if let Some(highest) = hll.get_mut(CARDINALITY_AT + 7) {
+    if let Some(highest) = hll.get_mut(CACHED_CARDINALITY_OFFSET + 7) {
         *highest |= 0x80;
     }
 }
@@ -234,7 +234,7 @@ pub fn count_and_cache(hll: &mut [u8]) -> Result<(u64, bool), HllError> {
     if cached_count(hll).is_some() {
         return Ok((cardinality, false));
     }
-    hll[CARDINALITY_AT..HEADER_BYTES].copy_from_slice(&cardinality.to_le_bytes());
+    hll[CACHED_CARDINALITY_OFFSET..HEADER_BYTES].copy_from_slice(&cardinality.to_le_bytes());
     Ok((cardinality, true))
 }
 

@@ -15,7 +15,7 @@ const MAX_VALUE: u8 = 32;
 /// Longest run of one value that is not 0.
 const MAX_VALUE_RUN: usize = 4;
 /// Longest run of zeros that takes one byte.
-const MAX_SHORT_ZEROS: usize = 64;
+const MAX_ONE_BYTE_ZERO_RUN: usize = 64;
 /// How many runs, starting with the one before a change, are examined for a merge.
 const MERGE_WINDOW: usize = 5;
 
@@ -55,7 +55,7 @@ fn encode(out: &mut Vec<u8>, value: u8, length: usize) {
         return;
     };
     match value {
-        0 if length <= MAX_SHORT_ZEROS => out.push(less as u8),
+        0 if length <= MAX_ONE_BYTE_ZERO_RUN => out.push(less as u8),
         0 => out.extend([0x40 | (less >> 8) as u8, less as u8]),
         _ => out.push(0x80 | (value - 1) << 2 | less as u8),
     }

@@ -4,9 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-const LIMIT: usize = 3000;
+const SPARSE_MAX_BYTES: usize = 3000;
 
-fn filled(elements: impl IntoIterator<Item = u64>, sparse_max_bytes: usize) -> Vec<u8> {
+fn hll_of(elements: impl IntoIterator<Item = u64>, sparse_max_bytes: usize) -> Vec<u8> {
     let mut hll = create();
     for element in elements {
         add(&mut hll, element.to_string().as_bytes(), sparse_max_bytes).expect("valid");
@@ -24,7 +24,7 @@ fn empty_hll_has_the_bytes_of_redis() {
 fn hll_has_the_bytes_that_valkey_writes() {
     let mut hll = create();
     for element in ["a", "b", "c", "hello", "foo", "bar", "1", "2", "3"] {
-        assert_eq!(add(&mut hll, element.as_bytes(), LIMIT), Ok(true));
+        assert_eq!(add(&mut hll, element.as_bytes(), SPARSE_MAX_BYTES), Ok(true));
     }
     let header = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80";
     let runs = b"\\\xb3\x90@\xb1\x80C\x8b\x80C\n\x80C\x15\x80C\xc4\x80F\xc8\x84Jb\x8cA\x97\x80BZ";
@@ -33,15 +33,15 @@ fn hll_has_the_bytes_that_valkey_writes() {
 
 #[test]
 fn few_elements_are_counted_exactly() {
-    assert_eq!(count(&filled(1..=5, LIMIT)), Ok(5));
-    assert_eq!(count(&filled(1..=10, LIMIT)), Ok(10));
+    assert_eq!(count(&hll_of(1..=5, SPARSE_MAX_BYTES)), Ok(5));
+    assert_eq!(count(&hll_of(1..=10, SPARSE_MAX_BYTES)), Ok(10));
 }
 
 #[test]
 fn adding_a_known_element_changes_nothing() {
-    let mut hll = filled(0..100, LIMIT);
+    let mut hll = hll_of(0..100, SPARSE_MAX_BYTES);
     let before = hll.clone();
-    assert_eq!(add(&mut hll, b"42", LIMIT), Ok(false));
+    assert_eq!(add(&mut hll, b"42", SPARSE_MAX_BYTES), Ok(false));
     assert_eq!(hll, before);
 }
 
@@ -49,7 +49,7 @@ fn adding_a_known_element_changes_nothing() {
 fn estimates_stay_within_their_error_when_the_encoding_changes() {
     let mut hll = create();
     for number in 1..=100_000u64 {
-        add(&mut hll, format!("element {number}").as_bytes(), LIMIT).expect("valid");
+        add(&mut hll, format!("element {number}").as_bytes(), SPARSE_MAX_BYTES).expect("valid");
         if number % 5000 == 0 {
             let estimate = count(&hll).expect("valid") as f64;
             assert!((estimate / number as f64 - 1.0).abs() < 0.03, "{estimate} of {number}");
@@ -75,20 +75,20 @@ fn a_sparse_string_never_exceeds_its_limit() {
 
 #[test]
 fn the_cache_is_filled_by_counting_and_emptied_by_adding() {
-    let mut hll = filled(0..3, LIMIT);
+    let mut hll = hll_of(0..3, SPARSE_MAX_BYTES);
     assert_eq!(hll[15], 0x80);
     assert_eq!(count_and_cache(&mut hll), Ok((3, true)));
     assert_eq!(hll[15], 0);
     assert_eq!(count_and_cache(&mut hll), Ok((3, false)));
-    assert_eq!(add(&mut hll, b"2", LIMIT), Ok(false));
+    assert_eq!(add(&mut hll, b"2", SPARSE_MAX_BYTES), Ok(false));
     assert_eq!(hll[15], 0);
-    assert_eq!(add(&mut hll, b"new", LIMIT), Ok(true));
+    assert_eq!(add(&mut hll, b"new", SPARSE_MAX_BYTES), Ok(true));
     assert_eq!(hll[15], 0x80);
 }
 
 #[test]
 fn foreign_and_corrupted_strings_have_different_errors() {
-    let good = filled(0..3, LIMIT);
+    let good = hll_of(0..3, SPARSE_MAX_BYTES);
     let mut trailing = good.clone();
     trailing.extend(b"hello");
     assert_eq!(count(&trailing), Err(HllError::Corrupted));
@@ -98,25 +98,25 @@ fn foreign_and_corrupted_strings_have_different_errors() {
         broken[at] = byte;
         assert_eq!(count(&broken), Err(HllError::NotHll), "byte {at} = {byte}");
     }
-    assert_eq!(add(&mut good[..HEADER_BYTES].to_vec(), b"x", LIMIT), Err(HllError::Corrupted));
+    assert_eq!(add(&mut good[..HEADER_BYTES].to_vec(), b"x", SPARSE_MAX_BYTES), Err(HllError::Corrupted));
 }
 
 #[test]
 fn a_union_counts_each_element_once() {
-    let (a, b, c) = (filled(0..3, LIMIT), filled(1..4, LIMIT), filled(2..5, LIMIT));
+    let (a, b, c) = (hll_of(0..3, SPARSE_MAX_BYTES), hll_of(1..4, SPARSE_MAX_BYTES), hll_of(2..5, SPARSE_MAX_BYTES));
     assert_eq!(count_many([&a, &b, &c]), Ok(5));
     let mut target = create();
-    merge(&mut target, [&a, &b, &c], LIMIT).expect("valid");
+    merge(&mut target, [&a, &b, &c], SPARSE_MAX_BYTES).expect("valid");
     assert_eq!(validate(&target), Ok(HllEncoding::Sparse));
     assert_eq!(count(&target), Ok(5));
 }
 
 #[test]
 fn union_with_a_dense_hll_is_dense() {
-    let mut dense = filled(0..3, LIMIT);
+    let mut dense = hll_of(0..3, SPARSE_MAX_BYTES);
     to_dense(&mut dense).expect("valid");
-    let mut target = filled(5..8, LIMIT);
-    merge(&mut target, [&dense], LIMIT).expect("valid");
+    let mut target = hll_of(5..8, SPARSE_MAX_BYTES);
+    merge(&mut target, [&dense], SPARSE_MAX_BYTES).expect("valid");
     assert_eq!(validate(&target), Ok(HllEncoding::Dense));
     assert_eq!(count(&target), Ok(6));
 }
@@ -126,8 +126,8 @@ proptest! {
 
     #[test]
     fn both_encodings_hold_the_same_registers(elements in proptest::collection::vec(any::<u64>(), 0..800)) {
-        let sparse = filled(elements.iter().copied(), usize::MAX);
-        let dense = filled(elements.iter().copied(), 0);
+        let sparse = hll_of(elements.iter().copied(), usize::MAX);
+        let dense = hll_of(elements.iter().copied(), 0);
         prop_assert_eq!(registers(&sparse), registers(&dense));
         prop_assert_eq!(count(&sparse), count(&dense));
         let mut promoted = sparse.clone();
@@ -137,13 +137,13 @@ proptest! {
 
     #[test]
     fn corrupted_strings_never_cause_a_panic(elements in proptest::collection::vec(any::<u64>(), 0..600), at: usize, byte: u8, cut: usize) {
-        let mut hll = filled(elements, LIMIT);
+        let mut hll = hll_of(elements, SPARSE_MAX_BYTES);
         let place = at % hll.len();
         hll[place] = byte;
         hll.truncate(hll.len() - cut % 3);
         let _ = (count(&hll), count_many([&hll, &create()]), registers(&hll));
-        let _ = merge(&mut create(), [&hll], LIMIT);
-        let _ = add(&mut hll, b"x", LIMIT);
+        let _ = merge(&mut create(), [&hll], SPARSE_MAX_BYTES);
+        let _ = add(&mut hll, b"x", SPARSE_MAX_BYTES);
         let _ = to_dense(&mut hll);
     }
 }

@@ -1,29 +1,29 @@
-//! The index of a table, which maps hash fragments to slots. It is one run of words at first, and many once it is
-//! large, so that growing never delays a request for long.
+//! The index of a table, which maps hash fragments (the upper 32 bits) to entry positions, called slots. It has one
+//! segment at first, and many once it is large, so that growing never delays a request for long.
 
-/// With this many members a run is split. Rebuilding it takes about 0.1 ms then.
-const SPLIT_LEN: usize = 32 * 1024;
+/// The index is split into segments at this many members. Rebuilding it takes about 0.1 ms then.
+const SPLIT_THRESHOLD: usize = 32 * 1024;
 
-/// The runs of a large index. Each holds the fragments with one value of the top byte, and grows independently.
-const RUNS: u32 = 256;
-const RUN_BITS: u32 = RUNS.ilog2();
+/// The segments of a large index. Each holds the fragments with one value of the top byte, and grows independently.
+const SEGMENT_COUNT: u32 = 256;
+const SEGMENT_BITS: u32 = SEGMENT_COUNT.ilog2();
 
 /// Maps hash fragments to slots.
 #[derive(Clone, Debug)]
 pub(super) enum HashIndex {
-    One(Run),
-    Many(Vec<Run>),
+    One(IndexSegment),
+    Many(Vec<IndexSegment>),
 }
 
-/// The run of a fragment in a large index, and the fragment's remaining bits.
+/// The segment of a fragment in a large index, and the fragment's remaining bits.
 #[inline]
-fn place(fragment: u32) -> (usize, u32) {
-    ((fragment >> (u32::BITS - RUN_BITS)) as usize, fragment << RUN_BITS)
+fn segment_and_remaining_bits(fragment: u32) -> (usize, u32) {
+    ((fragment >> (u32::BITS - SEGMENT_BITS)) as usize, fragment << SEGMENT_BITS)
 }
 
 impl HashIndex {
     pub(super) fn with_capacity(capacity: usize) -> Self {
-        Self::One(Run::with_capacity(capacity.min(SPLIT_LEN)))
+        Self::One(IndexSegment::with_capacity(capacity.min(SPLIT_THRESHOLD)))
     }
 
     /// The slot with this fragment for which `is_it` returns true.
@@ -32,18 +32,18 @@ impl HashIndex {
         match self {
             Self::One(run) => run.find(fragment, is_it),
             Self::Many(runs) => {
-                let (run, fragment) = place(fragment);
+                let (run, fragment) = segment_and_remaining_bits(fragment);
                 runs.get(run)?.find(fragment, is_it)
             }
         }
     }
 
     #[inline]
-    fn run_mut(&mut self, fragment: u32) -> Option<(&mut Run, u32)> {
+    fn segment_mut(&mut self, fragment: u32) -> Option<(&mut IndexSegment, u32)> {
         match self {
             Self::One(run) => Some((run, fragment)),
             Self::Many(runs) => {
-                let (run, fragment) = place(fragment);
+                let (run, fragment) = segment_and_remaining_bits(fragment);
                 Some((runs.get_mut(run)?, fragment))
             }
         }
@@ -52,23 +52,23 @@ impl HashIndex {
     /// Inserts a member, and returns its probe distance.
     pub(super) fn insert(&mut self, fragment: u32, slot: u32) -> usize {
         if let Self::One(run) = self
-            && run.len() >= SPLIT_LEN
+            && run.len() >= SPLIT_THRESHOLD
         {
-            *self = Self::Many(run.split(RUNS));
+            *self = Self::Many(run.split(SEGMENT_COUNT));
         }
-        self.run_mut(fragment).map_or(0, |(run, fragment)| run.insert(fragment, slot))
+        self.segment_mut(fragment).map_or(0, |(run, fragment)| run.insert(fragment, slot))
     }
 
     pub(super) fn remove(&mut self, fragment: u32, slot: u32) {
-        if let Some((run, fragment)) = self.run_mut(fragment) {
+        if let Some((run, fragment)) = self.segment_mut(fragment) {
             run.remove(fragment, slot);
         }
     }
 
     /// Records that the entry with this fragment moved to another slot.
-    pub(super) fn renumber(&mut self, fragment: u32, from: u32, to: u32) {
-        if let Some((run, fragment)) = self.run_mut(fragment) {
-            run.renumber(fragment, from, to);
+    pub(super) fn update_slot(&mut self, fragment: u32, from: u32, to: u32) {
+        if let Some((run, fragment)) = self.segment_mut(fragment) {
+            run.update_slot(fragment, from, to);
         }
     }
 
@@ -76,21 +76,21 @@ impl HashIndex {
         match self {
             Self::One(run) => run.memory_usage(),
             Self::Many(runs) => {
-                let inside: usize = runs.iter().map(Run::memory_usage).sum();
-                runs.capacity() * size_of::<Run>() + inside
+                let inside: usize = runs.iter().map(IndexSegment::memory_usage).sum();
+                runs.capacity() * size_of::<IndexSegment>() + inside
             }
         }
     }
 }
 
 /// The marker of an unused position. No member has this fragment.
-const FREE: u64 = u64::MAX;
+const FREE_WORD: u64 = u64::MAX;
 
 /// The maximum load factor in 64ths. Beyond it the index grows.
 const LOAD_MAX_64THS: usize = 51;
 
 /// The number of home positions in the smallest index.
-const HOMES_MIN: usize = 16;
+const HOME_POSITIONS_MIN: usize = 16;
 
 /// Extra positions reserved after the last home position, so that probing past the end seldom reallocates the array.
 const OVERFLOW_ROOM: usize = 16;
@@ -102,31 +102,31 @@ const OVERFLOW_ROOM: usize = 16;
 /// ends at the first larger fragment, or at a free place, which counts as the largest of all. Growing is one sequential
 /// pass that reads no keys.
 #[derive(Clone, Debug)]
-pub(super) struct Run {
-    /// At least `homes` places; more where the last run overflows.
+pub(super) struct IndexSegment {
+    /// At least `homes` words, and more if probing has run past the last home position.
     words: Vec<u64>,
     homes: usize,
     len: usize,
 }
 
 #[inline]
-fn fragment(word: u64) -> u32 {
+fn hash_fragment_of(word: u64) -> u32 {
     (word >> 32) as u32
 }
 
 #[inline]
-fn word(fragment: u32, slot: u32) -> u64 {
+fn pack_word(fragment: u32, slot: u32) -> u64 {
     u64::from(fragment) << 32 | u64::from(slot)
 }
 
-fn homes_for(len: usize) -> usize {
-    (len * 64 / LOAD_MAX_64THS + 1).max(HOMES_MIN)
+fn home_positions_for(len: usize) -> usize {
+    (len * 64 / LOAD_MAX_64THS + 1).max(HOME_POSITIONS_MIN)
 }
 
-impl Run {
+impl IndexSegment {
     fn with_capacity(capacity: usize) -> Self {
-        let homes = if capacity == 0 { 0 } else { homes_for(capacity) };
-        Self { words: vec![FREE; homes], homes, len: 0 }
+        let homes = if capacity == 0 { 0 } else { home_positions_for(capacity) };
+        Self { words: vec![FREE_WORD; homes], homes, len: 0 }
     }
 
     fn len(&self) -> usize {
@@ -134,15 +134,15 @@ impl Run {
     }
 
     #[inline]
-    fn home(&self, fragment: u32) -> usize {
+    fn home_position(&self, fragment: u32) -> usize {
         ((u64::from(fragment) * self.homes as u64) >> 32) as usize
     }
 
     /// The slot with this fragment for which `is_it` returns true.
     #[inline]
     fn find(&self, wanted: u32, mut is_it: impl FnMut(usize) -> bool) -> Option<usize> {
-        for &word in self.words.get(self.home(wanted)..)? {
-            let found = fragment(word);
+        for &word in self.words.get(self.home_position(wanted)..)? {
+            let found = hash_fragment_of(word);
             if found >= wanted {
                 if found > wanted {
                     return None;
@@ -159,18 +159,18 @@ impl Run {
     /// Inserts a member, and returns its probe distance.
     fn insert(&mut self, new: u32, slot: u32) -> usize {
         if (self.len + 1) * 64 > self.homes * LOAD_MAX_64THS {
-            self.rebuild(homes_for((self.len + 1) * 3 / 2));
+            self.rebuild(home_positions_for((self.len + 1) * 3 / 2));
         }
         self.len += 1;
-        let mut at = self.home(new);
-        while self.words.get(at).is_some_and(|&word| fragment(word) <= new) {
+        let mut at = self.home_position(new);
+        while self.words.get(at).is_some_and(|&word| hash_fragment_of(word) <= new) {
             at += 1;
         }
-        let passed = at - self.home(new);
-        let mut carried = word(new, slot);
+        let passed = at - self.home_position(new);
+        let mut carried = pack_word(new, slot);
         while let Some(place) = self.words.get_mut(at) {
             std::mem::swap(place, &mut carried);
-            if carried == FREE {
+            if carried == FREE_WORD {
                 return passed;
             }
             at += 1;
@@ -180,12 +180,12 @@ impl Run {
     }
 
     fn position(&self, wanted: u32, slot: u32) -> Option<usize> {
-        let wanted = word(wanted, slot);
-        let mut at = self.home(fragment(wanted));
+        let wanted = pack_word(wanted, slot);
+        let mut at = self.home_position(hash_fragment_of(wanted));
         loop {
             match *self.words.get(at)? {
                 found if found == wanted => return Some(at),
-                found if fragment(found) > fragment(wanted) => return None,
+                found if hash_fragment_of(found) > hash_fragment_of(wanted) => return None,
                 _ => at += 1,
             }
         }
@@ -197,23 +197,23 @@ impl Run {
         };
         self.len -= 1;
         loop {
-            let next = self.words.get(at + 1).copied().unwrap_or(FREE);
-            if next == FREE || self.home(fragment(next)) > at {
-                self.words[at] = FREE;
+            let next = self.words.get(at + 1).copied().unwrap_or(FREE_WORD);
+            if next == FREE_WORD || self.home_position(hash_fragment_of(next)) > at {
+                self.words[at] = FREE_WORD;
                 break;
             }
             self.words[at] = next;
             at += 1;
         }
-        if self.homes > HOMES_MIN * 4 && self.len < self.homes / 5 {
-            self.rebuild(homes_for(self.len * 3 / 2));
+        if self.homes > HOME_POSITIONS_MIN * 4 && self.len < self.homes / 5 {
+            self.rebuild(home_positions_for(self.len * 3 / 2));
         }
     }
 
     /// Records that the entry with this fragment moved to another slot.
-    fn renumber(&mut self, fragment: u32, from: u32, to: u32) {
+    fn update_slot(&mut self, fragment: u32, from: u32, to: u32) {
         if let Some(at) = self.position(fragment, from) {
-            self.words[at] = word(fragment, to);
+            self.words[at] = pack_word(fragment, to);
         }
     }
 
@@ -224,12 +224,12 @@ impl Run {
 
     /// Fragments and slots in ascending order of fragments.
     fn members(&self) -> impl Iterator<Item = (u32, u32)> {
-        let words = self.words.iter().filter(|&&word| word != FREE);
-        words.map(|&word| (fragment(word), word as u32))
+        let words = self.words.iter().filter(|&&word| word != FREE_WORD);
+        words.map(|&word| (hash_fragment_of(word), word as u32))
     }
 
-    /// Splits the run into `ways` runs (a power of two) by the top bits of the fragments. The new runs store the
-    /// remaining bits.
+    /// Splits the segment into `ways` segments (a power of two) by the top bits of the fragments. The new segments
+    /// store the remaining bits.
     fn split(&self, ways: u32) -> Vec<Self> {
         let bits = ways.ilog2();
         let mut members = self.members().peekable();
@@ -239,21 +239,21 @@ impl Run {
                 of_part.push((fragment << bits, slot));
             }
             let len = of_part.len();
-            Self::from_sorted(of_part.into_iter(), len, homes_for(len * 3 / 2))
+            Self::from_sorted(of_part.into_iter(), len, home_positions_for(len * 3 / 2))
         });
         parts.collect()
     }
 
     fn from_sorted(members: impl Iterator<Item = (u32, u32)>, len: usize, homes: usize) -> Self {
         let mut words = Vec::with_capacity(homes + OVERFLOW_ROOM);
-        words.resize(homes, FREE);
+        words.resize(homes, FREE_WORD);
         let mut run = Self { words, homes, len };
         let mut next = 0;
         for (fragment, slot) in members {
-            let at = next.max(run.home(fragment));
+            let at = next.max(run.home_position(fragment));
             match run.words.get_mut(at) {
-                Some(place) => *place = word(fragment, slot),
-                None => run.words.push(word(fragment, slot)),
+                Some(place) => *place = pack_word(fragment, slot),
+                None => run.words.push(pack_word(fragment, slot)),
             }
             next = at + 1;
         }
@@ -273,7 +273,7 @@ mod tests {
     fn members_survive_the_split_and_their_removal_after_it() {
         let mut index = HashIndex::with_capacity(0);
         let fragment = |slot: u32| slot.wrapping_mul(2_654_435_761).min(u32::MAX - 1);
-        let total = 3 * SPLIT_LEN as u32;
+        let total = 3 * SPLIT_THRESHOLD as u32;
         for slot in 0..total {
             index.insert(fragment(slot), slot);
         }
@@ -293,7 +293,7 @@ mod tests {
             index.insert(7, slot);
         }
         index.remove(7, 50);
-        index.renumber(7, 99, 50);
+        index.update_slot(7, 99, 50);
         assert_eq!(index.find(7, |slot| slot == 50), Some(50));
         assert_eq!(index.find(7, |slot| slot == 99), None);
     }

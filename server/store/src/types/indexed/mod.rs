@@ -41,7 +41,7 @@ impl Entry for ByteStr {
 /// Entries that are found by their key, and also by an index from 0 to `len() - 1`.
 #[derive(Clone, Debug)]
 pub struct IndexedTable<E> {
-    slots: Slab<E>,
+    slots: SegmentedVec<E>,
     index: HashIndex,
     hash: MemberHash,
 }
@@ -73,7 +73,7 @@ impl<E: Entry> IndexedTable<E> {
     /// An empty table that takes `capacity` entries without growing its index.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
-        Self { slots: Slab::new(), index: HashIndex::with_capacity(capacity), hash: MemberHash::default() }
+        Self { slots: SegmentedVec::new(), index: HashIndex::with_capacity(capacity), hash: MemberHash::default() }
     }
 
     /// Number of entries.
@@ -93,13 +93,13 @@ impl<E: Entry> IndexedTable<E> {
     #[must_use]
     #[inline]
     pub fn find(&self, key: &[u8]) -> Option<usize> {
-        self.find_hashed(self.fragment_of(key), key)
+        self.find_hashed(self.hash_fragment_of(key), key)
     }
 
     #[inline]
-    fn fragment_of(&self, key: &[u8]) -> u32 {
+    fn hash_fragment_of(&self, key: &[u8]) -> u32 {
         // The largest fragment marks a free place in the index.
-        ((self.hash.of(key) >> 32) as u32).min(u32::MAX - 1)
+        ((self.hash.hash_member(key) >> 32) as u32).min(u32::MAX - 1)
     }
 
     #[inline]
@@ -138,7 +138,7 @@ impl<E: Entry> IndexedTable<E> {
     /// If the table already holds 2³² − 1 entries.
     #[inline]
     pub fn find_or_insert_with(&mut self, key: &[u8], make: impl FnOnce() -> E) -> (usize, bool) {
-        let fragment = self.fragment_of(key);
+        let fragment = self.hash_fragment_of(key);
         if let Some(index) = self.find_hashed(fragment, key) {
             return (index, false);
         }
@@ -149,18 +149,18 @@ impl<E: Entry> IndexedTable<E> {
         let passed = self.index.insert(fragment, index as u32);
         self.slots.push(entry);
         if passed > PROBE_DISTANCE_MAX && self.hash == MemberHash::Fast {
-            self.strengthen();
+            self.switch_to_siphash();
         }
         (index, true)
     }
 
     /// Rebuilds the index with a hash function whose collisions cannot be chosen.
     #[cold]
-    fn strengthen(&mut self) {
+    fn switch_to_siphash(&mut self) {
         self.hash = MemberHash::Strong;
         let mut index = HashIndex::with_capacity(self.len());
         for (slot, entry) in (0..).zip(self.slots.iter()) {
-            index.insert(self.fragment_of(entry.key()), slot);
+            index.insert(self.hash_fragment_of(entry.key()), slot);
         }
         self.index = index;
     }
@@ -172,14 +172,14 @@ impl<E: Entry> IndexedTable<E> {
 
     /// Removes the entry at `index`. The last entry takes its place.
     pub fn swap_remove_at(&mut self, index: usize) -> Option<Removed<E>> {
-        let fragment = self.fragment_of(self.slots.get(index)?.key());
+        let fragment = self.hash_fragment_of(self.slots.get(index)?.key());
         self.index.remove(fragment, index as u32);
         let last = self.slots.len() - 1;
         if index != last
             && let Some(moved) = self.slots.get(last)
         {
-            let fragment = self.fragment_of(moved.key());
-            self.index.renumber(fragment, last as u32, index as u32);
+            let fragment = self.hash_fragment_of(moved.key());
+            self.index.update_slot(fragment, last as u32, index as u32);
         }
         let entry = self.slots.swap_remove(index)?;
         Some(Removed { entry, index, moved_from: (index != last).then_some(last) })
@@ -224,16 +224,16 @@ const MEMORY_SAMPLE_LEN: usize = 512;
 
 /// The base-2 logarithm of the number of entries in a piece.
 const PIECE_BITS: usize = 10;
-const PIECE_LEN: usize = 1 << PIECE_BITS;
+const ENTRIES_PER_PIECE: usize = 1 << PIECE_BITS;
 
 /// An array in pieces of fixed size. Growing never copies more than one piece, and at most one piece is partly unused.
 #[derive(Clone, Debug)]
-struct Slab<T> {
+struct SegmentedVec<T> {
     /// All pieces but the last are full; none is empty.
     pieces: Vec<Vec<T>>,
 }
 
-impl<T> Slab<T> {
+impl<T> SegmentedVec<T> {
     const fn new() -> Self {
         Self { pieces: Vec::new() }
     }
@@ -245,26 +245,26 @@ impl<T> Slab<T> {
 
     #[inline]
     fn get(&self, index: usize) -> Option<&T> {
-        self.pieces.get(index >> PIECE_BITS)?.get(index % PIECE_LEN)
+        self.pieces.get(index >> PIECE_BITS)?.get(index % ENTRIES_PER_PIECE)
     }
 
     #[inline]
     fn get_mut(&mut self, index: usize) -> Option<&mut T> {
-        self.pieces.get_mut(index >> PIECE_BITS)?.get_mut(index % PIECE_LEN)
+        self.pieces.get_mut(index >> PIECE_BITS)?.get_mut(index % ENTRIES_PER_PIECE)
     }
 
     #[inline]
     fn push(&mut self, value: T) {
         match self.pieces.last_mut() {
-            Some(last) if last.len() < PIECE_LEN => {
+            Some(last) if last.len() < ENTRIES_PER_PIECE => {
                 if last.len() == last.capacity() {
-                    last.reserve_exact((last.len() / 2).clamp(1, PIECE_LEN - last.len()));
+                    last.reserve_exact((last.len() / 2).clamp(1, ENTRIES_PER_PIECE - last.len()));
                 }
                 last.push(value);
             }
             _ => {
                 // A hash with deadlines is a table from its first field on, so a table begins small.
-                let first_room = if self.pieces.is_empty() { 1 } else { PIECE_LEN / 8 };
+                let first_room = if self.pieces.is_empty() { 1 } else { ENTRIES_PER_PIECE / 8 };
                 self.pieces.reserve_exact(usize::from(self.pieces.is_empty()));
                 let mut piece = Vec::with_capacity(first_room);
                 piece.push(value);

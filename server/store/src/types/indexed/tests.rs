@@ -3,7 +3,7 @@ use std::collections::{HashMap, HashSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::types::hashing::tests::colliding;
+use crate::types::hashing::tests::colliding_members;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -21,12 +21,12 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 #[derive(Debug)]
-struct Keyed {
+struct TestEntry {
     key: ByteStr,
     value: u32,
 }
 
-impl Entry for Keyed {
+impl Entry for TestEntry {
     fn key(&self) -> &[u8] {
         &self.key
     }
@@ -36,8 +36,8 @@ impl Entry for Keyed {
     }
 }
 
-fn insert(table: &mut IndexedTable<Keyed>, key: &[u8], value: u32) -> Option<u32> {
-    let (index, is_new) = table.find_or_insert_with(key, || Keyed { key: key.into(), value });
+fn insert(table: &mut IndexedTable<TestEntry>, key: &[u8], value: u32) -> Option<u32> {
+    let (index, is_new) = table.find_or_insert_with(key, || TestEntry { key: key.into(), value });
     let former = table.at_mut(index).map(|entry| std::mem::replace(&mut entry.value, value));
     former.filter(|_| !is_new)
 }
@@ -151,16 +151,16 @@ fn cursors_beyond_the_end_are_clamped() {
 
 #[test]
 fn colliding_members_do_not_slow_down_searches() {
-    // With equal fragments, and with different ones that share their home.
+    // Shift 0 gives equal hash fragments. Shift 34 gives different fragments with the same home position.
     for shift in [0, 34] {
-        let members: Vec<_> = colliding(20_000, shift).collect();
+        let members: Vec<_> = colliding_members(20_000, shift).collect();
         let mut table = IndexedTable::new();
         for (number, member) in (0..).zip(&members) {
             assert_eq!(insert(&mut table, member, number), None);
         }
         let compared = members.iter().map(|member| {
             let mut compared = 0;
-            table.index.find(table.fragment_of(member), |_| {
+            table.index.find(table.hash_fragment_of(member), |_| {
                 compared += 1;
                 false
             });
@@ -187,14 +187,14 @@ fn ordinary_members_keep_the_fast_hash() {
 
 #[test]
 fn entries_keep_their_index_over_many_pieces() {
-    let mut slab = Slab::new();
-    for number in 0..3 * PIECE_LEN + 5 {
+    let mut slab = SegmentedVec::new();
+    for number in 0..3 * ENTRIES_PER_PIECE + 5 {
         slab.push(number);
     }
-    assert_eq!(slab.len(), 3 * PIECE_LEN + 5);
+    assert_eq!(slab.len(), 3 * ENTRIES_PER_PIECE + 5);
     assert!((0..slab.len()).all(|index| slab.get(index) == Some(&index)));
     assert_eq!(slab.swap_remove(7), Some(7));
-    assert_eq!(slab.get(7), Some(&(3 * PIECE_LEN + 4)));
+    assert_eq!(slab.get(7), Some(&(3 * ENTRIES_PER_PIECE + 4)));
     while slab.swap_remove(0).is_some() {}
     assert_eq!(slab.len(), 0);
 }

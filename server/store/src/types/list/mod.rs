@@ -10,10 +10,10 @@ mod tests;
 
 use std::collections::VecDeque;
 
-use self::quick::Quick;
+use self::quick::QuickList;
 use super::{
     bytestr::ByteStr,
-    flat::{Buffer, Flatten, Form, Shape},
+    flat::{Buffer, FlatEncoding, FlatForm, Flatten},
     limits::{ChunkLimit, EncodingLimits},
     packed::{self, Packed},
 };
@@ -25,12 +25,12 @@ pub struct List(Repr);
 #[derive(Clone, Debug)]
 enum Repr {
     Packed(Packed),
-    Quick(Box<Quick>),
+    Quick(Box<QuickList>),
 }
 
 const _: () = assert!(size_of::<List>() <= 24);
 
-/// The search of [`List::positions`].
+/// The options of LPOS, for [`List::positions`].
 #[derive(Clone, Copy, Debug)]
 pub struct PositionQuery {
     /// Which match is the first to count: 1 = the first from the head, -1 = the first from the tail. Zero counts as 1.
@@ -73,8 +73,8 @@ impl List {
     /// Adds an element before the first.
     #[inline]
     pub fn push_front(&mut self, value: &[u8], limits: &EncodingLimits) {
-        let limit = limits.list_chunk();
-        self.convert_for(value.len(), limit);
+        let limit = limits.list_chunk_limit();
+        self.convert_to_quicklist_if_full(value.len(), limit);
         match &mut self.0 {
             Repr::Packed(packed) => packed.push_front(value),
             Repr::Quick(quick) => quick.push_front(value, limit),
@@ -84,8 +84,8 @@ impl List {
     /// Adds an element behind the last.
     #[inline]
     pub fn push_back(&mut self, value: &[u8], limits: &EncodingLimits) {
-        let limit = limits.list_chunk();
-        self.convert_for(value.len(), limit);
+        let limit = limits.list_chunk_limit();
+        self.convert_to_quicklist_if_full(value.len(), limit);
         match &mut self.0 {
             Repr::Packed(packed) => packed.push_back(value),
             Repr::Quick(quick) => quick.push_back(value, limit),
@@ -124,7 +124,7 @@ impl List {
             Repr::Packed(packed) => packed.drop_front(count),
             Repr::Quick(quick) => quick.drop_front(count),
         }
-        self.convert_shrunk(limits.list_chunk().halved());
+        self.convert_to_packed_if_small(limits.list_chunk_limit().halved());
     }
 
     /// Removes the last `count` elements.
@@ -133,7 +133,7 @@ impl List {
             Repr::Packed(packed) => packed.drop_back(count),
             Repr::Quick(quick) => quick.drop_back(count),
         }
-        self.convert_shrunk(limits.list_chunk().halved());
+        self.convert_to_packed_if_small(limits.list_chunk_limit().halved());
     }
 
     /// The element at `index` from the head; the caller resolves negative indexes.
@@ -147,20 +147,20 @@ impl List {
         if index >= self.len() {
             return false;
         }
-        let limit = limits.list_chunk();
-        self.convert_for(value.len(), limit);
+        let limit = limits.list_chunk_limit();
+        self.convert_to_quicklist_if_full(value.len(), limit);
         match &mut self.0 {
             Repr::Packed(packed) => packed.replace_at(packed.position(index), value),
             Repr::Quick(quick) => quick.set(index, value, limit),
         }
-        self.convert_shrunk(limit.halved());
+        self.convert_to_packed_if_small(limit.halved());
         true
     }
 
     /// Inserts before the element at `index`, or at the end if `index` is beyond it.
     pub fn insert(&mut self, index: usize, value: &[u8], limits: &EncodingLimits) {
-        let limit = limits.list_chunk();
-        self.convert_for(value.len(), limit);
+        let limit = limits.list_chunk_limit();
+        self.convert_to_quicklist_if_full(value.len(), limit);
         match &mut self.0 {
             Repr::Packed(packed) => packed.insert_at(packed.position(index), value),
             Repr::Quick(quick) => quick.insert(index, value, limit),
@@ -179,17 +179,17 @@ impl List {
     /// Removes elements equal to `value`, and returns how many. A `count` of zero removes all. Otherwise it removes at
     /// most `|count|`, from the head if `count` is positive, from the tail if negative.
     pub fn remove(&mut self, count: i64, value: &[u8], limits: &EncodingLimits) -> usize {
-        let limit = limits.list_chunk();
+        let limit = limits.list_chunk_limit();
         let most = match count.unsigned_abs() {
             0 => usize::MAX,
             most => usize::try_from(most).unwrap_or(usize::MAX),
         };
         let removed = match &mut self.0 {
-            Repr::Packed(packed) => remove_from(packed, value, most, count < 0),
+            Repr::Packed(packed) => remove_equal_elements(packed, value, most, count < 0),
             Repr::Quick(quick) => quick.remove(value, most, count < 0, limit),
         };
         if removed > 0 {
-            self.convert_shrunk(limit.halved());
+            self.convert_to_packed_if_small(limit.halved());
         }
         removed
     }
@@ -255,7 +255,7 @@ impl List {
     /// Makes a newly built list compact if it is within the limits. The stricter limit of lists that shrank does not
     /// apply.
     pub fn compact(&mut self, limits: &EncodingLimits) {
-        self.convert_shrunk(limits.list_chunk());
+        self.convert_to_packed_if_small(limits.list_chunk_limit());
     }
 
     /// Name of the encoding, as `OBJECT ENCODING` gives it.
@@ -268,9 +268,9 @@ impl List {
     }
 
     /// The list's heap block, if it has only one.
-    pub(crate) fn only_block(&self) -> Option<&[u8]> {
+    pub(crate) fn single_heap_block(&self) -> Option<&[u8]> {
         match &self.0 {
-            Repr::Packed(packed) => Some(packed.block()),
+            Repr::Packed(packed) => Some(packed.heap_block()),
             Repr::Quick(_) => None,
         }
     }
@@ -286,20 +286,20 @@ impl List {
 
     /// Changes to a queue of chunks if one more element of `added_bytes` would exceed the limit of one chunk.
     #[inline]
-    fn convert_for(&mut self, added_bytes: usize, limit: ChunkLimit) {
+    fn convert_to_quicklist_if_full(&mut self, added_bytes: usize, limit: ChunkLimit) {
         if let Repr::Packed(packed) = &mut self.0
             && !limit.admits(packed.used_bytes().saturating_add(added_bytes), packed.len() + 1)
         {
             packed.shrink_to_fit();
-            self.0 = Repr::Quick(Box::new(Quick::from_packed(std::mem::take(packed))));
+            self.0 = Repr::Quick(Box::new(QuickList::from_packed(std::mem::take(packed))));
         }
     }
 
     /// Changes to one packed sequence if the list is a single chunk within the limit.
     #[inline]
-    fn convert_shrunk(&mut self, limit: ChunkLimit) {
+    fn convert_to_packed_if_small(&mut self, limit: ChunkLimit) {
         if let Repr::Quick(quick) = &mut self.0
-            && let Some(packed) = quick.take_single(limit)
+            && let Some(packed) = quick.take_only_chunk(limit)
         {
             self.0 = Repr::Packed(packed);
         }
@@ -307,24 +307,24 @@ impl List {
 }
 
 impl Flatten for List {
-    const EMPTY: Shape = Shape::List;
+    const EMPTY_ENCODING: FlatEncoding = FlatEncoding::List;
 
     #[inline]
-    fn unflatten(_: Shape, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+    fn unflatten(_: FlatEncoding, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
         Self(Repr::Packed(Packed::unflatten(buf, append)))
     }
 
     #[inline]
-    fn flatten(&mut self) -> Option<Form> {
+    fn flatten(&mut self) -> Option<FlatForm> {
         match &mut self.0 {
-            Repr::Packed(packed) => packed.flatten(Shape::List),
+            Repr::Packed(packed) => packed.flatten(FlatEncoding::List),
             Repr::Quick(_) => None,
         }
     }
 }
 
 /// Removes up to `most` elements equal to `value` from one end of a packed sequence.
-fn remove_from(packed: &mut Packed, value: &[u8], most: usize, from_tail: bool) -> usize {
+fn remove_equal_elements(packed: &mut Packed, value: &[u8], most: usize, from_tail: bool) -> usize {
     let kept = if from_tail && most < packed.len() {
         packed.iter().filter(|element| *element == value).count().saturating_sub(most)
     } else {
@@ -359,7 +359,7 @@ impl<'a> Chunks<'a> {
     }
 }
 
-/// Elements towards the tail.
+/// Iterates over a list's elements towards the tail.
 #[derive(Clone, Debug)]
 pub struct ListIter<'a> {
     chunks: Chunks<'a>,
@@ -372,7 +372,7 @@ impl<'a> ListIter<'a> {
         Self { chunks: Chunks::One, next_chunk: 0, current: packed.iter_from(index) }
     }
 
-    /// From `current` on, which belongs to the chunk before `next_chunk`.
+    /// Iterates over the rest of `current`, and then over the chunks from index `next_chunk` on.
     fn chunked(chunks: &'a VecDeque<Packed>, next_chunk: usize, current: packed::Iter<'a>) -> Self {
         Self { chunks: Chunks::Many(chunks), next_chunk, current }
     }
@@ -393,7 +393,7 @@ impl<'a> Iterator for ListIter<'a> {
     }
 }
 
-/// Elements towards the head.
+/// Iterates over a list's elements towards the head.
 #[derive(Clone, Debug)]
 pub struct ListIterBack<'a> {
     chunks: Chunks<'a>,

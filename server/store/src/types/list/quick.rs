@@ -2,40 +2,39 @@
 
 use std::collections::VecDeque;
 
-use super::{ListIter, ListIterBack, remove_from};
+use super::{ListIter, ListIterBack, remove_equal_elements};
 use crate::types::{
     limits::ChunkLimit,
-    packed::{HEADER, Packed},
+    packed::{HEADER_LEN, Packed},
 };
 
 /// Chunks in order; none is empty.
 #[derive(Clone, Debug)]
-pub(super) struct Quick {
+pub(super) struct QuickList {
     chunks: VecDeque<Packed>,
     len: usize,
 }
 
 /// Whether a chunk may take an element of `bytes`.
 #[inline]
-fn admits(chunk: &Packed, bytes: usize, limit: ChunkLimit) -> bool {
+fn chunk_has_room(chunk: &Packed, bytes: usize, limit: ChunkLimit) -> bool {
     limit.admits(chunk.used_bytes().saturating_add(Packed::entry_bytes(bytes)), chunk.len() + 1)
 }
 
 /// Bytes to reserve for a chunk that starts with an element of `bytes`: the chunk's limit if there is one, so that it
 /// is never moved while it fills.
-fn first_room(bytes: usize, limit: ChunkLimit) -> usize {
-    let needed = HEADER + Packed::entry_bytes(bytes);
+fn initial_chunk_capacity(bytes: usize, limit: ChunkLimit) -> usize {
+    let needed = HEADER_LEN + Packed::entry_bytes(bytes);
     if limit.max_count == usize::MAX { needed.max(limit.max_bytes) } else { needed }
 }
 
-/// A chunk of exactly one element.
-fn single(value: &[u8]) -> Packed {
-    let mut chunk = Packed::with_room_behind(HEADER + Packed::entry_bytes(value.len()));
+fn single_element_chunk(value: &[u8]) -> Packed {
+    let mut chunk = Packed::with_back_capacity(HEADER_LEN + Packed::entry_bytes(value.len()));
     chunk.push_back(value);
     chunk
 }
 
-impl Quick {
+impl QuickList {
     pub(super) fn from_packed(packed: Packed) -> Self {
         let len = packed.len();
         let mut chunks = VecDeque::new();
@@ -47,7 +46,7 @@ impl Quick {
 
     /// Removes and returns the only chunk if it is within the limit. An empty list returns an empty chunk.
     #[inline]
-    pub(super) fn take_single(&mut self, limit: ChunkLimit) -> Option<Packed> {
+    pub(super) fn take_only_chunk(&mut self, limit: ChunkLimit) -> Option<Packed> {
         if self.chunks.len() > 1 {
             return None;
         }
@@ -70,7 +69,7 @@ impl Quick {
     pub(super) fn push_front(&mut self, value: &[u8], limit: ChunkLimit) {
         self.len += 1;
         match self.chunks.front_mut() {
-            Some(chunk) if admits(chunk, value.len(), limit) => chunk.push_front(value),
+            Some(chunk) if chunk_has_room(chunk, value.len(), limit) => chunk.push_front(value),
             _ => self.start_front_chunk(value, limit),
         }
     }
@@ -80,11 +79,11 @@ impl Quick {
         if let Some(full) = self.chunks.front_mut() {
             full.shrink_to_fit();
         }
-        let room = first_room(value.len(), limit);
+        let room = initial_chunk_capacity(value.len(), limit);
         let chunk = if room > limit.max_bytes {
-            single(value)
+            single_element_chunk(value)
         } else {
-            let mut chunk = Packed::with_room_before(room);
+            let mut chunk = Packed::with_front_capacity(room);
             chunk.push_front(value);
             chunk
         };
@@ -95,7 +94,7 @@ impl Quick {
     pub(super) fn push_back(&mut self, value: &[u8], limit: ChunkLimit) {
         self.len += 1;
         match self.chunks.back_mut() {
-            Some(chunk) if admits(chunk, value.len(), limit) => chunk.push_back(value),
+            Some(chunk) if chunk_has_room(chunk, value.len(), limit) => chunk.push_back(value),
             _ => self.start_back_chunk(value, limit),
         }
     }
@@ -105,7 +104,7 @@ impl Quick {
         if let Some(full) = self.chunks.back_mut() {
             full.shrink_to_fit();
         }
-        let mut chunk = Packed::with_room_behind(first_room(value.len(), limit));
+        let mut chunk = Packed::with_back_capacity(initial_chunk_capacity(value.len(), limit));
         chunk.push_back(value);
         self.chunks.push_back(chunk);
     }
@@ -189,7 +188,7 @@ impl Quick {
         let old_bytes = chunk.entry_at(position).map_or(0, |(old, _)| Packed::entry_bytes(old.len()));
         let bytes = chunk.used_bytes() - old_bytes + Packed::entry_bytes(value.len());
         if chunk.len() == 1 {
-            *chunk = single(value);
+            *chunk = single_element_chunk(value);
         } else if limit.admits(bytes, chunk.len()) {
             chunk.replace_at(position, value);
         } else {
@@ -197,9 +196,9 @@ impl Quick {
             chunk.drop_back(1);
             let mut next = at + 1;
             if chunk.is_empty() {
-                *chunk = single(value);
+                *chunk = single_element_chunk(value);
             } else {
-                self.chunks.insert(next, single(value));
+                self.chunks.insert(next, single_element_chunk(value));
                 next += 1;
             }
             if !behind.is_empty() {
@@ -221,31 +220,31 @@ impl Quick {
             return;
         };
         self.len += 1;
-        if admits(chunk, value.len(), limit) {
+        if chunk_has_room(chunk, value.len(), limit) {
             chunk.insert_at(chunk.position(within), value);
             return;
         }
         if within > 0 {
             let behind = chunk.split_off(within);
             self.chunks.insert(at + 1, behind);
-            self.insert_between(at, value, limit);
+            self.insert_between_chunks(at, value, limit);
         } else {
-            self.insert_between(at - 1, value, limit);
+            self.insert_between_chunks(at - 1, value, limit);
         }
     }
 
     /// Inserts between the chunk at `at` and the next one. Uses one of the two if it has room.
-    fn insert_between(&mut self, at: usize, value: &[u8], limit: ChunkLimit) {
+    fn insert_between_chunks(&mut self, at: usize, value: &[u8], limit: ChunkLimit) {
         if let Some(before) = self.chunks.get_mut(at)
-            && admits(before, value.len(), limit)
+            && chunk_has_room(before, value.len(), limit)
         {
             before.push_back(value);
         } else if let Some(after) = self.chunks.get_mut(at + 1)
-            && admits(after, value.len(), limit)
+            && chunk_has_room(after, value.len(), limit)
         {
             after.push_front(value);
         } else {
-            self.chunks.insert(at + 1, single(value));
+            self.chunks.insert(at + 1, single_element_chunk(value));
         }
     }
 
@@ -258,19 +257,19 @@ impl Quick {
             }
             let at = if from_tail { chunks - 1 - step } else { step };
             if let Some(chunk) = self.chunks.get_mut(at) {
-                removed += remove_from(chunk, value, most - removed, from_tail);
+                removed += remove_equal_elements(chunk, value, most - removed, from_tail);
             }
         }
         if removed > 0 {
             self.len -= removed;
             self.chunks.retain(|chunk| !chunk.is_empty());
-            self.merge_sparse(limit.halved());
+            self.merge_small_chunks(limit.halved());
         }
         removed
     }
 
     /// Merges neighbours that fit into one chunk, in one pass.
-    fn merge_sparse(&mut self, limit: ChunkLimit) {
+    fn merge_small_chunks(&mut self, limit: ChunkLimit) {
         let mut merged: VecDeque<Packed> = VecDeque::with_capacity(self.chunks.len());
         for chunk in self.chunks.drain(..) {
             match merged.back_mut() {

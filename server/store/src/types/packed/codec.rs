@@ -8,14 +8,14 @@ const LEN_DIGITS_MAX: usize = 10;
 
 /// Number of base-128 digits of a length.
 #[inline]
-fn digits(len: usize) -> usize {
+fn varint_len(len: usize) -> usize {
     if len < 0x80 { 1 } else { (len.ilog2() as usize) / 7 + 1 }
 }
 
 /// Bytes of an element of `len` bytes with both of its lengths.
 #[inline]
 pub(super) fn entry_size(len: usize) -> usize {
-    len.saturating_add(2 * digits(len))
+    len.saturating_add(2 * varint_len(len))
 }
 
 /// Writes an element into a slice of exactly its size.
@@ -29,7 +29,7 @@ pub(super) fn write_entry(out: &mut [u8], value: &[u8]) {
         bytes.copy_from_slice(value);
         return;
     }
-    let width = digits(value.len());
+    let width = varint_len(value.len());
     let mut rest = value.len();
     for at in 0..width {
         let more = if at + 1 < width { 0x80 } else { 0 };
@@ -75,7 +75,7 @@ pub(super) fn split_last(data: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((bytes, before.get(..before.len().checked_sub(width)?)?))
 }
 
-/// Reads a length of several digits, and returns it with their number.
+/// Decodes a multi-byte length. Returns the number of bytes read, and the length.
 #[cold]
 fn read_len<'a>(bytes: impl Iterator<Item = &'a u8>) -> Option<(usize, usize)> {
     let mut len = 0_usize;

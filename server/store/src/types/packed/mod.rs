@@ -16,13 +16,13 @@ mod codec;
 mod tests;
 
 use self::codec::{entry_size, write_entry};
-use super::flat::{Buffer, Form, Shape, is_same};
+use super::flat::{Buffer, FlatEncoding, FlatForm, fast_bytes_eq};
 
 /// Bytes of the header inside the buffer.
-pub(crate) const HEADER: usize = 8;
+pub(crate) const HEADER_LEN: usize = 8;
 
 /// The size limit of a packed collection (1 GiB), far below the overflow of its offsets.
-pub(super) const SAFE_BYTES_MAX: usize = 1 << 30;
+pub(super) const PACKED_BYTES_MAX: usize = 1 << 30;
 
 /// A sequence of byte strings in one allocation. An unused one has no allocation.
 #[derive(Clone, Default)]
@@ -39,44 +39,44 @@ impl Packed {
 
     /// An empty sequence with room for `bytes` (header included) that grows at its back.
     #[must_use]
-    pub fn with_room_behind(bytes: usize) -> Self {
-        let mut buf = Vec::with_capacity(bytes.max(HEADER));
-        buf.resize(HEADER, 0);
+    pub fn with_back_capacity(bytes: usize) -> Self {
+        let mut buf = Vec::with_capacity(bytes.max(HEADER_LEN));
+        buf.resize(HEADER_LEN, 0);
         let mut packed = Self { buf: Buffer(buf) };
-        packed.set_start(HEADER);
+        packed.set_start_offset(HEADER_LEN);
         packed
     }
 
     /// An empty sequence with room for `bytes` (header included) that grows at its front.
     #[must_use]
-    pub fn with_room_before(bytes: usize) -> Self {
-        let buf = vec![0; bytes.clamp(HEADER, SAFE_BYTES_MAX)];
+    pub fn with_front_capacity(bytes: usize) -> Self {
+        let buf = vec![0; bytes.clamp(HEADER_LEN, PACKED_BYTES_MAX)];
         let start = buf.len();
         let mut packed = Self { buf: Buffer(buf) };
-        packed.set_start(start);
+        packed.set_start_offset(start);
         packed
     }
 
     #[inline]
     pub(super) fn unflatten(mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
-        buf.extend_from_slice(&(HEADER as u64).to_le_bytes());
+        buf.extend_from_slice(&(HEADER_LEN as u64).to_le_bytes());
         let count = append(&mut buf.0);
         let mut packed = Self { buf };
-        packed.set_header(4, count);
+        packed.set_header_field(4, count);
         packed
     }
 
     #[inline]
-    pub(super) fn flatten(&mut self, shape: Shape) -> Option<Form> {
-        let (count, start) = (self.len(), self.start());
-        Form::take(shape, count, &mut self.buf, start)
+    pub(super) fn flatten(&mut self, shape: FlatEncoding) -> Option<FlatForm> {
+        let (count, start) = (self.len(), self.start_offset());
+        FlatForm::take_if_small(shape, count, &mut self.buf, start)
     }
 
     /// Number of elements.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
-        self.header(4) as usize
+        self.header_field(4) as usize
     }
 
     /// Whether there are no elements.
@@ -90,10 +90,10 @@ impl Packed {
     #[must_use]
     #[inline]
     pub fn used_bytes(&self) -> usize {
-        HEADER + self.data().len()
+        HEADER_LEN + self.encoded_elements().len()
     }
 
-    pub(crate) fn block(&self) -> &[u8] {
+    pub(crate) fn heap_block(&self) -> &[u8] {
         &self.buf
     }
 
@@ -110,16 +110,16 @@ impl Packed {
         entry_size(len)
     }
 
-    /// Whether the header can still describe the sequence after `added_bytes` more.
+    /// Whether the sequence stays below its size limit of 1 GiB with `added_bytes` more.
     #[must_use]
     pub fn is_safe_to_add(&self, added_bytes: usize) -> bool {
-        self.used_bytes().saturating_add(added_bytes) < SAFE_BYTES_MAX
+        self.used_bytes().saturating_add(added_bytes) < PACKED_BYTES_MAX
     }
 
     /// Appends an element.
     pub fn push_back(&mut self, value: &[u8]) {
         let size = entry_size(value.len());
-        self.reserve_behind(size);
+        self.reserve_back(size);
         let at = self.buf.len();
         codec::append_entry(&mut self.buf, value);
         debug_assert_eq!(self.buf.len(), at + size);
@@ -129,12 +129,12 @@ impl Packed {
     /// Prepends an element.
     pub fn push_front(&mut self, value: &[u8]) {
         let size = entry_size(value.len());
-        if self.start() - self.buf.len().min(HEADER) < size {
-            self.reserve_before(size);
+        if self.start_offset() - self.buf.len().min(HEADER_LEN) < size {
+            self.reserve_front(size);
         }
-        let start = self.start() - size;
+        let start = self.start_offset() - size;
         write_entry(&mut self.buf[start..start + size], value);
-        self.set_start(start);
+        self.set_start_offset(start);
         self.add_count(1);
     }
 
@@ -160,24 +160,24 @@ impl Packed {
     #[must_use]
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
-        Iter::new(self.data())
+        Iter::new(self.encoded_elements())
     }
 
     /// The elements from `index` on.
     #[must_use]
     pub fn iter_from(&self, index: usize) -> Iter<'_> {
-        Iter::new(&self.data()[self.skip(index)..])
+        Iter::new(&self.encoded_elements()[self.byte_offset_of(index)..])
     }
 
     /// The elements before `index`, for reading backwards from there.
     #[must_use]
     pub fn iter_until(&self, index: usize) -> Iter<'_> {
-        Iter::new(&self.data()[..self.skip(index)])
+        Iter::new(&self.encoded_elements()[..self.byte_offset_of(index)])
     }
 
-    /// The elements behind the last one for which `is_before` returns true. Searches from the end.
-    pub fn iter_behind(&self, is_before: impl Fn(&[u8]) -> bool) -> Iter<'_> {
-        let data = self.data();
+    /// The elements after the last one for which `is_before` returns true. Searches from the end.
+    pub fn iter_after_last_match(&self, is_before: impl Fn(&[u8]) -> bool) -> Iter<'_> {
+        let data = self.encoded_elements();
         let mut rest = data;
         while let Some((bytes, before)) = codec::split_last(rest)
             && !is_before(bytes)
@@ -190,16 +190,16 @@ impl Packed {
     /// All elements with their positions, which stay valid until the next change.
     #[must_use]
     pub fn entries(&self) -> Entries<'_> {
-        Entries::new(self.data())
+        Entries::new(self.encoded_elements())
     }
 
     /// Position of the first element equal to `value`.
     #[must_use]
     pub fn find(&self, value: &[u8]) -> Option<Position> {
-        let data = self.data();
+        let data = self.encoded_elements();
         let mut rest = data;
         while let Some((bytes, after)) = codec::split_first(rest) {
-            if is_same(bytes, value) {
+            if fast_bytes_eq(bytes, value) {
                 return Some(Position(data.len() - rest.len()));
             }
             rest = after;
@@ -210,7 +210,7 @@ impl Packed {
     /// The element at a position, and the position behind it.
     #[must_use]
     pub fn entry_at(&self, at: Position) -> Option<(&[u8], Position)> {
-        let rest = self.data().get(at.0..)?;
+        let rest = self.encoded_elements().get(at.0..)?;
         let (bytes, after) = codec::split_first(rest)?;
         Some((bytes, Position(at.0 + rest.len() - after.len())))
     }
@@ -218,12 +218,12 @@ impl Packed {
     /// Position of the element at `index`; the end for an index beyond it.
     #[must_use]
     pub fn position(&self, index: usize) -> Position {
-        Position(self.skip(index))
+        Position(self.byte_offset_of(index))
     }
 
     /// Offset in the data of the element at `index`. Walks from the nearer end.
-    fn skip(&self, index: usize) -> usize {
-        let (count, data) = (self.len(), self.data());
+    fn byte_offset_of(&self, index: usize) -> usize {
+        let (count, data) = (self.len(), self.encoded_elements());
         if index >= count {
             return data.len();
         }
@@ -242,17 +242,17 @@ impl Packed {
     }
 
     #[inline]
-    fn data(&self) -> &[u8] {
-        self.buf.get(self.start()..).unwrap_or_default()
+    fn encoded_elements(&self) -> &[u8] {
+        self.buf.get(self.start_offset()..).unwrap_or_default()
     }
 
     #[inline]
-    fn start(&self) -> usize {
-        self.header(0) as usize
+    fn start_offset(&self) -> usize {
+        self.header_field(0) as usize
     }
 
     #[inline]
-    fn header(&self, at: usize) -> u32 {
+    fn header_field(&self, at: usize) -> u32 {
         match self.buf.get(at..at + 4) {
             Some(&[a, b, c, d]) => u32::from_le_bytes([a, b, c, d]),
             _ => 0,
@@ -260,7 +260,7 @@ impl Packed {
     }
 
     #[inline]
-    fn set_header(&mut self, at: usize, number: usize) {
+    fn set_header_field(&mut self, at: usize, number: usize) {
         let number = u32::try_from(number).unwrap_or(u32::MAX);
         if let Some(field) = self.buf.get_mut(at..at + 4) {
             field.copy_from_slice(&number.to_le_bytes());
@@ -268,13 +268,13 @@ impl Packed {
     }
 
     #[inline]
-    fn set_start(&mut self, start: usize) {
-        self.set_header(0, start);
+    fn set_start_offset(&mut self, start: usize) {
+        self.set_header_field(0, start);
     }
 
     #[inline]
     fn add_count(&mut self, added: usize) {
-        self.set_header(4, self.len() + added);
+        self.set_header_field(4, self.len() + added);
     }
 }
 
@@ -284,7 +284,7 @@ pub struct Position(usize);
 
 impl PartialEq for Packed {
     fn eq(&self, other: &Self) -> bool {
-        self.data() == other.data()
+        self.encoded_elements() == other.encoded_elements()
     }
 }
 
@@ -368,8 +368,8 @@ impl Packed {
     /// Inserts an element before the one at `at`.
     pub fn insert_at(&mut self, at: Position, value: &[u8]) {
         let size = entry_size(value.len());
-        self.resize_hole(at, 0, size);
-        let offset = self.start() + at.0;
+        self.resize_byte_range(at, 0, size);
+        let offset = self.start_offset() + at.0;
         write_entry(&mut self.buf[offset..offset + size], value);
         self.add_count(1);
     }
@@ -380,14 +380,14 @@ impl Packed {
             return;
         };
         let (old_size, size) = (entry_size(old.len()), entry_size(value.len()));
-        self.resize_hole(at, old_size, size);
-        let offset = self.start() + at.0;
+        self.resize_byte_range(at, old_size, size);
+        let offset = self.start_offset() + at.0;
         write_entry(&mut self.buf[offset..offset + size], value);
     }
 
     /// Removes up to `count` elements from the one at `at` on.
     pub fn remove_at(&mut self, at: Position, count: usize) {
-        let rest = self.data().get(at.0..).unwrap_or_default();
+        let rest = self.encoded_elements().get(at.0..).unwrap_or_default();
         let (mut after, mut removed) = (rest, 0);
         while removed < count
             && let Some((_, next)) = codec::split_first(after)
@@ -398,11 +398,11 @@ impl Packed {
         let removed_bytes = rest.len() - after.len();
         let left = self.len() - removed;
         if at.0 == 0 {
-            self.set_start(self.start() + removed_bytes);
+            self.set_start_offset(self.start_offset() + removed_bytes);
         } else {
-            self.resize_hole(at, removed_bytes, 0);
+            self.resize_byte_range(at, removed_bytes, 0);
         }
-        self.set_header(4, left);
+        self.set_header_field(4, left);
         self.shrink_if_sparse();
     }
 
@@ -414,9 +414,9 @@ impl Packed {
     /// Removes the last `count` elements.
     pub fn drop_back(&mut self, count: usize) {
         let left = self.len().saturating_sub(count);
-        let at = self.skip(left);
-        self.buf.0.truncate(self.start() + at);
-        self.set_header(4, left);
+        let at = self.byte_offset_of(left);
+        self.buf.0.truncate(self.start_offset() + at);
+        self.set_header_field(4, left);
         self.shrink_if_sparse();
     }
 
@@ -424,23 +424,23 @@ impl Packed {
     #[must_use]
     pub fn split_off(&mut self, index: usize) -> Self {
         let count = self.len().saturating_sub(index);
-        let at = self.skip(index);
-        let tail = Self::from_data(&self.data()[at..], count);
+        let at = self.byte_offset_of(index);
+        let tail = Self::from_encoded_elements(&self.encoded_elements()[at..], count);
         self.drop_back(count);
         tail
     }
 
     /// Appends all elements of `other`.
     pub fn append(&mut self, other: &Self) {
-        self.reserve_behind(other.data().len());
-        self.buf.extend_from_slice(other.data());
+        self.reserve_back(other.encoded_elements().len());
+        self.buf.extend_from_slice(other.encoded_elements());
         self.add_count(other.len());
     }
 
     /// Removes elements equal to `value`: skips the first `skip` matches, then removes at most `limit`. Returns how
     /// many.
     pub fn remove_matches(&mut self, value: &[u8], skip: usize, limit: usize) -> usize {
-        let start = self.start();
+        let start = self.start_offset();
         let (mut read, mut write, mut seen, mut removed) = (start, start, 0, 0);
         while let Some((bytes, after)) = codec::split_first(&self.buf[read..]) {
             let next = self.buf.len() - after.len();
@@ -457,7 +457,7 @@ impl Packed {
             read = next;
         }
         self.buf.truncate(write);
-        self.set_header(4, self.len() - removed);
+        self.set_header_field(4, self.len() - removed);
         if removed > 0 {
             self.shrink_if_sparse();
         }
@@ -465,19 +465,19 @@ impl Packed {
     }
 
     /// A sequence from elements that are encoded already.
-    fn from_data(data: &[u8], count: usize) -> Self {
-        let mut packed = Self::with_room_behind(HEADER + data.len());
+    fn from_encoded_elements(data: &[u8], count: usize) -> Self {
+        let mut packed = Self::with_back_capacity(HEADER_LEN + data.len());
         packed.buf.extend_from_slice(data);
-        packed.set_header(4, count);
+        packed.set_header_field(4, count);
         packed
     }
 
     /// Resizes the `old` bytes at a position to `new` bytes, and moves what follows.
-    fn resize_hole(&mut self, at: Position, old: usize, new: usize) {
+    fn resize_byte_range(&mut self, at: Position, old: usize, new: usize) {
         if new > old {
-            self.reserve_behind(new - old);
+            self.reserve_back(new - old);
         }
-        let hole = self.start() + at.0;
+        let hole = self.start_offset() + at.0;
         let end = self.buf.len();
         if new > old {
             self.buf.resize(end + new - old, 0);
@@ -490,23 +490,23 @@ impl Packed {
     /// if that is larger than the data. Otherwise a queue that is filled at the back and drained at the front would
     /// grow without limit.
     #[inline]
-    fn reserve_behind(&mut self, added: usize) {
+    fn reserve_back(&mut self, added: usize) {
         if self.buf.capacity() - self.buf.len() < added || self.buf.is_empty() {
-            self.grow_behind(added);
+            self.grow_back(added);
         }
     }
 
     #[cold]
-    fn grow_behind(&mut self, added: usize) {
+    fn grow_back(&mut self, added: usize) {
         if self.buf.is_empty() {
-            *self = Self::with_room_behind(size_class(HEADER + added));
+            *self = Self::with_back_capacity(size_class(HEADER_LEN + added));
             return;
         }
-        let (start, used) = (self.start(), self.used_bytes());
-        if start - HEADER >= used + added {
-            self.buf.copy_within(start.., HEADER);
+        let (start, used) = (self.start_offset(), self.used_bytes());
+        if start - HEADER_LEN >= used + added {
+            self.buf.copy_within(start.., HEADER_LEN);
             self.buf.truncate(used);
-            self.set_start(HEADER);
+            self.set_start_offset(HEADER_LEN);
             return;
         }
         let wanted = size_class(self.buf.len() + added);
@@ -516,37 +516,37 @@ impl Packed {
     /// Makes room at the front for at least `added` bytes, and for as many as the data has, so that pushes at the front
     /// are amortised.
     #[cold]
-    fn reserve_before(&mut self, added: usize) {
-        if self.buf.is_spare() && self.buf.len() + added <= self.buf.capacity() {
-            self.buf.resize_part(HEADER..HEADER, added);
-            return self.set_start(self.start() + added);
+    fn reserve_front(&mut self, added: usize) {
+        if self.buf.is_thread_spare() && self.buf.len() + added <= self.buf.capacity() {
+            self.buf.resize_range(HEADER_LEN..HEADER_LEN, added);
+            return self.set_start_offset(self.start_offset() + added);
         }
-        let (count, data) = (self.len(), self.data());
+        let (count, data) = (self.len(), self.encoded_elements());
         let room = added.max(data.len().min(MAX_FRONT_ROOM));
-        let total = size_class(HEADER + room + data.len());
+        let total = size_class(HEADER_LEN + room + data.len());
         let start = total - data.len();
         let mut buf = Vec::with_capacity(total);
         buf.resize(start, 0);
         buf.extend_from_slice(data);
         self.buf = Buffer(buf);
-        self.set_start(start);
-        self.set_header(4, count);
+        self.set_start_offset(start);
+        self.set_header_field(4, count);
     }
 
     /// Releases memory if less than a quarter of a large buffer is in use.
     fn shrink_if_sparse(&mut self) {
         if self.buf.is_sparse(self.used_bytes()) {
-            *self = Self::from_data(self.data(), self.len());
+            *self = Self::from_encoded_elements(self.encoded_elements(), self.len());
         }
     }
 
     /// Releases unused room, for a sequence that is not expected to grow soon.
     pub fn shrink_to_fit(&mut self) {
         if size_class(self.used_bytes()) < self.buf.capacity() {
-            *self = Self::from_data(self.data(), self.len());
+            *self = Self::from_encoded_elements(self.encoded_elements(), self.len());
         }
     }
 }
 
-/// The largest gap at the front (64 KiB). It limits the start offset for large elements.
+/// The most extra space that is reserved at the front for later pushes (64 KiB).
 const MAX_FRONT_ROOM: usize = 64 * 1024;

@@ -19,7 +19,7 @@ fn width_of(number: i64) -> usize {
     }
 }
 
-fn write(out: &mut [u8], number: i64) {
+fn write_int_le(out: &mut [u8], number: i64) {
     let width = out.len();
     out.copy_from_slice(&number.to_le_bytes()[..width]);
 }
@@ -74,23 +74,23 @@ impl IntSet {
         }
         let width = self.width();
         if width_of(number) > width {
-            self.widen(index, number);
+            self.widen_and_insert(index, number);
             return true;
         }
         let at = 1 + index * width;
-        write(self.bytes.resize_part(at..at, width), number);
+        write_int_le(self.bytes.resize_range(at..at, width), number);
         true
     }
 
     /// Rewrites all numbers in the width of `number`, and inserts it at `index`.
-    fn widen(&mut self, index: usize, number: i64) {
+    fn widen_and_insert(&mut self, index: usize, number: i64) {
         let width = width_of(number);
         let mut bytes = vec![0; 1 + (self.len() + 1) * width];
         bytes[0] = width as u8;
         let before = self.iter().take(index);
         let numbers = before.chain([number]).chain(self.iter().skip(index));
         for (out, number) in bytes[1..].chunks_exact_mut(width).zip(numbers) {
-            write(out, number);
+            write_int_le(out, number);
         }
         self.bytes = Buffer(bytes);
     }
@@ -102,7 +102,7 @@ impl IntSet {
         };
         let width = self.width();
         let at = 1 + index * width;
-        self.bytes.resize_part(at..at + width, 0);
+        self.bytes.resize_range(at..at + width, 0);
         true
     }
 

@@ -10,12 +10,12 @@ mod tests;
 use self::intset::{IntSet, parse_canonical};
 use super::{
     bytestr::ByteStr,
-    flat::{Buffer, Flatten, Form, Shape},
+    flat::{Buffer, FlatEncoding, FlatForm, Flatten},
     indexed::IndexedTable,
     item::Item,
     limits::EncodingLimits,
     packed::{self, Packed},
-    sample::distinct_indexes,
+    sample::random_distinct_indexes,
 };
 
 /// A set of byte strings.
@@ -120,7 +120,7 @@ impl Set {
         let ends = [ints.get(0), ints.len().checked_sub(1).and_then(|last| ints.get(last))];
         let longest = ends.into_iter().flatten().map(|number| digits.format(number).len()).max().unwrap_or(0);
         if fits_packed(ints.len(), member.len().max(longest), limits) {
-            // A new set hands its buffer on, which may be the spare.
+            // Reuse a new set's empty buffer: it may be the thread's spare buffer, which saves an allocation.
             let buf = if ints.bytes.is_empty() { std::mem::take(&mut ints.bytes) } else { Buffer::default() };
             let mut packed = Packed::unflatten(buf, |_| 0);
             for number in ints.iter() {
@@ -188,7 +188,7 @@ impl Set {
 
     /// `count` distinct random members. Fewer if the set has fewer.
     pub fn random_distinct(&self, rng: &mut fastrand::Rng, count: usize) -> Vec<Item<'_>> {
-        let indexes = distinct_indexes(rng, self.len(), count);
+        let indexes = random_distinct_indexes(rng, self.len(), count);
         if let Repr::Packed(packed) = &self.0 {
             let mut wanted = indexes.into_iter().peekable();
             let chosen = packed.iter().enumerate().filter(|(index, _)| wanted.next_if_eq(index).is_some());
@@ -245,10 +245,10 @@ impl Set {
     }
 
     /// The set's heap block, if it has only one.
-    pub(crate) fn only_block(&self) -> Option<&[u8]> {
+    pub(crate) fn single_heap_block(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Ints(ints) => Some(&ints.bytes[..]),
-            Repr::Packed(packed) => Some(packed.block()),
+            Repr::Packed(packed) => Some(packed.heap_block()),
             Repr::Table(_) => None,
         }
     }
@@ -265,11 +265,11 @@ impl Set {
 }
 
 impl Flatten for Set {
-    const EMPTY: Shape = Shape::IntSet;
+    const EMPTY_ENCODING: FlatEncoding = FlatEncoding::IntSet;
 
     #[inline]
-    fn unflatten(shape: Shape, mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
-        if shape == Shape::Set {
+    fn unflatten(shape: FlatEncoding, mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        if shape == FlatEncoding::Set {
             return Self(Repr::Packed(Packed::unflatten(buf, append)));
         }
         append(&mut buf.0);
@@ -277,10 +277,10 @@ impl Flatten for Set {
     }
 
     #[inline]
-    fn flatten(&mut self) -> Option<Form> {
+    fn flatten(&mut self) -> Option<FlatForm> {
         match &mut self.0 {
-            Repr::Ints(ints) => Form::take(Shape::IntSet, ints.len(), &mut ints.bytes, 0),
-            Repr::Packed(packed) => packed.flatten(Shape::Set),
+            Repr::Ints(ints) => FlatForm::take_if_small(FlatEncoding::IntSet, ints.len(), &mut ints.bytes, 0),
+            Repr::Packed(packed) => packed.flatten(FlatEncoding::Set),
             Repr::Table(_) => None,
         }
     }

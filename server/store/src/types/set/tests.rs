@@ -23,7 +23,7 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![6 => member().prop_map(Op::Add), 2 => member().prop_map(Op::Remove), 1 => Just(Op::PopRandom)]
 }
 
-fn texts(set: &Set) -> HashSet<Vec<u8>> {
+fn owned_members(set: &Set) -> HashSet<Vec<u8>> {
     set.iter().map(|item| item.to_vec()).collect()
 }
 
@@ -63,7 +63,7 @@ proptest! {
             prop_assert_eq!(set.len(), model.len());
         }
         prop_assert!(model.iter().all(|member| set.contains(member)));
-        prop_assert_eq!(&texts(&set), &model);
+        prop_assert_eq!(&owned_members(&set), &model);
         let some: HashSet<_> = set.random_distinct(&mut rng, 5).iter().map(Item::to_vec).collect();
         prop_assert_eq!(some.len(), model.len().min(5));
         prop_assert!(some.is_subset(&model));

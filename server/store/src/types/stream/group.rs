@@ -42,7 +42,7 @@ impl Consumer {
 
 /// An entry that a consumer has received but not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingEntry {
     /// The consumer that the entry was delivered to.
     pub consumer: ConsumerKey,
     /// When the entry was last delivered (Unix time in ms).
@@ -58,7 +58,7 @@ pub struct Group {
     pub last_id: Id,
     /// The number of entries ever added to the stream up to `last_id`, or `None` if it is unknown.
     pub entries_read: Option<u64>,
-    pending: BTreeMap<Id, Pending>,
+    pending: BTreeMap<Id, PendingEntry>,
     keys: BTreeMap<ByteStr, ConsumerKey>,
     /// The consumers, indexed by `ConsumerKey`. `None`: the consumer was removed.
     consumers: Vec<Option<Consumer>>,
@@ -75,13 +75,13 @@ impl Group {
 
     /// The consumer with this name.
     #[must_use]
-    pub fn find(&self, name: &[u8]) -> Option<ConsumerKey> {
+    pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerKey> {
         self.keys.get(name).copied()
     }
 
     /// Finds or creates the consumer, and marks it as seen now. Also returns whether it was created.
     pub fn find_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> (ConsumerKey, bool) {
-        let Some(key) = self.find(name) else { return (self.add(name, now_ms), true) };
+        let Some(key) = self.find_consumer(name) else { return (self.add_consumer(name, now_ms), true) };
         if let Some(consumer) = self.consumer_mut(key) {
             consumer.seen_ms = now_ms;
         }
@@ -89,11 +89,11 @@ impl Group {
     }
 
     /// Creates a consumer. `None`: the name is in use.
-    pub fn create(&mut self, name: &[u8], now_ms: u64) -> Option<ConsumerKey> {
-        if self.find(name).is_some() { None } else { Some(self.add(name, now_ms)) }
+    pub fn create_consumer(&mut self, name: &[u8], now_ms: u64) -> Option<ConsumerKey> {
+        if self.find_consumer(name).is_some() { None } else { Some(self.add_consumer(name, now_ms)) }
     }
 
-    fn add(&mut self, name: &[u8], now_ms: u64) -> ConsumerKey {
+    fn add_consumer(&mut self, name: &[u8], now_ms: u64) -> ConsumerKey {
         let consumer = Consumer { name: name.into(), seen_ms: now_ms, active_ms: None, pending: BTreeSet::new() };
         let key = match self.free.pop() {
             Some(key) => {
@@ -111,7 +111,7 @@ impl Group {
     }
 
     /// Removes a consumer with its pending entries. Returns how many it had, or `None` if there is no such consumer.
-    pub fn remove(&mut self, name: &[u8]) -> Option<usize> {
+    pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let key = self.keys.remove(name)?;
         let consumer = self.consumers.get_mut(key.0 as usize)?.take()?;
         self.free.push(key);
@@ -132,7 +132,7 @@ impl Group {
         self.consumers.get_mut(key.0 as usize)?.as_mut()
     }
 
-    /// All consumers, by name.
+    /// All consumers, sorted by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
         self.keys.values().filter_map(|key| self.consumer(*key))
     }
@@ -144,7 +144,7 @@ impl Group {
     }
 
     /// The pending entries of all consumers, from an id on.
-    pub fn pending_from(&self, id: Id) -> impl Iterator<Item = (Id, &Pending)> {
+    pub fn pending_from(&self, id: Id) -> impl Iterator<Item = (Id, &PendingEntry)> {
         self.pending.range(id..).map(|(id, pending)| (*id, pending))
     }
 
@@ -162,12 +162,12 @@ impl Group {
 
     /// The record of a pending entry.
     #[must_use]
-    pub fn pending(&self, id: Id) -> Option<&Pending> {
+    pub fn pending(&self, id: Id) -> Option<&PendingEntry> {
         self.pending.get(&id)
     }
 
     /// Counts a further delivery of a pending entry to its consumer.
-    pub fn deliver_again(&mut self, id: Id, now_ms: u64) {
+    pub fn record_redelivery(&mut self, id: Id, now_ms: u64) {
         if let Some(pending) = self.pending.get_mut(&id) {
             pending.delivered_ms = now_ms;
             pending.deliveries = pending.deliveries.saturating_add(1);
@@ -175,7 +175,7 @@ impl Group {
     }
 
     /// Adds an entry to the pending list, or updates it there. Takes it from any other consumer that had it.
-    pub fn assign(&mut self, id: Id, pending: Pending) {
+    pub fn assign_pending(&mut self, id: Id, pending: PendingEntry) {
         let before = self.pending.insert(id, pending).map(|before| before.consumer);
         if before == Some(pending.consumer) {
             return;
@@ -199,7 +199,7 @@ impl Group {
 
     /// Advances the group to `id`, the next entry of `log`, which is being delivered.
     pub fn advance(&mut self, log: &Log, id: Id) {
-        self.entries_read = log.entries_read_at(self.entries_read, self.last_id, id);
+        self.entries_read = log.advanced_entries_read(self.entries_read, self.last_id, id);
         self.last_id = id;
     }
 
@@ -216,7 +216,7 @@ impl Group {
         const fn tree_bytes(entry_len: usize, count: usize) -> usize {
             entry_len * count * 3 / 2
         }
-        let pending = size_of::<(Id, Pending)>() + size_of::<Id>();
+        let pending = size_of::<(Id, PendingEntry)>() + size_of::<Id>();
         let names: usize = self.consumers().map(|consumer| 2 * consumer.name.heap_bytes()).sum();
         tree_bytes(pending, self.pending.len())
             + tree_bytes(size_of::<(ByteStr, ConsumerKey)>(), self.keys.len())

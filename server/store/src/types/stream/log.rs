@@ -4,12 +4,12 @@ use std::{collections::VecDeque, ops::RangeInclusive};
 
 use super::{
     id::Id,
-    node::{CellBuf, Entry, Fields, Node},
+    node::{CellBuf, Entry, FieldNames, Node},
 };
 use crate::types::{limits::ChunkLimit, packed::Packed};
 
 /// A new stream node preallocates as much as the previous one used, up to this size, so that it rarely reallocates.
-const NODE_ROOM_MAX: usize = 4096;
+const NODE_PREALLOCATION_MAX: usize = 4096;
 
 /// Entries with ascending ids.
 #[derive(Clone, Debug, Default)]
@@ -74,13 +74,13 @@ impl Log {
 
     /// The id of the first entry.
     #[must_use]
-    pub fn first_entry(&self) -> Option<Id> {
+    pub fn first_entry_id(&self) -> Option<Id> {
         self.nodes.front().and_then(Node::first_id)
     }
 
     /// The id of the last entry. It is lower than [`last_id`](Self::last_id) if later entries were removed.
     #[must_use]
-    pub fn last_entry(&self) -> Option<Id> {
+    pub fn last_entry_id(&self) -> Option<Id> {
         self.nodes.back().and_then(Node::last_id)
     }
 
@@ -90,8 +90,8 @@ impl Log {
         P: ExactSizeIterator<Item = (&'v [u8], &'v [u8])> + Clone,
     {
         let len: usize = pairs.clone().map(|(name, value)| name.len() + value.len()).sum();
-        if !self.has_room(len, limit) {
-            let fields = self.shared(Fields::new(pairs.clone().map(|(name, _)| name)));
+        if !self.last_node_has_room(len, limit) {
+            let fields = self.intern_field_names(FieldNames::new(pairs.clone().map(|(name, _)| name)));
             self.begin_node(id, fields);
         }
         if let Some(node) = self.nodes.back_mut() {
@@ -105,12 +105,19 @@ impl Log {
     /// entries use. `own` is 0 if the entry uses them too, and otherwise the number of its own fields, whose names are
     /// in `cells`. Returns `false` if its id is not higher than all others.
     #[must_use]
-    pub fn restore(&mut self, id: Id, fields: &Fields, own: usize, cells: &CellBuf, limit: ChunkLimit) -> bool {
+    pub fn append_encoded(
+        &mut self,
+        id: Id,
+        fields: &FieldNames,
+        own: usize,
+        cells: &CellBuf,
+        limit: ChunkLimit,
+    ) -> bool {
         if id <= self.last_id {
             return false;
         }
         let shares_fields = self.nodes.back().is_some_and(|node| node.fields.is_shared_with(fields));
-        if !shares_fields || !self.has_room(cells.len(), limit) {
+        if !shares_fields || !self.last_node_has_room(cells.len(), limit) {
             self.begin_node(id, fields.clone());
         }
         if let Some(node) = self.nodes.back_mut() {
@@ -125,24 +132,24 @@ impl Log {
         self.last_id = id;
     }
 
-    fn has_room(&self, len: usize, limit: ChunkLimit) -> bool {
+    fn last_node_has_room(&self, len: usize, limit: ChunkLimit) -> bool {
         self.nodes.back().is_some_and(|node| limit.admits(node.entries.used_bytes() + len, node.len() + 1))
     }
 
     /// Returns the last node's field names if they equal `fields`, to share their memory. Otherwise returns `fields`.
     #[must_use]
-    pub fn shared(&self, fields: Fields) -> Fields {
+    pub fn intern_field_names(&self, fields: FieldNames) -> FieldNames {
         match self.nodes.back() {
             Some(node) if node.fields.iter().eq(fields.iter()) => node.fields.clone(),
             _ => fields,
         }
     }
 
-    fn begin_node(&mut self, base: Id, fields: Fields) {
+    fn begin_node(&mut self, base: Id, fields: FieldNames) {
         let entries = match self.nodes.back_mut() {
             Some(last) => {
                 last.entries.shrink_to_fit();
-                Packed::with_room_behind(last.entries.memory_usage().min(NODE_ROOM_MAX))
+                Packed::with_back_capacity(last.entries.memory_usage().min(NODE_PREALLOCATION_MAX))
             }
             None => Packed::new(),
         };
@@ -217,15 +224,15 @@ impl Log {
     }
 
     /// Whether an entry at or after `id` was deleted individually.
-    fn has_gap_from(&self, id: Id) -> bool {
+    fn has_deletion_from(&self, id: Id) -> bool {
         !self.is_empty() && self.max_removed_id != Id::MIN && id <= self.max_removed_id
     }
 
     /// How many entries were ever added up to an id. `None`: that is not known any more.
     #[must_use]
-    pub fn added_until(&self, id: Id) -> Option<u64> {
+    pub fn entries_added_up_to(&self, id: Id) -> Option<u64> {
         let trimmed = self.added.saturating_sub(self.len as u64);
-        let Some(first) = self.first_entry() else {
+        let Some(first) = self.first_entry_id() else {
             return (self.added == 0 || id <= self.last_id).then_some(self.added);
         };
         match id {
@@ -242,13 +249,13 @@ impl Log {
 
     /// The entries-read counter of a group that advances from `before`, where the counter was `read`, to `id`.
     #[must_use]
-    pub(super) fn entries_read_at(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
+    pub(super) fn advanced_entries_read(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
         // Entries between two ids may also have been trimmed.
-        let is_trimmed = self.first_entry().is_none_or(|first| before < first);
+        let is_trimmed = self.first_entry_id().is_none_or(|first| before < first);
         match read {
-            Some(read) if !is_trimmed && !self.has_gap_from(before) => Some(read.saturating_add(1)),
+            Some(read) if !is_trimmed && !self.has_deletion_from(before) => Some(read.saturating_add(1)),
             read if self.added == 0 => read,
-            _ => self.added_until(id),
+            _ => self.entries_added_up_to(id),
         }
     }
 
@@ -259,7 +266,7 @@ impl Log {
         if self.added == 0 {
             return Some(0);
         }
-        let read = read.filter(|_| !self.has_gap_from(id)).or_else(|| self.added_until(id))?;
+        let read = read.filter(|_| !self.has_deletion_from(id)).or_else(|| self.entries_added_up_to(id))?;
         Some(self.added.wrapping_sub(read) as i64)
     }
 
@@ -267,7 +274,7 @@ impl Log {
     #[must_use]
     pub fn memory_usage(&self) -> usize {
         let mut bytes = self.nodes.capacity() * size_of::<Node>();
-        let mut last: Option<&Fields> = None;
+        let mut last: Option<&FieldNames> = None;
         for node in &self.nodes {
             bytes += node.entries.memory_usage();
             if last.is_none_or(|last| !last.is_shared_with(&node.fields)) {

@@ -17,10 +17,10 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use self::{
-    group::{Consumer, ConsumerKey, Group, Pending},
+    group::{Consumer, ConsumerKey, Group, PendingEntry},
     id::{Id, IdText},
     log::{Keep, Log, Trim},
-    node::{CellBuf, Entry, Fields, Node},
+    node::{CellBuf, Entry, FieldNames, Node},
 };
 use crate::types::bytestr::ByteStr;
 
@@ -71,7 +71,7 @@ impl Stream {
 
     /// Whether an entry is pending in a group, or exists and a group has not read it yet.
     #[must_use]
-    pub fn is_needed(&self, id: Id) -> bool {
+    pub fn is_needed_by_any_group(&self, id: Id) -> bool {
         self.groups.values().any(|group| group.pending(id).is_some())
             || self.groups.values().any(|group| group.last_id < id) && self.log.get(id).is_some()
     }

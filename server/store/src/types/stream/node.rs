@@ -19,30 +19,30 @@ use crate::{
 };
 
 /// The first byte of a long cell, whose length follows in four bytes. A lower first byte is the length itself.
-const LONG: u8 = 0xf0;
+const LONG_CELL_MARKER: u8 = 0xf0;
 /// A cell's first byte is this plus the number of bytes of the integer that follows.
-const INTEGER: u8 = 0xf0;
-/// Texts up to this length may be integers.
+const INTEGER_CELL_BASE: u8 = 0xf0;
+/// Only texts with a length in this range are stored as integers.
 const INTEGER_TEXT_LEN: std::ops::RangeInclusive<usize> = 2..=20;
 
 /// The names of an entry's fields. Nodes share them.
 #[derive(Clone, Debug)]
-pub struct Fields {
+pub struct FieldNames {
     cells: Arc<[u8]>,
     count: usize,
 }
 
-impl Fields {
+impl FieldNames {
     /// Copies the names.
     pub(super) fn new<'a>(names: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut cells = CellBuf::default();
         let count = names.map(|name| cells.push_name(name)).count();
-        Self::of(&cells, count)
+        Self::from_cells(&cells, count)
     }
 
     /// The names in `cells`, of which there are `count`.
     #[must_use]
-    pub fn of(cells: &CellBuf, count: usize) -> Self {
+    pub fn from_cells(cells: &CellBuf, count: usize) -> Self {
         Self { cells: cells.0.as_slice().into(), count }
     }
 
@@ -60,14 +60,14 @@ impl Fields {
 
     /// The names in order.
     pub fn iter(&self) -> impl Iterator<Item = Item<'_>> {
-        Cells(&self.cells)
+        CellIter(&self.cells)
     }
 
-    fn are<'a>(&self, mut names: impl ExactSizeIterator<Item = &'a [u8]>) -> bool {
+    fn equals_names<'a>(&self, mut names: impl ExactSizeIterator<Item = &'a [u8]>) -> bool {
         self.count == names.len() && self.iter().all(|own| names.next().is_some_and(|name| own == Item::Bytes(name)))
     }
 
-    /// Whether both share their memory.
+    /// Whether `self` and `other` point to the same allocation.
     pub(super) fn is_shared_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.cells, &other.cells)
     }
@@ -85,9 +85,9 @@ impl CellBuf {
     /// Appends the name of a field. It is never stored as an integer, so that names are compared quickly.
     pub fn push_name(&mut self, name: &[u8]) {
         match u8::try_from(name.len()) {
-            Ok(len) if len < LONG => self.0.push(len),
+            Ok(len) if len < LONG_CELL_MARKER => self.0.push(len),
             _ => {
-                self.0.push(LONG);
+                self.0.push(LONG_CELL_MARKER);
                 // The cast is lossless, because an entry is smaller than 4 GiB.
                 self.0.extend_from_slice(&(name.len() as u32).to_le_bytes());
             }
@@ -96,12 +96,12 @@ impl CellBuf {
     }
 
     /// Appends a value.
-    pub fn push(&mut self, value: &[u8]) {
+    pub fn push_value(&mut self, value: &[u8]) {
         let integer = if INTEGER_TEXT_LEN.contains(&value.len()) { number::parse_i64(value) } else { None };
         let Some(integer) = integer else { return self.push_name(value) };
         let bits = 65 - (integer ^ integer >> 63).leading_zeros();
         let width = bits.div_ceil(8) as usize;
-        self.0.push(INTEGER + width as u8);
+        self.0.push(INTEGER_CELL_BASE + width as u8);
         self.0.extend_from_slice(&integer.to_le_bytes()[..width]);
     }
 
@@ -121,29 +121,31 @@ impl CellBuf {
     }
 }
 
-/// Reads cells.
+/// Decodes consecutive cells, each of which is a field name or a value.
 #[derive(Clone, Copy, Debug)]
-struct Cells<'a>(&'a [u8]);
+struct CellIter<'a>(&'a [u8]);
 
-impl<'a> Iterator for Cells<'a> {
+impl<'a> Iterator for CellIter<'a> {
     type Item = Item<'a>;
 
     #[inline]
     fn next(&mut self) -> Option<Item<'a>> {
         let (&first, rest) = self.0.split_first()?;
         let (len, rest) = match first {
-            LONG => rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest))?,
-            0..LONG => (usize::from(first), rest),
-            _ => (usize::from(first - INTEGER), rest),
+            LONG_CELL_MARKER => {
+                rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest))?
+            }
+            0..LONG_CELL_MARKER => (usize::from(first), rest),
+            _ => (usize::from(first - INTEGER_CELL_BASE), rest),
         };
         let (bytes, rest) = rest.split_at_checked(len)?;
         self.0 = rest;
-        Some(if first > INTEGER { Item::Int(integer(bytes)) } else { Item::Bytes(bytes) })
+        Some(if first > INTEGER_CELL_BASE { Item::Int(decode_signed_le(bytes)) } else { Item::Bytes(bytes) })
     }
 }
 
 /// The integer in up to eight bytes.
-fn integer(bytes: &[u8]) -> i64 {
+fn decode_signed_le(bytes: &[u8]) -> i64 {
     let mut word = [0; 8];
     let unused = 8_usize.saturating_sub(bytes.len());
     word[unused..].copy_from_slice(&bytes[..8 - unused]);
@@ -151,7 +153,7 @@ fn integer(bytes: &[u8]) -> i64 {
     i64::from_le_bytes(word) >> (8 * unused)
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -160,7 +162,7 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 #[inline]
-fn take_number(rest: &mut &[u8]) -> u64 {
+fn take_varint(rest: &mut &[u8]) -> u64 {
     let (mut number, mut shift) = (0, 0);
     while let Some((&byte, behind)) = rest.split_first() {
         *rest = behind;
@@ -180,8 +182,8 @@ pub struct Entry<'a> {
     pub id: Id,
     count: usize,
     /// The node's shared field names. `None` if the entry has its own names, interleaved with its values.
-    names: Option<Cells<'a>>,
-    values: Cells<'a>,
+    names: Option<CellIter<'a>>,
+    values: CellIter<'a>,
 }
 
 impl<'a> Entry<'a> {
@@ -224,21 +226,21 @@ impl PartialEq for Entry<'_> {
 pub struct Node {
     /// The id that the entries' ids are stored relative to. No entry has a lower id.
     pub(super) base: Id,
-    /// The fields of most entries.
-    pub(super) fields: Fields,
+    /// The field names of all entries that do not store their own.
+    pub(super) fields: FieldNames,
     pub(super) entries: Packed,
 }
 
 impl Node {
     /// The id that the ids of the entries are relative to.
     #[must_use]
-    pub const fn base(&self) -> Id {
+    pub const fn base_id(&self) -> Id {
         self.base
     }
 
-    /// The fields of most entries.
+    /// The field names of all entries that do not store their own.
     #[must_use]
-    pub const fn fields(&self) -> &Fields {
+    pub const fn fields(&self) -> &FieldNames {
         &self.fields
     }
 
@@ -259,55 +261,56 @@ impl Node {
     where
         P: ExactSizeIterator<Item = (&'v [u8], &'v [u8])> + Clone,
     {
-        let has_own = !self.fields.are(pairs.clone().map(|(name, _)| name));
+        let has_own = !self.fields.equals_names(pairs.clone().map(|(name, _)| name));
         let own = if has_own { pairs.len() } else { 0 };
         self.push_with(id, own, len + 2 * pairs.len(), |cells| {
             for (name, value) in pairs {
                 if has_own {
                     cells.push_name(name);
                 }
-                cells.push(value);
+                cells.push_value(value);
             }
         });
     }
 
-    /// Appends an entry whose cells `write` appends. `own` is the number of its own fields. 0: it has the node's.
+    /// Appends an entry whose cells `write` produces. `own` is the number of field names that the entry stores itself,
+    /// or 0 if it uses the node's shared names.
     pub(super) fn push_with(&mut self, id: Id, own: usize, len: usize, write: impl FnOnce(&mut CellBuf)) {
         let mut entry = CellBuf(Vec::with_capacity(len + 16));
         let ms = id.ms - self.base.ms;
-        put_number(&mut entry.0, own as u64);
-        put_number(&mut entry.0, ms);
-        put_number(&mut entry.0, if ms == 0 { id.seq - self.base.seq } else { id.seq });
+        put_varint(&mut entry.0, own as u64);
+        put_varint(&mut entry.0, ms);
+        put_varint(&mut entry.0, if ms == 0 { id.seq - self.base.seq } else { id.seq });
         write(&mut entry);
         self.entries.push_back(&entry.0);
     }
 
     #[inline]
-    fn id(&self, rest: &mut &[u8]) -> Id {
-        let (ms, seq) = (take_number(rest), take_number(rest));
+    fn take_id(&self, rest: &mut &[u8]) -> Id {
+        let (ms, seq) = (take_varint(rest), take_varint(rest));
         Id { ms: self.base.ms.wrapping_add(ms), seq: if ms == 0 { self.base.seq.wrapping_add(seq) } else { seq } }
     }
 
     #[inline]
     fn id_of(&self, mut entry: &[u8]) -> Id {
-        take_number(&mut entry);
-        self.id(&mut entry)
+        take_varint(&mut entry);
+        self.take_id(&mut entry)
     }
 
     #[inline]
-    fn read<'a>(&'a self, mut entry: &'a [u8]) -> Entry<'a> {
-        let own = take_number(&mut entry) as usize;
-        let id = self.id(&mut entry);
+    fn decode_entry<'a>(&'a self, mut entry: &'a [u8]) -> Entry<'a> {
+        let own = take_varint(&mut entry) as usize;
+        let id = self.take_id(&mut entry);
         let (count, names) = match own {
-            0 => (self.fields.count, Some(Cells(&self.fields.cells))),
+            0 => (self.fields.count, Some(CellIter(&self.fields.cells))),
             own => (own, None),
         };
-        Entry { id, count, names, values: Cells(entry) }
+        Entry { id, count, names, values: CellIter(entry) }
     }
 
     /// The entries in order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Entry<'_>> {
-        self.entries.iter().map(|entry| self.read(entry))
+        self.entries.iter().map(|entry| self.decode_entry(entry))
     }
 
     /// The entries from an id on. Readers mostly want the last ones, so the search begins at the end.
@@ -315,9 +318,9 @@ impl Node {
         let behind = if from <= self.base {
             self.entries.iter()
         } else {
-            self.entries.iter_behind(|entry| self.id_of(entry) < from)
+            self.entries.iter_after_last_match(|entry| self.id_of(entry) < from)
         };
-        behind.map(|entry| self.read(entry))
+        behind.map(|entry| self.decode_entry(entry))
     }
 
     pub(super) fn first_id(&self) -> Option<Id> {

@@ -5,19 +5,19 @@ use proptest::prelude::*;
 use super::*;
 use crate::types::{item::Item, limits::ChunkLimit};
 
-const LIMIT: ChunkLimit = ChunkLimit { max_bytes: 300, max_count: 7 };
+const NODE_LIMIT: ChunkLimit = ChunkLimit { max_bytes: 300, max_count: 7 };
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn append(log: &mut Log, id: Id, pairs: &Pairs) {
-    log.append(id, pairs.iter().map(|(name, value)| (name.as_slice(), value.as_slice())), LIMIT);
+    log.append(id, pairs.iter().map(|(name, value)| (name.as_slice(), value.as_slice())), NODE_LIMIT);
 }
 
 fn text(item: Item<'_>) -> Vec<u8> {
     item.to_vec()
 }
 
-fn read(entry: Entry<'_>) -> (Id, Pairs) {
+fn to_owned_entry(entry: Entry<'_>) -> (Id, Pairs) {
     let pairs: Pairs = entry.pairs().map(|(name, value)| (text(name), text(value))).collect();
     assert_eq!(pairs.len(), entry.len());
     (entry.id, pairs)
@@ -54,8 +54,8 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Trims the log and the model, and checks that only whole nodes are spared from what an exact trim would remove.
-fn trim(log: &mut Log, model: &mut Vec<(Id, Pairs)>, trim: Trim) {
+/// Trims the log and the model. Checks that an approximate trim keeps less than one node more than an exact trim.
+fn trim_and_check(log: &mut Log, model: &mut Vec<(Id, Pairs)>, trim: Trim) {
     let surplus = match trim.keep {
         Keep::Last(len) => model.len().saturating_sub(len),
         Keep::From(id) => model.iter().take_while(|(other, _)| *other < id).count(),
@@ -78,10 +78,10 @@ fn apply(op: Op, log: &mut Log, model: &mut Vec<(Id, Pairs)>) {
             assert!(log.remove(id) && !log.remove(id));
         }
         Op::Remove(_) => assert!(!log.remove(Id { ms: 3, seq: 3 })),
-        Op::Trim(len, only_nodes) => trim(log, model, Trim { only_nodes, ..Trim::exactly(Keep::Last(len)) }),
+        Op::Trim(len, only_nodes) => trim_and_check(log, model, Trim { only_nodes, ..Trim::exactly(Keep::Last(len)) }),
         Op::TrimTo(at, only_nodes) => {
             let from = model.get(at.index(model.len() + 1)).map_or(log.last_id, |(id, _)| *id);
-            trim(log, model, Trim { only_nodes, ..Trim::exactly(Keep::From(from)) });
+            trim_and_check(log, model, Trim { only_nodes, ..Trim::exactly(Keep::From(from)) });
         }
     }
 }
@@ -100,21 +100,21 @@ proptest! {
         for op in ops {
             apply(op, &mut log, &mut model);
             prop_assert_eq!(log.len(), model.len());
-            prop_assert_eq!(log.first_entry(), model.first().map(|(id, _)| *id));
-            prop_assert_eq!(log.last_entry(), model.last().map(|(id, _)| *id));
+            prop_assert_eq!(log.first_entry_id(), model.first().map(|(id, _)| *id));
+            prop_assert_eq!(log.last_entry_id(), model.last().map(|(id, _)| *id));
         }
-        prop_assert_eq!(&log.iter().map(read).collect::<Vec<_>>(), &model);
+        prop_assert_eq!(&log.iter().map(to_owned_entry).collect::<Vec<_>>(), &model);
         for (id, pairs) in &model {
-            prop_assert_eq!(log.get(*id).map(read), Some((*id, pairs.clone())));
+            prop_assert_eq!(log.get(*id).map(to_owned_entry), Some((*id, pairs.clone())));
         }
         // The ends of the ranges are ids of entries, and their neighbours.
         let ends: Vec<Id> = model.iter().flat_map(|(id, _)| [id.previous(), Some(*id), id.next()]).flatten().collect();
         for (from, to) in bounds.into_iter().filter(|_| !ends.is_empty()) {
             let ids = ends[from.index(ends.len())]..=ends[to.index(ends.len())];
             let mut expected = in_range(&model, &ids);
-            prop_assert_eq!(&log.range(ids.clone()).map(read).collect::<Vec<_>>(), &expected);
+            prop_assert_eq!(&log.range(ids.clone()).map(to_owned_entry).collect::<Vec<_>>(), &expected);
             expected.reverse();
-            prop_assert_eq!(log.range_back(ids).map(read).collect::<Vec<_>>(), expected);
+            prop_assert_eq!(log.range_back(ids).map(to_owned_entry).collect::<Vec<_>>(), expected);
         }
     }
 
@@ -130,18 +130,18 @@ proptest! {
             match op {
                 0 | 1 => {
                     let name_bytes = names[name].as_bytes();
-                    let consumer = group.find(name_bytes).or_else(|| group.create(name_bytes, 5)).unwrap();
-                    group.assign(id, Pending { consumer, delivered_ms: 7, deliveries: 1 });
+                    let consumer = group.find_consumer(name_bytes).or_else(|| group.create_consumer(name_bytes, 5)).unwrap();
+                    group.assign_pending(id, PendingEntry { consumer, delivered_ms: 7, deliveries: 1 });
                     model.insert(id, name);
                 }
                 2 => prop_assert_eq!(group.acknowledge(id), model.remove(&id).is_some()),
                 _ => {
                     let count = model.len();
                     model.retain(|_, owner| *owner != name);
-                    prop_assert_eq!(group.remove(names[name].as_bytes()).unwrap_or(0), count - model.len());
+                    prop_assert_eq!(group.remove_consumer(names[name].as_bytes()).unwrap_or(0), count - model.len());
                 }
             }
-            let owner = |pending: &Pending| group.consumer(pending.consumer).unwrap().name().to_vec();
+            let owner = |pending: &PendingEntry| group.consumer(pending.consumer).unwrap().name().to_vec();
             let all: Vec<_> = group.pending_from(Id::MIN).map(|(id, pending)| (id, owner(pending))).collect();
             prop_assert_eq!(all, model.iter().map(|(id, of)| (*id, names[*of].into())).collect::<Vec<_>>());
             for consumer in group.consumers() {
@@ -157,7 +157,7 @@ fn id(ms: u64) -> Id {
     Id { ms, seq: 0 }
 }
 
-fn numbered(count: u64) -> Log {
+fn log_with_entries(count: u64) -> Log {
     let mut log = Log::default();
     (1..=count).for_each(|ms| append(&mut log, id(ms), &vec![(b"f".to_vec(), b"v".to_vec())]));
     log
@@ -165,7 +165,7 @@ fn numbered(count: u64) -> Log {
 
 #[test]
 fn lag_is_unknown_only_while_removed_entries_may_lie_ahead() {
-    let mut log = numbered(5);
+    let mut log = log_with_entries(5);
     let mut group = Group::new(Id::MIN, None);
     assert_eq!(group.lag(&log), Some(5));
     group.advance(&log, id(1));
@@ -184,7 +184,7 @@ fn lag_is_unknown_only_while_removed_entries_may_lie_ahead() {
 
 #[test]
 fn group_counts_trimmed_entries_as_read_when_it_goes_on() {
-    let mut log = numbered(9);
+    let mut log = log_with_entries(9);
     let mut group = Group::new(Id::MIN, None);
     group.advance(&log, id(1));
     log.trim(Trim::exactly(Keep::From(id(5))));
@@ -194,7 +194,7 @@ fn group_counts_trimmed_entries_as_read_when_it_goes_on() {
 
 #[test]
 fn nodes_share_the_names_of_equal_fields() {
-    let log = numbered(100);
+    let log = log_with_entries(100);
     let nodes: Vec<_> = log.nodes().collect();
     assert!(nodes.len() > 10);
     assert!(nodes.windows(2).all(|pair| pair[0].fields().is_shared_with(pair[1].fields())));
@@ -202,7 +202,7 @@ fn nodes_share_the_names_of_equal_fields() {
 
 #[test]
 fn an_entry_of_five_short_fields_needs_little_more_than_its_values() {
-    let limit = crate::types::limits::EncodingLimits::default().stream_node();
+    let limit = crate::types::limits::EncodingLimits::default().stream_node_limit();
     let names: Vec<String> = (0..5).map(|index| format!("the-field{index}")).collect();
     let mut log = Log::default();
     for ms in 0..10_000 {

@@ -8,21 +8,21 @@
 
 use std::cmp::Ordering;
 
-use crate::types::flat::{Buffer, Form, Shape, is_same};
+use crate::types::flat::{Buffer, FlatEncoding, FlatForm, fast_bytes_eq};
 
 /// From this length on, a member's length has four bytes of its own.
-const LONG: usize = 63;
+const LONG_MEMBER_LEN_MIN: usize = 63;
 
 /// Entries of a small sorted set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Compact {
+pub(super) struct CompactZSet {
     buf: Buffer,
     len: usize,
 }
 
 /// The position and the content of an entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found {
+pub(super) struct FoundEntry {
     offset: usize,
     /// Bytes of the entry, prefix included.
     size: usize,
@@ -30,7 +30,7 @@ pub(super) struct Found {
     pub(super) score: f64,
 }
 
-impl Compact {
+impl CompactZSet {
     #[inline]
     pub(super) fn unflatten(mut buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
         let len = append(&mut buf.0);
@@ -38,15 +38,15 @@ impl Compact {
     }
 
     #[inline]
-    pub(super) fn flatten(&mut self) -> Option<Form> {
-        Form::take(Shape::ZSet, self.len, &mut self.buf, 0)
+    pub(super) fn flatten(&mut self) -> Option<FlatForm> {
+        FlatForm::take_if_small(FlatEncoding::ZSet, self.len, &mut self.buf, 0)
     }
 
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn block(&self) -> &[u8] {
+    pub(super) fn heap_block(&self) -> &[u8] {
         &self.buf
     }
 
@@ -63,13 +63,18 @@ impl Compact {
         self.buf.len() - entries.rest.len()
     }
 
-    pub(super) fn find(&self, member: &[u8]) -> Option<Found> {
+    pub(super) fn find(&self, member: &[u8]) -> Option<FoundEntry> {
         let (mut entries, mut rank) = (self.iter(), 0);
         loop {
             let offset = self.offset_of(&entries);
             let (score, candidate) = entries.next_encoded()?;
-            if is_same(candidate, member) {
-                return Some(Found { offset, size: self.offset_of(&entries) - offset, rank, score: decode(score) });
+            if fast_bytes_eq(candidate, member) {
+                return Some(FoundEntry {
+                    offset,
+                    size: self.offset_of(&entries) - offset,
+                    rank,
+                    score: decode_score(score),
+                });
             }
             rank += 1;
         }
@@ -81,10 +86,10 @@ impl Compact {
         while entries.next().is_some_and(|(candidate, other)| other < score || other == score && candidate < member) {
             offset = self.offset_of(&entries);
         }
-        let ((encoded, width), is_long) = (encode(score), member.len() >= LONG);
+        let ((encoded, width), is_long) = (encode_score(score), member.len() >= LONG_MEMBER_LEN_MIN);
         let head_len = if is_long { 5 } else { 1 };
-        let entry = self.buf.resize_part(offset..offset, head_len + width + member.len());
-        entry[0] = ((member.len().min(LONG) << 2) | (width / 2 - 1)) as u8;
+        let entry = self.buf.resize_range(offset..offset, head_len + width + member.len());
+        entry[0] = ((member.len().min(LONG_MEMBER_LEN_MIN) << 2) | (width / 2 - 1)) as u8;
         if is_long {
             entry[1..head_len].copy_from_slice(&(member.len() as u32).to_le_bytes());
         }
@@ -93,8 +98,8 @@ impl Compact {
         self.len += 1;
     }
 
-    pub(super) fn remove(&mut self, found: Found) {
-        self.buf.resize_part(found.offset..found.offset + found.size, 0);
+    pub(super) fn remove(&mut self, found: FoundEntry) {
+        self.buf.resize_range(found.offset..found.offset + found.size, 0);
         self.len -= 1;
     }
 
@@ -105,7 +110,7 @@ impl Compact {
         let start = self.offset_of(&entries);
         entries.by_ref().take(count).for_each(|(member, score)| removed(member, score));
         let end = self.offset_of(&entries);
-        self.buf.resize_part(start..end, 0);
+        self.buf.resize_range(start..end, 0);
         self.len -= count;
         count
     }
@@ -121,7 +126,7 @@ impl Compact {
 }
 
 /// Returns a score's bytes, and how many of them are stored.
-fn encode(score: f64) -> ([u8; 8], usize) {
+fn encode_score(score: f64) -> ([u8; 8], usize) {
     let integer = score as i64;
     let fits = |width: &usize| matches!(integer >> (8 * width - 1), 0 | -1);
     // The comparison of bits keeps the sign of -0.
@@ -132,7 +137,7 @@ fn encode(score: f64) -> ([u8; 8], usize) {
 }
 
 #[inline]
-fn decode(score: &[u8]) -> f64 {
+fn decode_score(score: &[u8]) -> f64 {
     if let Some(bytes) = score.first_chunk() {
         return f64::from_le_bytes(*bytes);
     }
@@ -161,7 +166,9 @@ impl<'a> CompactIter<'a> {
     fn next_encoded(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let (&head, rest) = self.rest.split_first()?;
         let (len, rest) = match usize::from(head >> 2) {
-            LONG => rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest))?,
+            LONG_MEMBER_LEN_MIN => {
+                rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest))?
+            }
             len => (len, rest),
         };
         let width = 2 * usize::from(head & 3) + 2;
@@ -176,6 +183,6 @@ impl<'a> Iterator for CompactIter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_encoded().map(|(score, member)| (member, decode(score)))
+        self.next_encoded().map(|(score, member)| (member, decode_score(score)))
     }
 }

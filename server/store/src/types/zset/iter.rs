@@ -1,8 +1,8 @@
 //! Iteration in order, from any rank, in either direction.
 
 use super::compact::CompactIter;
-use super::indexed::Indexed;
-use super::tree::{Inner, Leaf, Node, Scored};
+use super::indexed::IndexedZSet;
+use super::tree::{InnerNode, Leaf, Node, ScoredId};
 
 /// Entries of a sorted set as (member, score).
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ impl<'a> Iter<'a> {
     }
 
     /// `count` entries starting with the one at `rank`, upwards or downwards.
-    pub(super) fn indexed(set: &'a Indexed, rank: usize, count: usize, descending: bool) -> Self {
+    pub(super) fn indexed(set: &'a IndexedZSet, rank: usize, count: usize, descending: bool) -> Self {
         let walk = TreeWalk::new(set, rank, descending);
         Self { source: Source::Tree(walk), remaining: count }
     }
@@ -61,7 +61,7 @@ impl<'a> Iterator for Iter<'a> {
 impl ExactSizeIterator for Iter<'_> {}
 
 /// The entries of an indexed set from `rank` on, ascending.
-pub(super) fn entries_from(set: &Indexed, rank: usize) -> impl Iterator<Item = Scored> {
+pub(super) fn entries_from(set: &IndexedZSet, rank: usize) -> impl Iterator<Item = ScoredId> {
     let mut walk = TreeWalk::new(set, rank, false);
     std::iter::from_fn(move || walk.next_entry())
 }
@@ -69,8 +69,8 @@ pub(super) fn entries_from(set: &Indexed, rank: usize) -> impl Iterator<Item = S
 /// An iterator over the leaves. The stack holds the path to the current leaf.
 #[derive(Clone, Debug)]
 struct TreeWalk<'a> {
-    set: &'a Indexed,
-    stack: Vec<(&'a Inner, usize)>,
+    set: &'a IndexedZSet,
+    stack: Vec<(&'a InnerNode, usize)>,
     leaf: Option<&'a Leaf>,
     /// The next entry's position in the leaf.
     at: usize,
@@ -78,7 +78,7 @@ struct TreeWalk<'a> {
 }
 
 impl<'a> TreeWalk<'a> {
-    fn new(set: &'a Indexed, rank: usize, descending: bool) -> Self {
+    fn new(set: &'a IndexedZSet, rank: usize, descending: bool) -> Self {
         let mut walk = Self { set, stack: Vec::new(), leaf: None, at: 0, descending };
         if rank >= set.len() {
             return walk;
@@ -92,7 +92,7 @@ impl<'a> TreeWalk<'a> {
                     return walk;
                 }
                 Node::Inner(inner) => {
-                    let (index, below) = inner.child_at(rest);
+                    let (index, below) = inner.child_at_rank(rest);
                     rest -= below;
                     let Some(child) = inner.children().get(index) else {
                         return walk;
@@ -109,7 +109,7 @@ impl<'a> TreeWalk<'a> {
         Some((self.set.member(entry.id), entry.score))
     }
 
-    fn next_entry(&mut self) -> Option<Scored> {
+    fn next_entry(&mut self) -> Option<ScoredId> {
         let leaf = self.leaf?;
         let entry = leaf.get(self.at);
         if self.descending {

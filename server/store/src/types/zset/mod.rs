@@ -18,11 +18,11 @@ pub use iter::Iter;
 pub use range::{LexBound, LexRange, ScoreRange};
 
 use super::{
-    flat::{Buffer, Flatten, Form, Shape},
+    flat::{Buffer, FlatEncoding, FlatForm, Flatten},
     limits::EncodingLimits,
 };
-use compact::{Compact, compare};
-use indexed::Indexed;
+use compact::{CompactZSet, compare};
+use indexed::IndexedZSet;
 
 /// Members with scores, ordered by score and then by member. A score is never NaN.
 #[derive(Clone, Debug)]
@@ -30,12 +30,12 @@ pub struct ZSet(Repr);
 
 #[derive(Clone, Debug)]
 enum Repr {
-    Compact(Compact),
-    Indexed(Box<Indexed>),
+    Compact(CompactZSet),
+    Indexed(Box<IndexedZSet>),
 }
 
 /// If more than 1/16 of a large set is removed at once, one pass over all entries is cheaper than a search for each.
-const BULK_REMOVAL_SHARE: usize = 16;
+const BULK_REMOVAL_LEN_DIVISOR: usize = 16;
 
 /// The result of [`ZSet::upsert`].
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,7 +62,7 @@ impl Default for ZSet {
 impl ZSet {
     /// An empty set, which allocates nothing.
     pub fn new() -> Self {
-        Self(Repr::Compact(Compact::default()))
+        Self(Repr::Compact(CompactZSet::default()))
     }
 
     /// Members in the set.
@@ -87,9 +87,9 @@ impl ZSet {
     }
 
     /// The set's heap block, if it has only one.
-    pub(crate) fn only_block(&self) -> Option<&[u8]> {
+    pub(crate) fn single_heap_block(&self) -> Option<&[u8]> {
         match &self.0 {
-            Repr::Compact(compact) => Some(compact.block()),
+            Repr::Compact(compact) => Some(compact.heap_block()),
             Repr::Indexed(_) => None,
         }
     }
@@ -148,7 +148,7 @@ impl ZSet {
         }
         let too_long = member.len() > limits.zset_max_listpack_value || u32::try_from(member.len()).is_err();
         if too_long || compact.len() >= limits.zset_max_listpack_entries {
-            let mut indexed = Box::new(Indexed::from_compact(compact));
+            let mut indexed = Box::new(IndexedZSet::from_compact(compact));
             let outcome = indexed.upsert(member, |_| Some(score));
             self.0 = Repr::Indexed(indexed);
             return outcome;
@@ -165,7 +165,7 @@ impl ZSet {
         if indexed.len() > limits.zset_max_listpack_entries {
             return;
         }
-        let mut compact = Compact::default();
+        let mut compact = CompactZSet::default();
         for (member, score) in self.iter() {
             compact.insert(member, score);
         }
@@ -216,7 +216,7 @@ impl ZSet {
     }
 
     /// The ranks of the members whose scores lie in `range`; its length is their count.
-    pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
+    pub fn ranks_in_score_range(&self, range: &ScoreRange) -> Range<usize> {
         if range.is_empty() {
             return 0..0;
         }
@@ -228,13 +228,13 @@ impl ZSet {
                 let scores = compact.iter().map(|(_, score)| score).take_while(|score| !range.ends_before(*score));
                 scores.fold((0, 0), |(start, end), score| (start + usize::from(range.starts_after(score)), end + 1))
             }
-            Repr::Indexed(indexed) => indexed.score_bounds(range),
+            Repr::Indexed(indexed) => indexed.rank_bounds_of_scores(range),
         };
         start..end.max(start)
     }
 
     /// The ranks of the members in `range`; meaningful only if all scores are equal, as for ZRANGEBYLEX.
-    pub fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
+    pub fn ranks_in_lex_range(&self, range: &LexRange<'_>) -> Range<usize> {
         let (start, end) = match &self.0 {
             Repr::Compact(compact) => (
                 compact.partition_point(|member, _| range.starts_after(member)),
@@ -260,8 +260,8 @@ impl ZSet {
             *self = Self::new();
             return count;
         }
-        if count > (indexed.len() / BULK_REMOVAL_SHARE).max(1) {
-            indexed.remove_many(ranks.start..ranks.start + count, removed);
+        if count > (indexed.len() / BULK_REMOVAL_LEN_DIVISOR).max(1) {
+            indexed.remove_ranks_in_bulk(ranks.start..ranks.start + count, removed);
             return count;
         }
         for _ in 0..count {
@@ -308,7 +308,7 @@ impl ZSet {
         };
         let to = from.saturating_sub(count.max(1));
         for id in (to..from).rev() {
-            if let Some((member, score)) = indexed.slot(id) {
+            if let Some((member, score)) = indexed.entry_in_slot(id) {
                 visit(member, score);
             }
         }
@@ -317,12 +317,12 @@ impl ZSet {
 
     /// The entries from index `from` on, in storage order. Inserting them in this order into an empty set of the same
     /// encoding keeps scan cursors valid.
-    pub fn stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], f64)> {
+    pub fn iter_stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], f64)> {
         let (compact, indexed) = match &self.0 {
             Repr::Compact(_) => (Some(self.iter().skip(from)), None),
             Repr::Indexed(indexed) => (None, Some(indexed)),
         };
-        compact.into_iter().flatten().chain((from..self.len()).map_while(move |id| indexed?.slot(id)))
+        compact.into_iter().flatten().chain((from..self.len()).map_while(move |id| indexed?.entry_in_slot(id)))
     }
 
     /// A random entry.
@@ -359,21 +359,21 @@ impl ZSet {
     fn nth_unordered(&self, place: usize) -> Option<(&[u8], f64)> {
         match &self.0 {
             Repr::Compact(compact) => compact.iter().nth(place),
-            Repr::Indexed(indexed) => indexed.slot(place),
+            Repr::Indexed(indexed) => indexed.entry_in_slot(place),
         }
     }
 }
 
 impl Flatten for ZSet {
-    const EMPTY: Shape = Shape::ZSet;
+    const EMPTY_ENCODING: FlatEncoding = FlatEncoding::ZSet;
 
     #[inline]
-    fn unflatten(_: Shape, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
-        Self(Repr::Compact(Compact::unflatten(buf, append)))
+    fn unflatten(_: FlatEncoding, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self {
+        Self(Repr::Compact(CompactZSet::unflatten(buf, append)))
     }
 
     #[inline]
-    fn flatten(&mut self) -> Option<Form> {
+    fn flatten(&mut self) -> Option<FlatForm> {
         match &mut self.0 {
             Repr::Compact(compact) => compact.flatten(),
             Repr::Indexed(_) => None,

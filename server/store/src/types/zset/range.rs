@@ -23,8 +23,8 @@ impl ScoreRange {
 
     /// Parses the two ends, such as `-inf`, `1.5` or `(1.5`. `None` if one is not a number.
     pub fn parse(min: &[u8], max: &[u8]) -> Option<Self> {
-        let (min, min_exclusive) = parse_score_end(min)?;
-        let (max, max_exclusive) = parse_score_end(max)?;
+        let (min, min_exclusive) = parse_score_bound(min)?;
+        let (max, max_exclusive) = parse_score_bound(max)?;
         Some(Self { min, max, min_exclusive, max_exclusive })
     }
 
@@ -49,7 +49,7 @@ impl ScoreRange {
     }
 }
 
-fn parse_score_end(text: &[u8]) -> Option<(f64, bool)> {
+fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
     match text {
         [b'(', rest @ ..] => Some((parse_f64(rest)?, true)),
         _ => Some((parse_f64(text)?, false)),

@@ -37,7 +37,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn name(member: u16) -> Vec<u8> {
+fn member_name(member: u16) -> Vec<u8> {
     format!("{}{member}", if member.is_multiple_of(7) { "a member too long to be kept inline:" } else { "m:" })
         .into_bytes()
 }
@@ -46,14 +46,14 @@ fn limits(entries: usize) -> EncodingLimits {
     EncodingLimits { zset_max_listpack_entries: entries, ..EncodingLimits::default() }
 }
 
-fn owned(entries: Iter<'_>) -> Vec<(Vec<u8>, f64)> {
+fn collect_owned(entries: Iter<'_>) -> Vec<(Vec<u8>, f64)> {
     entries.map(|(member, score)| (member.to_vec(), score)).collect()
 }
 
 fn apply(set: &mut ZSet, model: &mut Model, op: &Op, limits: &EncodingLimits) {
     match *op {
         Op::Insert(member, score) => {
-            let (member, score) = (name(member), f64::from(score));
+            let (member, score) = (member_name(member), f64::from(score));
             let expected = match model.0.insert(member.clone(), score) {
                 None => Upserted::Added,
                 Some(old_score) if old_score != score => Upserted::Updated { old_score },
@@ -61,7 +61,7 @@ fn apply(set: &mut ZSet, model: &mut Model, op: &Op, limits: &EncodingLimits) {
             };
             assert_eq!(set.insert(&member, score, limits), expected);
         }
-        Op::Remove(member) => assert_eq!(set.remove(&name(member)), model.0.remove(&name(member))),
+        Op::Remove(member) => assert_eq!(set.remove(&member_name(member)), model.0.remove(&member_name(member))),
         Op::RemoveRanks(start, count) => {
             let ranks = usize::from(start)..usize::from(start) + usize::from(count);
             let mut removed = Vec::new();
@@ -89,21 +89,21 @@ fn apply(set: &mut ZSet, model: &mut Model, op: &Op, limits: &EncodingLimits) {
 fn check_reads(set: &ZSet, model: &Model, low: i8, high: i8, start: usize, count: usize) {
     let sorted = model.sorted();
     assert_eq!(set.len(), sorted.len());
-    assert_eq!(owned(set.iter()), sorted);
+    assert_eq!(collect_owned(set.iter()), sorted);
     for (rank, (member, score)) in sorted.iter().enumerate() {
         assert_eq!(set.rank(member, false), Some((rank, *score)));
         assert_eq!(set.rank(member, true), Some((sorted.len() - 1 - rank, *score)));
         assert_eq!(set.score(member), Some(*score));
     }
     let mut backwards: Vec<_> = sorted.iter().skip(start).take(count).cloned().collect();
-    assert_eq!(owned(set.range(start..start + count, false)), backwards);
+    assert_eq!(collect_owned(set.range(start..start + count, false)), backwards);
     backwards.reverse();
-    assert_eq!(owned(set.range(start..start + count, true)), backwards);
+    assert_eq!(collect_owned(set.range(start..start + count, true)), backwards);
 
     let mut scores = ScoreRange::inclusive(low.into(), high.into());
     (scores.min_exclusive, scores.max_exclusive) = (start % 2 == 1, count % 2 == 1);
     let expected: Vec<_> = sorted.iter().filter(|(_, score)| scores.contains(*score)).cloned().collect();
-    assert_eq!(owned(set.range(set.score_ranks(&scores), false)), expected);
+    assert_eq!(collect_owned(set.range(set.ranks_in_score_range(&scores), false)), expected);
 }
 
 proptest! {
@@ -132,7 +132,7 @@ proptest! {
         }
         let range = LexRange::parse(min.as_bytes(), max.as_bytes()).expect("valid");
         let expected: Vec<&[u8]> = members.iter().map(String::as_bytes).filter(|member| range.contains(member)).collect();
-        let found: Vec<&[u8]> = set.range(set.lex_ranks(&range), false).map(|(member, _)| member).collect();
+        let found: Vec<&[u8]> = set.range(set.ranks_in_lex_range(&range), false).map(|(member, _)| member).collect();
         prop_assert_eq!(found, expected);
     }
 
@@ -140,7 +140,7 @@ proptest! {
     fn scan_visits_every_entry_that_stays(removed in proptest::collection::vec(0u16..500, 0..300), count in 1usize..40) {
         let mut set = ZSet::new();
         for member in 0u16..500 {
-            set.insert(&name(member), f64::from(member), &limits(0));
+            set.insert(&member_name(member), f64::from(member), &limits(0));
         }
         let mut seen = std::collections::HashSet::new();
         let mut removals = removed.chunks(5);
@@ -153,7 +153,7 @@ proptest! {
                 break;
             }
             for &member in removals.next().unwrap_or_default() {
-                set.remove(&name(member));
+                set.remove(&member_name(member));
             }
         }
         prop_assert!(set.iter().all(|(member, _)| seen.contains(member)));
@@ -235,7 +235,7 @@ fn random_picks_are_distinct_and_complete() {
     for limits in [limits(0), limits(200)] {
         let mut set = ZSet::new();
         for member in 0u16..100 {
-            set.insert(&name(member), 1.0, &limits);
+            set.insert(&member_name(member), 1.0, &limits);
         }
         let mut rng = fastrand::Rng::with_seed(3);
         for count in [0, 1, 10, 100, 500] {
@@ -255,7 +255,7 @@ fn bulk_removal_equals_single_removals() {
     let filled = || {
         let mut set = ZSet::new();
         for member in 0u16..3000 {
-            set.insert(&name(member), f64::from(member * 7 % 101), &EncodingLimits::default());
+            set.insert(&member_name(member), f64::from(member * 7 % 101), &EncodingLimits::default());
         }
         set
     };
@@ -267,8 +267,8 @@ fn bulk_removal_equals_single_removals() {
             assert!(one_by_one.remove(member).is_some());
         }
         for member in 3000u16..3100 {
-            at_once.insert(&name(member), f64::from(member % 10), &EncodingLimits::default());
-            one_by_one.insert(&name(member), f64::from(member % 10), &EncodingLimits::default());
+            at_once.insert(&member_name(member), f64::from(member % 10), &EncodingLimits::default());
+            one_by_one.insert(&member_name(member), f64::from(member % 10), &EncodingLimits::default());
         }
         assert_eq!(at_once, one_by_one, "{ranks:?}");
         for (rank, (member, score)) in at_once.iter().enumerate() {
@@ -282,7 +282,7 @@ fn bulk_removal_equals_single_removals() {
 fn scan_visits_every_entry_that_stays_during_bulk_removals() {
     let mut set = ZSet::new();
     for member in 0u16..3000 {
-        set.insert(&name(member), f64::from(member * 7 % 101), &EncodingLimits::default());
+        set.insert(&member_name(member), f64::from(member * 7 % 101), &EncodingLimits::default());
     }
     let mut seen = std::collections::HashSet::new();
     let mut cursor = set.scan(0, 1000, |member, _| seen.extend([member.to_vec()]));

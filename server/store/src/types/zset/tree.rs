@@ -1,8 +1,8 @@
 //! An order-statistic B+tree over (score, member id).
 //!
 //! The tree stores scores and ids only. It cannot order entries with equal scores, because it does not know their
-//! members. So every operation takes a [`Location`], which decides for each entry whether it is before that place in the
-//! order.
+//! members. So every operation takes a [`OrderPosition`], which decides for each entry whether it is before that place
+//! in the order.
 //!
 //! A leaf fills one allocation class. An inner node stores the first entry and the size of each child, so that a search
 //! reads one leaf, and a rank is a sum on the way down.
@@ -13,64 +13,64 @@ const LEAF_CAPACITY: usize = 63;
 const INNER_CAPACITY: usize = 64;
 
 /// Entries in the leaves of a tree that is built from sorted entries. The rest is room for insertions.
-const BUILT_LEAF_LEN: usize = 48;
+const BULK_LOAD_LEAF_LEN: usize = 48;
 
 /// A score and the id of the member that has it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Scored {
+pub(super) struct ScoredId {
     pub(super) score: f64,
     pub(super) id: u32,
 }
 
 /// A position between two entries of the order.
-pub(super) trait Location {
+pub(super) trait OrderPosition {
     /// Whether an entry is before this position.
-    fn is_behind(&self, score: f64, id: u32) -> bool;
+    fn is_after_entry(&self, score: f64, id: u32) -> bool;
 
     /// The number of entries of a sorted run that are before this position.
-    fn search(&self, scores: &[f64], ids: &[u32]) -> usize {
-        partition(0, scores.len().min(ids.len()), |at| self.is_behind(scores[at], ids[at]))
+    fn count_entries_before(&self, scores: &[f64], ids: &[u32]) -> usize {
+        partition_point_between(0, scores.len().min(ids.len()), |at| self.is_after_entry(scores[at], ids[at]))
     }
 }
 
 /// Any predicate that holds for a prefix of the order defines a position.
-impl<F: Fn(f64, u32) -> bool> Location for F {
-    fn is_behind(&self, score: f64, id: u32) -> bool {
+impl<F: Fn(f64, u32) -> bool> OrderPosition for F {
+    fn is_after_entry(&self, score: f64, id: u32) -> bool {
         self(score, id)
     }
 }
 
 /// The position after all lower scores, and after those entries with the same score for which `ties` holds.
-pub(super) struct ByScore<F> {
+pub(super) struct ScorePosition<F> {
     pub(super) score: f64,
     pub(super) ties: F,
 }
 
-impl<F: Fn(u32) -> bool> Location for ByScore<F> {
-    fn is_behind(&self, score: f64, id: u32) -> bool {
+impl<F: Fn(u32) -> bool> OrderPosition for ScorePosition<F> {
+    fn is_after_entry(&self, score: f64, id: u32) -> bool {
         score < self.score || (score == self.score && (self.ties)(id))
     }
 
     /// Counts all lower scores instead of using a binary search. For the few dozen entries of a node that is faster:
     /// the compiler generates branch-free vector code whose cache misses overlap.
-    fn search(&self, scores: &[f64], ids: &[u32]) -> usize {
+    fn count_entries_before(&self, scores: &[f64], ids: &[u32]) -> usize {
         let lower: u64 = scores.iter().map(|&score| u64::from(score < self.score)).sum();
         let lower = lower as usize;
         if scores.get(lower).is_none_or(|&score| score != self.score) {
             return lower;
         }
-        partition(lower, scores.len().min(ids.len()), |at| self.is_behind(scores[at], ids[at]))
+        partition_point_between(lower, scores.len().min(ids.len()), |at| self.is_after_entry(scores[at], ids[at]))
     }
 }
 
 /// Divides `0..len` into as few ranges of at most `len_max` as possible, of about equal length.
-fn groups(len: usize, len_max: usize) -> impl Iterator<Item = std::ops::Range<usize>> {
+fn split_evenly(len: usize, len_max: usize) -> impl Iterator<Item = std::ops::Range<usize>> {
     let count = len.div_ceil(len_max);
     (0..count).map(move |group| len * group / count..len * (group + 1) / count)
 }
 
 /// The first index from `low` to `high` for which `holds` is false.
-fn partition(mut low: usize, mut high: usize, holds: impl Fn(usize) -> bool) -> usize {
+fn partition_point_between(mut low: usize, mut high: usize, holds: impl Fn(usize) -> bool) -> usize {
     while low < high {
         let middle = low.midpoint(high);
         if holds(middle) {
@@ -90,7 +90,7 @@ pub(super) struct Leaf {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inner {
+pub(super) struct InnerNode {
     /// The score of the first entry of each child.
     scores: Vec<f64>,
     /// The id of the first entry of each child.
@@ -104,7 +104,7 @@ pub(super) struct Inner {
 #[derive(Clone, Debug)]
 pub(super) enum Node {
     Leaf(Box<Leaf>),
-    Inner(Box<Inner>),
+    Inner(Box<InnerNode>),
 }
 
 /// The tree; all leaves are at the same depth.
@@ -119,8 +119,8 @@ impl Tree {
     }
 
     /// Builds a tree from sorted entries.
-    pub(super) fn from_sorted(entries: &[Scored]) -> Self {
-        let mut level: Vec<Node> = groups(entries.len(), BUILT_LEAF_LEN)
+    pub(super) fn from_sorted(entries: &[ScoredId]) -> Self {
+        let mut level: Vec<Node> = split_evenly(entries.len(), BULK_LOAD_LEAF_LEN)
             .map(|group| {
                 let mut leaf = Leaf::empty();
                 for (at, entry) in entries[group].iter().enumerate() {
@@ -130,9 +130,11 @@ impl Tree {
             })
             .collect();
         while level.len() > 1 {
-            let groups = groups(level.len(), INNER_CAPACITY);
+            let groups = split_evenly(level.len(), INNER_CAPACITY);
             let mut children = level.into_iter();
-            level = groups.map(|group| Node::Inner(Inner::of(children.by_ref().take(group.len())))).collect();
+            level = groups
+                .map(|group| Node::Inner(InnerNode::from_children(children.by_ref().take(group.len()))))
+                .collect();
         }
         Self { root: level.pop().unwrap_or_else(|| Node::Leaf(Leaf::empty())) }
     }
@@ -142,7 +144,7 @@ impl Tree {
     }
 
     /// Adds an entry after those for which `before` holds.
-    pub(super) fn insert(&mut self, entry: Scored, before: &impl Location) {
+    pub(super) fn insert(&mut self, entry: ScoredId, before: &impl OrderPosition) {
         if let Some(right) = self.root.insert(entry, before) {
             let left = std::mem::replace(&mut self.root, Node::Inner(Box::default()));
             if let Node::Inner(root) = &mut self.root {
@@ -153,7 +155,7 @@ impl Tree {
     }
 
     /// Removes the last entry for which `upto` holds. The predicate must include the entry itself.
-    pub(super) fn remove(&mut self, upto: &impl Location) {
+    pub(super) fn remove(&mut self, upto: &impl OrderPosition) {
         self.root.remove(upto);
         while let Node::Inner(root) = &mut self.root
             && root.children.len() == 1
@@ -164,12 +166,12 @@ impl Tree {
     }
 
     /// Replaces the id of the last entry for which `upto` holds.
-    pub(super) fn renumber(&mut self, upto: &impl Location, id: u32) {
-        self.root.renumber(upto, id);
+    pub(super) fn replace_id(&mut self, upto: &impl OrderPosition, id: u32) {
+        self.root.replace_id(upto, id);
     }
 
     /// The number of entries for which `before` holds.
-    pub(super) fn partition_point(&self, before: &impl Location) -> usize {
+    pub(super) fn partition_point(&self, before: &impl OrderPosition) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
@@ -177,7 +179,7 @@ impl Tree {
                 Node::Leaf(leaf) => return rank + leaf.partition_point(before),
                 Node::Inner(inner) => {
                     let index = inner.child_for(before);
-                    rank += inner.size_before(index);
+                    rank += inner.entries_before_child(index);
                     node = &inner.children[index];
                 }
             }
@@ -191,7 +193,7 @@ impl Tree {
             match node {
                 Node::Leaf(leaf) => return (rest < leaf.len()).then(|| leaf.get(rest).id),
                 Node::Inner(inner) => {
-                    let (index, below) = inner.child_at(rest);
+                    let (index, below) = inner.child_at_rank(rest);
                     rest -= below;
                     node = inner.children.get(index)?;
                 }
@@ -209,48 +211,48 @@ impl Node {
     fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len as usize,
-            Self::Inner(inner) => inner.size_before(inner.sizes.len()),
+            Self::Inner(inner) => inner.entries_before_child(inner.sizes.len()),
         }
     }
 
-    fn first(&self) -> Scored {
+    fn first(&self) -> ScoredId {
         match self {
             Self::Leaf(leaf) => leaf.get(0),
-            Self::Inner(inner) => Scored { score: inner.scores[0], id: inner.ids[0] },
+            Self::Inner(inner) => ScoredId { score: inner.scores[0], id: inner.ids[0] },
         }
     }
 
     /// Returns the new right sibling if the node was split.
-    fn insert(&mut self, entry: Scored, before: &impl Location) -> Option<Self> {
+    fn insert(&mut self, entry: ScoredId, before: &impl OrderPosition) -> Option<Self> {
         match self {
             Self::Leaf(leaf) => leaf.insert(entry, before).map(Self::Leaf),
             Self::Inner(inner) => inner.insert(entry, before).map(Self::Inner),
         }
     }
 
-    fn remove(&mut self, upto: &impl Location) {
+    fn remove(&mut self, upto: &impl OrderPosition) {
         match self {
             Self::Leaf(leaf) => leaf.remove(upto),
             Self::Inner(inner) => inner.remove(upto),
         }
     }
 
-    fn renumber(&mut self, upto: &impl Location, id: u32) {
+    fn replace_id(&mut self, upto: &impl OrderPosition, id: u32) {
         match self {
             Self::Leaf(leaf) => {
                 let at = leaf.partition_point(upto).saturating_sub(1);
                 leaf.ids[at] = id;
             }
             Self::Inner(inner) => {
-                let index = inner.holder_of(upto);
-                inner.children[index].renumber(upto, id);
-                inner.refresh_first(index);
+                let index = inner.child_containing(upto);
+                inner.children[index].replace_id(upto, id);
+                inner.refresh_child_min(index);
             }
         }
     }
 
     /// The number of entries of a leaf, or of children of an inner node.
-    fn width(&self) -> usize {
+    fn fanout(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len as usize,
             Self::Inner(inner) => inner.children.len(),
@@ -258,7 +260,7 @@ impl Node {
     }
 
     /// Appends the content of `right`, which must have the same depth and must fit.
-    fn absorb(&mut self, right: Self) {
+    fn merge_right_sibling(&mut self, right: Self) {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => left.append(&right),
             (Self::Inner(left), Self::Inner(mut right)) => {
@@ -275,9 +277,9 @@ impl Node {
         match self {
             Self::Leaf(_) => size_of::<Leaf>(),
             Self::Inner(inner) => {
-                let per_child = size_of::<Scored>() + size_of::<u32>() + size_of::<Self>();
+                let per_child = size_of::<ScoredId>() + size_of::<u32>() + size_of::<Self>();
                 let below: usize = inner.children.iter().map(Self::allocated_bytes).sum();
-                size_of::<Inner>() + inner.children.capacity() * per_child + below
+                size_of::<InnerNode>() + inner.children.capacity() * per_child + below
             }
         }
     }
@@ -292,16 +294,16 @@ impl Leaf {
         self.len as usize
     }
 
-    pub(super) fn get(&self, at: usize) -> Scored {
-        Scored { score: self.scores[at], id: self.ids[at] }
+    pub(super) fn get(&self, at: usize) -> ScoredId {
+        ScoredId { score: self.scores[at], id: self.ids[at] }
     }
 
-    fn partition_point(&self, before: &impl Location) -> usize {
+    fn partition_point(&self, before: &impl OrderPosition) -> usize {
         let len = self.len();
-        before.search(&self.scores[..len], &self.ids[..len])
+        before.count_entries_before(&self.scores[..len], &self.ids[..len])
     }
 
-    fn insert(&mut self, entry: Scored, before: &impl Location) -> Option<Box<Self>> {
+    fn insert(&mut self, entry: ScoredId, before: &impl OrderPosition) -> Option<Box<Self>> {
         let at = self.partition_point(before);
         if self.len() < LEAF_CAPACITY {
             self.insert_at(at, entry);
@@ -318,7 +320,7 @@ impl Leaf {
         Some(right)
     }
 
-    fn insert_at(&mut self, at: usize, entry: Scored) {
+    fn insert_at(&mut self, at: usize, entry: ScoredId) {
         let len = self.len();
         self.scores.copy_within(at..len, at + 1);
         self.ids.copy_within(at..len, at + 1);
@@ -344,7 +346,7 @@ impl Leaf {
         self.len += right.len;
     }
 
-    fn remove(&mut self, upto: &impl Location) {
+    fn remove(&mut self, upto: &impl OrderPosition) {
         let len = self.len();
         let found = self.partition_point(upto).checked_sub(1);
         debug_assert!(found.is_some(), "only entries that exist are removed");
@@ -356,8 +358,8 @@ impl Leaf {
     }
 }
 
-impl Inner {
-    fn of(children: impl Iterator<Item = Node>) -> Box<Self> {
+impl InnerNode {
+    fn from_children(children: impl Iterator<Item = Node>) -> Box<Self> {
         let mut inner = Box::<Self>::default();
         for (at, child) in children.enumerate() {
             inner.insert_child(at, child);
@@ -370,7 +372,7 @@ impl Inner {
     }
 
     /// The child that holds the entry at a rank of this subtree, and the number of entries before that child.
-    pub(super) fn child_at(&self, rank: usize) -> (usize, usize) {
+    pub(super) fn child_at_rank(&self, rank: usize) -> (usize, usize) {
         let mut below = 0;
         for (index, &size) in self.sizes.iter().enumerate() {
             if rank < below + size as usize {
@@ -382,20 +384,20 @@ impl Inner {
     }
 
     /// The child to search or insert in: the last one whose first entry is before the place.
-    fn child_for(&self, before: &impl Location) -> usize {
-        before.search(&self.scores, &self.ids).saturating_sub(1)
+    fn child_for(&self, before: &impl OrderPosition) -> usize {
+        before.count_entries_before(&self.scores, &self.ids).saturating_sub(1)
     }
 
     /// The child that holds the last entry for which `upto` holds. The entry must exist.
-    fn holder_of(&self, upto: &impl Location) -> usize {
+    fn child_containing(&self, upto: &impl OrderPosition) -> usize {
         self.child_for(upto)
     }
 
-    fn size_before(&self, index: usize) -> usize {
+    fn entries_before_child(&self, index: usize) -> usize {
         self.sizes[..index].iter().map(|&size| size as usize).sum()
     }
 
-    fn refresh_first(&mut self, index: usize) {
+    fn refresh_child_min(&mut self, index: usize) {
         let first = self.children[index].first();
         self.scores[index] = first.score;
         self.ids[index] = first.id;
@@ -427,13 +429,13 @@ impl Inner {
         self.children.remove(at)
     }
 
-    fn insert(&mut self, entry: Scored, before: &impl Location) -> Option<Box<Self>> {
+    fn insert(&mut self, entry: ScoredId, before: &impl OrderPosition) -> Option<Box<Self>> {
         let index = self.child_for(before);
         let split = self.children[index].insert(entry, before);
         self.sizes[index] += 1;
         // Only the first child can get a new first entry.
         if index == 0 {
-            self.refresh_first(0);
+            self.refresh_child_min(0);
         }
         let right = split?;
         self.sizes[index] = self.children[index].len() as u32;
@@ -456,28 +458,28 @@ impl Inner {
         right
     }
 
-    fn remove(&mut self, upto: &impl Location) {
-        let index = self.holder_of(upto);
+    fn remove(&mut self, upto: &impl OrderPosition) {
+        let index = self.child_containing(upto);
         self.children[index].remove(upto);
         self.sizes[index] -= 1;
         if self.sizes[index] == 0 {
             self.remove_child(index);
             return;
         }
-        self.refresh_first(index);
-        self.merge_if_thin(index);
+        self.refresh_child_min(index);
+        self.merge_child_if_underfull(index);
     }
 
     /// Merges a child that became small with a neighbour, if the result still has room to grow.
-    fn merge_if_thin(&mut self, index: usize) {
+    fn merge_child_if_underfull(&mut self, index: usize) {
         let capacity = match &self.children[index] {
             Node::Leaf(_) => LEAF_CAPACITY,
             Node::Inner(_) => INNER_CAPACITY,
         };
-        if self.children[index].width() > capacity / 4 {
+        if self.children[index].fanout() > capacity / 4 {
             return;
         }
-        let fits = |left: usize| self.children[left].width() + self.children[left + 1].width() <= capacity * 3 / 4;
+        let fits = |left: usize| self.children[left].fanout() + self.children[left + 1].fanout() <= capacity * 3 / 4;
         let left = if index + 1 < self.children.len() && fits(index) {
             index
         } else if index > 0 && fits(index - 1) {
@@ -487,7 +489,7 @@ impl Inner {
         };
         let right_size = self.sizes[left + 1];
         let right = self.remove_child(left + 1);
-        self.children[left].absorb(right);
+        self.children[left].merge_right_sibling(right);
         self.sizes[left] += right_size;
     }
 }

@@ -10,7 +10,7 @@ use rustc_apfloat::{
     ieee::{Double, X87DoubleExtended},
 };
 
-use super::{hex_parts, parse_exponent, split_hex};
+use super::{parse_exponent, parse_hex_mantissa_and_exponent, strip_sign_and_hex_prefix};
 
 /// Printed digits after the decimal point, before trailing zeros are removed.
 const PRINTED_DECIMALS: usize = 17;
@@ -37,8 +37,8 @@ impl LongDouble {
         let unsigned = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
         let magnitude = if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
             X87DoubleExtended::INFINITY
-        } else if let Some((_, hex)) = split_hex(text) {
-            let (mantissa, exponent) = hex_parts(hex)?;
+        } else if let Some((_, hex)) = strip_sign_and_hex_prefix(text) {
+            let (mantissa, exponent) = parse_hex_mantissa_and_exponent(hex)?;
             let number = X87DoubleExtended::from_u128(mantissa.into()).value.scalbn(exponent.try_into().ok()?);
             (mantissa == 0 || number.is_finite_non_zero()).then_some(number)?
         } else {

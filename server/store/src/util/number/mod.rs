@@ -106,8 +106,8 @@ fn has_nonzero_digit(text: &[u8]) -> bool {
 
 /// Parses a hexadecimal float such as `0x1.8p3`. `None` if the text is not one, or out of range.
 fn parse_hex_f64(text: &[u8]) -> Option<f64> {
-    let (negative, hex) = split_hex(text)?;
-    let (mantissa, exponent) = hex_parts(hex)?;
+    let (negative, hex) = strip_sign_and_hex_prefix(text)?;
+    let (mantissa, exponent) = parse_hex_mantissa_and_exponent(hex)?;
     if mantissa == 0 {
         return Some(if negative { -0.0 } else { 0.0 });
     }
@@ -121,7 +121,7 @@ fn parse_hex_f64(text: &[u8]) -> Option<f64> {
 }
 
 /// Splits off the sign and the `0x` prefix.
-fn split_hex(text: &[u8]) -> Option<(bool, &[u8])> {
+fn strip_sign_and_hex_prefix(text: &[u8]) -> Option<(bool, &[u8])> {
     let (negative, unsigned) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -136,7 +136,7 @@ fn split_hex(text: &[u8]) -> Option<(bool, &[u8])> {
 /// Mantissa and power of two of a hexadecimal float without its prefix.
 ///
 /// Digits after the first sixteen only set the lowest bit, which is all that rounding needs.
-fn hex_parts(hex: &[u8]) -> Option<(u64, i64)> {
+fn parse_hex_mantissa_and_exponent(hex: &[u8]) -> Option<(u64, i64)> {
     let (mut mantissa, mut exponent) = (0u64, 0i64);
     let (mut seen_digit, mut seen_point) = (false, false);
     let mut rest = hex;
@@ -275,7 +275,7 @@ mod tests {
 
     use super::*;
 
-    fn printed(value: f64) -> String {
+    fn format_f64(value: f64) -> String {
         let mut out = Vec::new();
         write_f64(&mut out, value);
         String::from_utf8(out).expect("ASCII")
@@ -378,7 +378,7 @@ mod tests {
             (f64::MAX, "1.7976931348623157e+308"),
         ];
         for (value, text) in table {
-            assert_eq!(printed(value), text);
+            assert_eq!(format_f64(value), text);
         }
     }
 
@@ -394,7 +394,7 @@ mod tests {
         fn printed_double_parses_to_itself(bits: u64) {
             let value = f64::from_bits(bits);
             prop_assume!(value.is_finite());
-            prop_assert_eq!(parse_f64(printed(value).as_bytes()), Some(value));
+            prop_assert_eq!(parse_f64(format_f64(value).as_bytes()), Some(value));
         }
 
         #[test]

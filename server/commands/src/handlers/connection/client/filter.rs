@@ -12,7 +12,7 @@ use rondache_store::{DATABASES, util::number};
 use crate::handlers::ctx::Ctx;
 
 /// The letters that Valkey accepts after FLAGS. Some of them never apply here.
-const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
+const VALID_FLAG_LETTERS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
 /// A selection of clients.
 pub(super) struct Filter<'a> {
@@ -54,7 +54,7 @@ impl<'a> Filter<'a> {
             let (option, is_negated) = word.strip_prefix(b"not-").map_or((&word[..], false), |option| (option, true));
             let mut values = 1;
             if option == b"id" {
-                let ids = args.from(at + 1).map_while(number::parse_i64).map(|id| positive(id, "client-id"));
+                let ids = args.from(at + 1).map_while(number::parse_i64).map(|id| require_positive(id, "client-id"));
                 let ids: Vec<u64> = ids.collect::<Result<_, _>>()?;
                 values = ids.len();
                 filter.add(Condition::Ids(ids), is_negated);
@@ -120,10 +120,10 @@ impl<'a> Condition<'a> {
                     _ => return Err(CommandError::err(format_args!("{name} number should be between 0 and {last}"))),
                 }
             }
-            b"flags" => Self::Flags(letters(FLAGS, "flags")?),
+            b"flags" => Self::Flags(letters(VALID_FLAG_LETTERS, "flags")?),
             b"capa" => Self::Capabilities(letters(b"r", "capa")?),
-            b"maxage" if !is_negated => Self::AgeSeconds(positive(integer("maxage")?, "maxage")?),
-            b"idle" if !is_negated => Self::IdleSeconds(positive(integer("idle")?, "idle")?),
+            b"maxage" if !is_negated => Self::AgeSeconds(require_positive(integer("maxage")?, "maxage")?),
+            b"idle" if !is_negated => Self::IdleSeconds(require_positive(integer("idle")?, "idle")?),
             _ => return Err(CommandError::Syntax),
         })
     }
@@ -135,15 +135,15 @@ impl<'a> Condition<'a> {
         match self {
             Self::Ids(ids) => ids.contains(&client.id),
             Self::Class(class) => client.class() == *class,
-            Self::Addr(addr) => is(&client.shown_addrs().0, addr),
-            Self::LocalAddr(addr) => is(&client.shown_addrs().1, addr),
+            Self::Addr(addr) => is(&client.display_addrs().0, addr),
+            Self::LocalAddr(addr) => is(&client.display_addrs().1, addr),
             Self::Ip(ip) => facts.unix_socket.is_none() && is(&client.addr.ip().to_string(), ip),
             Self::User(name) => facts.user.as_ref().is_some_and(|user| is(user, name)),
             Self::Name(name) => is(&facts.name, name),
             Self::LibName(name) => is(&facts.lib_name, name),
             Self::LibVersion(version) => is(&facts.lib_ver, version),
             Self::Db(db) => facts.db == *db,
-            Self::Flags(letters) => has_all(&client::flags(client, facts), letters),
+            Self::Flags(letters) => has_all(&client::client_list_flags(client, facts), letters),
             Self::Capabilities(letters) => has_all(facts.capabilities, letters),
             Self::AgeSeconds(min) => now_ms.saturating_sub(client.created_ms) / 1000 >= *min,
             Self::IdleSeconds(min) => now_ms.saturating_sub(client.active_ms.load(Relaxed)) / 1000 >= *min,
@@ -151,7 +151,7 @@ impl<'a> Condition<'a> {
     }
 }
 
-fn positive(number: i64, name: &str) -> Result<u64, CommandError> {
+fn require_positive(number: i64, name: &str) -> Result<u64, CommandError> {
     let positive = u64::try_from(number).ok().filter(|number| *number > 0);
     positive.ok_or_else(|| CommandError::err(format_args!("{name} should be greater than 0")))
 }

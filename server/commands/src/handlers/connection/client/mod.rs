@@ -7,7 +7,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use rondache_node::{
     clients::{
-        client::{Client, TOPOLOGY_CAPABILITY, describe},
+        client::{Client, TOPOLOGY_CAPABILITY, write_client_list_line},
         mailbox::CloseReason,
     },
     session::ReplyMode,
@@ -24,7 +24,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::filter::Filter;
 use crate::handlers::{
     ctx::{BlockSpec, Ctx},
-    help, subcommand,
+    help, resolve_subcommand,
 };
 
 const HELP: &[(&str, &str)] = &[
@@ -58,7 +58,7 @@ const HELP: &[(&str, &str)] = &[
 
 /// `CLIENT subcommand …`
 pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    match subcommand(ctx.spec, args)?.name {
+    match resolve_subcommand(ctx.spec, args)?.name {
         "caching" => tracking::caching(ctx, args),
         "capa" => {
             if (2..args.len()).any(|at| args.is(at, "redirect")) {
@@ -124,7 +124,7 @@ fn setinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !is_name && !args.is(2, "lib-ver") {
         return Err(CommandError::err(format_args!("Unrecognized option '{option}'")));
     }
-    let Some(value) = printable(args.get(3)) else {
+    let Some(value) = to_name_if_valid(args.get(3)) else {
         return Err(CommandError::err(format_args!("{option} cannot contain spaces, newlines or special characters.")));
     };
     let mut facts = ctx.session.client.facts.lock();
@@ -139,11 +139,11 @@ fn setinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// # Errors
 /// It is too long, or contains spaces, line ends or control characters.
 pub(in crate::handlers::connection) fn checked_name(name: &[u8]) -> Result<String, CommandError> {
-    printable(name)
+    to_name_if_valid(name)
         .ok_or_else(|| CommandError::err("Client names cannot contain spaces, newlines or special characters."))
 }
 
-fn printable(text: &[u8]) -> Option<String> {
+fn to_name_if_valid(text: &[u8]) -> Option<String> {
     let is_printable = text.len() <= NAME_LEN_MAX && text.iter().all(|byte| (b'!'..=b'~').contains(byte));
     is_printable.then(|| String::from_utf8_lossy(text).into_owned())
 }
@@ -151,7 +151,7 @@ fn printable(text: &[u8]) -> Option<String> {
 /// `CLIENT PAUSE timeout-ms [WRITE|ALL]`
 fn pause(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 4 {
-        return Err(crate::handlers::unknown_subcommand(ctx.spec, args));
+        return Err(crate::handlers::unknown_subcommand_error(ctx.spec, args));
     }
     let all = args.len() == 3 || args.is(3, "all");
     if !all && !args.is(3, "write") {
@@ -180,7 +180,7 @@ fn unpause(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 /// `CLIENT UNBLOCK id [TIMEOUT|ERROR]`
 fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 4 {
-        return Err(crate::handlers::unknown_subcommand(ctx.spec, args));
+        return Err(crate::handlers::unknown_subcommand_error(ctx.spec, args));
     }
     let with_error = args.len() == 4 && args.is(3, "error");
     if args.len() == 4 && !with_error && !args.is(3, "timeout") {
@@ -194,9 +194,9 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             .clients
             .get(id)
             .filter(|client| client.unblock_remotely(with_error))
-            .inspect(|client| ending.add(client))
+            .inspect(|client| ending.wait_for_client(client))
             .is_some();
-    ending.reply(ctx, TimeoutReply::Count(is_unblocked.into()));
+    ending.reply_when_unblocked(ctx, TimeoutReply::Count(is_unblocked.into()));
     Ok(())
 }
 
@@ -216,17 +216,17 @@ impl RemoteUnblocks {
         Self { guard: Arc::new(ended.clone().drop_guard()), ended }
     }
 
-    fn add(&self, client: &Client) {
+    fn wait_for_client(&self, client: &Client) {
         client.hold_during_remote_wait(&self.guard);
     }
 
-    fn reply(self, ctx: &mut Ctx<'_, '_>, on_timeout: TimeoutReply) {
+    fn reply_when_unblocked(self, ctx: &mut Ctx<'_, '_>, on_timeout: TimeoutReply) {
         drop(self.guard);
         if self.ended.is_cancelled() || ctx.session.modes.closes {
             return on_timeout.write(&mut ctx.reply);
         }
         let (keys, timeout_ms, until) = (Vec::new(), Some(Self::TIMEOUT_MS), Some(self.ended));
-        ctx.block_as(BlockSpec {
+        ctx.block_with_spec(BlockSpec {
             keys,
             timeout_ms,
             on_timeout,
@@ -252,13 +252,13 @@ fn reply(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else {
         return Err(CommandError::Syntax);
     }
-    ctx.session.refresh_mode();
+    ctx.session.update_is_plain();
     Ok(())
 }
 
 /// `CLIENT NO-EVICT ON|OFF`
 fn no_evict(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let on = switch(args)?;
+    let on = parse_on_off(args)?;
     ctx.session.client.facts.lock().no_evict = on;
     ctx.reply.ok();
     Ok(())
@@ -266,14 +266,14 @@ fn no_evict(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `CLIENT NO-TOUCH ON|OFF`
 fn no_touch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let on = switch(args)?;
+    let on = parse_on_off(args)?;
     ctx.session.modes.no_touch = on;
     ctx.session.client.facts.lock().no_touch = on;
     ctx.reply.ok();
     Ok(())
 }
 
-fn switch(args: &Args<'_>) -> Result<bool, CommandError> {
+fn parse_on_off(args: &Args<'_>) -> Result<bool, CommandError> {
     match (args.is(2, "on"), args.is(2, "off")) {
         (true, _) => Ok(true),
         (_, true) => Ok(false),
@@ -285,7 +285,7 @@ fn switch(args: &Args<'_>) -> Result<bool, CommandError> {
 fn info(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let client = ctx.session.client.clone();
     let mut text = String::new();
-    append(&mut text, ctx, args, &client);
+    append_client_info_line(&mut text, ctx, args, &client);
     ctx.reply.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
@@ -295,13 +295,13 @@ fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let mut text = String::new();
     let filter = Filter::parse(ctx, args, false)?;
     for client in ctx.node.clients.all().iter().filter(|client| filter.selects(ctx, client)) {
-        append(&mut text, ctx, args, client);
+        append_client_info_line(&mut text, ctx, args, client);
     }
     ctx.reply.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
-fn append(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>, client: &Client) {
+fn append_client_info_line(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>, client: &Client) {
     let is_self = client.id == ctx.session.client.id;
     if client.mailbox.is_closing() && !is_self {
         return;
@@ -309,7 +309,7 @@ fn append(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>, client: &Client
     let running = rondache_protocol::command::lookup(ctx.spec.name.as_bytes())
         .filter(|_| is_self)
         .map(|index| LastCommand::of(index, args));
-    describe(text, client, ctx.now_ms(), running);
+    write_client_list_line(text, client, ctx.now_ms(), running);
     text.push('\n');
 }
 
@@ -328,13 +328,13 @@ fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.session.modes.closes = true;
         } else {
             client.mailbox.close(CloseReason::Killed);
-            ending.add(&client);
+            ending.wait_for_client(&client);
         }
     }
     match args.len() {
         3 if killed == 0 => return Err(CommandError::err("No such client")),
-        3 => ending.reply(ctx, TimeoutReply::Ok),
-        _ => ending.reply(ctx, TimeoutReply::Count(killed)),
+        3 => ending.reply_when_unblocked(ctx, TimeoutReply::Ok),
+        _ => ending.reply_when_unblocked(ctx, TimeoutReply::Count(killed)),
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::handlers::ctx::Ctx;
 
 /// The options of CLIENT TRACKING.
 #[derive(Default)]
-struct Request<'a> {
+struct TrackingRequest<'a> {
     options: Options,
     redirect: Option<Arc<Client>>,
     prefixes: Vec<&'a [u8]>,
@@ -23,12 +23,12 @@ struct Request<'a> {
 
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix [PREFIX prefix …]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 pub(super) fn tracking(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = Request::parse(ctx, args)?;
+    let request = TrackingRequest::parse(ctx, args)?;
     let hub = &ctx.node.hub;
     if args.is(2, "on") {
-        request.check(ctx.session)?;
-        let Request { options, redirect, prefixes } = request;
-        ctx.session.track(hub, options, redirect, prefixes.into_iter());
+        request.check_option_conflicts(ctx.session)?;
+        let TrackingRequest { options, redirect, prefixes } = request;
+        ctx.session.start_tracking(hub, options, redirect, prefixes.into_iter());
     } else if args.is(2, "off") {
         ctx.session.stop_tracking(hub);
     } else {
@@ -38,7 +38,7 @@ pub(super) fn tracking(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     Ok(())
 }
 
-impl<'a> Request<'a> {
+impl<'a> TrackingRequest<'a> {
     fn parse(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<Self, CommandError> {
         let mut request = Self::default();
         let mut index = 3;
@@ -79,8 +79,8 @@ impl<'a> Request<'a> {
     }
 
     /// Refuses options that contradict each other, or the client's present tracking mode.
-    fn check(&self, session: &Session) -> CommandResult {
-        const SWITCH: &str =
+    fn check_option_conflicts(&self, session: &Session) -> CommandResult {
+        const MODE_SWITCH_ERROR_SUFFIX: &str =
             "before disabling tracking for this client, and then re-enabling it with a different mode.";
         let options = &self.options;
         let current = session.pushes.tracking.as_ref().map(|state| state.tracker.options);
@@ -88,7 +88,9 @@ impl<'a> Request<'a> {
             return Err(CommandError::err("PREFIX option requires BCAST mode to be enabled"));
         }
         if current.is_some_and(|current| current.broadcast != options.broadcast) {
-            return Err(CommandError::err(format_args!("You can't switch BCAST mode on/off {SWITCH}")));
+            return Err(CommandError::err(format_args!(
+                "You can't switch BCAST mode on/off {MODE_SWITCH_ERROR_SUFFIX}"
+            )));
         }
         if options.broadcast && (options.optin || options.optout) {
             return Err(CommandError::err("OPTIN and OPTOUT are not compatible with BCAST"));
@@ -97,7 +99,9 @@ impl<'a> Request<'a> {
             return Err(CommandError::err("You can't specify both OPTIN mode and OPTOUT mode"));
         }
         if current.is_some_and(|current| options.optin && current.optout || options.optout && current.optin) {
-            return Err(CommandError::err(format_args!("You can't switch OPTIN/OPTOUT mode {SWITCH}")));
+            return Err(CommandError::err(format_args!(
+                "You can't switch OPTIN/OPTOUT mode {MODE_SWITCH_ERROR_SUFFIX}"
+            )));
         }
         self.check_prefixes(session)
     }
@@ -151,19 +155,19 @@ pub(super) fn caching(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `CLIENT GETREDIR`
 pub(super) fn getredir(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    ctx.reply.integer(redirect_of(ctx.session));
+    ctx.reply.integer(redirect_client_id(ctx.session));
     Ok(())
 }
 
 /// The client that receives the invalidations. 0: this client. -1: tracking is off.
-fn redirect_of(session: &Session) -> i64 {
+fn redirect_client_id(session: &Session) -> i64 {
     let Some(state) = &session.pushes.tracking else { return -1 };
     state.tracker.redirect.as_ref().map_or(0, |redirect| i64::try_from(redirect.id).unwrap_or(i64::MAX))
 }
 
 /// `CLIENT TRACKINGINFO`
 pub(super) fn trackinginfo(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    let redirect = redirect_of(ctx.session);
+    let redirect = redirect_client_id(ctx.session);
     let mut flags = Vec::new();
     let state = ctx.session.pushes.tracking.as_deref();
     flags.push(if state.is_some() { "on" } else { "off" });

@@ -15,7 +15,7 @@ use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
 use rondache_store::types::hashing::KeyedMap;
 
 use super::{
-    Change,
+    ChangeSource,
     tracker::{InvalidatedKeys, Tracker},
 };
 
@@ -27,21 +27,21 @@ const PENDING_KEYS_MAX: usize = 1024;
 /// Changed keys are collected until the end of the batch that has changed them, and are then sent in one message per
 /// client and prefix.
 #[derive(Debug, Default)]
-pub(super) struct Broadcast {
+pub(super) struct BcastPrefixes {
     len: AtomicUsize,
     has_pending: AtomicBool,
     /// One lock for all prefixes, because a key is compared with each of them.
-    prefixes: Mutex<BTreeMap<Box<[u8]>, Prefix>>,
+    prefixes: Mutex<BTreeMap<Box<[u8]>, TrackedPrefix>>,
 }
 
 #[derive(Debug, Default)]
-struct Prefix {
+struct TrackedPrefix {
     trackers: HashMap<u64, Arc<Tracker>>,
     /// The changed keys, with the last change of each.
-    changed: KeyedMap<Box<[u8]>, Change>,
+    changed: KeyedMap<Box<[u8]>, ChangeSource>,
 }
 
-impl Broadcast {
+impl BcastPrefixes {
     /// Adds a client to a prefix. Replaces an earlier tracker of the same client.
     pub(super) fn add(&self, prefix: &[u8], tracker: &Arc<Tracker>) {
         let mut prefixes = self.prefixes.lock();
@@ -67,7 +67,7 @@ impl Broadcast {
     }
 
     /// Records a change of `key` under each matching prefix. Sends a prefix's keys if they reach `PENDING_KEYS_MAX`.
-    pub(super) fn note(&self, key: &[u8], change: Change, limit: &OutputLimit) {
+    pub(super) fn record_change(&self, key: &[u8], change: ChangeSource, limit: &OutputLimit) {
         if self.len() == 0 {
             return;
         }
@@ -76,13 +76,13 @@ impl Broadcast {
                 entry.changed.insert(key.into(), change);
                 self.has_pending.store(true, Ordering::Release);
                 if entry.changed.len() >= PENDING_KEYS_MAX {
-                    entry.send(limit);
+                    entry.send_invalidations(limit);
                 }
             }
         }
     }
 
-    /// Whether [`Broadcast::flush`] has something to send.
+    /// Whether [`BcastPrefixes::flush`] has something to send.
     #[inline]
     pub(super) fn has_pending(&self) -> bool {
         self.has_pending.load(Ordering::Acquire)
@@ -92,19 +92,19 @@ impl Broadcast {
     pub(super) fn flush(&self, limit: &OutputLimit) {
         let mut prefixes = self.prefixes.lock();
         self.has_pending.store(false, Ordering::Release);
-        prefixes.values_mut().for_each(|entry| entry.send(limit));
+        prefixes.values_mut().for_each(|entry| entry.send_invalidations(limit));
     }
 }
 
-impl Prefix {
-    fn send(&mut self, limit: &OutputLimit) {
+impl TrackedPrefix {
+    fn send_invalidations(&mut self, limit: &OutputLimit) {
         if self.changed.is_empty() {
             return;
         }
         let changed = std::mem::take(&mut self.changed);
         let all = encode_keys(changed.keys());
         for (id, tracker) in &self.trackers {
-            let is_told = |change: &Change| {
+            let is_told = |change: &ChangeSource| {
                 (change.is_local || !tracker.gets_local_changes_only)
                     && !(tracker.options.noloop && change.origin == *id)
             };

@@ -32,14 +32,14 @@ use rondache_protocol::bus::forward::Invalidation;
 use tokio::sync::Notify;
 
 pub use self::tracker::{Options, Tracker};
-use self::{broadcast::Broadcast, table::Table, tracker::InvalidatedKeys};
-use super::{HubContext, late::LateFrames};
+use self::{broadcast::BcastPrefixes, table::Table, tracker::InvalidatedKeys};
+use super::{HubContext, late::DeferredFrameQueue};
 
 /// The most keys that one read removes from the table while the table exceeds its limit.
-const TRIM_PER_READ: usize = 16;
+const KEYS_TRIMMED_PER_READ: usize = 16;
 
 /// How many keys housekeeping removes at once, after the limit was lowered.
-const TRIM_PER_TICK: usize = 50_000;
+const KEYS_TRIMMED_PER_TICK: usize = 50_000;
 
 /// A connection's state for CLIENT TRACKING.
 #[derive(Debug)]
@@ -61,9 +61,9 @@ impl TrackingState {
     }
 }
 
-/// A change of a key.
+/// Which client and which node have changed a key.
 #[derive(Clone, Copy, Debug)]
-struct Change {
+struct ChangeSource {
     /// The client of this node that has made the change. 0: none.
     origin: u64,
     /// Whether this node has made the change, and not another one that owns the key.
@@ -77,15 +77,15 @@ pub struct Tracking {
     /// The number of trackers. The lock also guards updates of the tracking flag that every write checks.
     trackers_len: Mutex<usize>,
     table: Table,
-    broadcast: Broadcast,
+    broadcast: BcastPrefixes,
     /// Whether the table may still contain ids of clients that have left.
     has_stale_ids: AtomicBool,
     /// Whether clients may cache keys that the table lacks, because another node's report of a read can be lost.
     expects_reads: AtomicBool,
     /// Other nodes with tracking clients.
-    followers: Followers,
+    followers: FollowerNodeLinks,
     /// Clients of other nodes that want no invalidations for their own writes.
-    writers: Writers,
+    writers: ClientIdMap,
     /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
     begun: Notify,
     live: Arc<HubContext>,
@@ -97,11 +97,11 @@ impl Tracking {
             trackers: DashMap::new(),
             trackers_len: Mutex::default(),
             table: Table::default(),
-            broadcast: Broadcast::default(),
+            broadcast: BcastPrefixes::default(),
             has_stale_ids: AtomicBool::new(false),
             expects_reads: AtomicBool::new(false),
-            followers: Followers::default(),
-            writers: Writers::default(),
+            followers: FollowerNodeLinks::default(),
+            writers: ClientIdMap::default(),
             begun: Notify::new(),
             live,
         }
@@ -152,32 +152,32 @@ impl Tracking {
 
     /// Records the keys that a client has read. The shards of this node's own keys must be locked. If the table is
     /// full, also removes some keys from it, and sends invalidations for them.
-    pub fn remember<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
+    pub fn record_reads<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
         keys.for_each(|key| self.table.insert(key, client_id));
-        self.trim(TRIM_PER_READ);
+        self.trim_table(KEYS_TRIMMED_PER_READ);
     }
 
     /// Records a read if `reader` is a client of this node. Otherwise reports it to all following nodes, so that the
     /// client's entry node records it. The key's shard must be locked.
-    pub fn report_read(&self, reader: Writer, key: &[u8]) {
-        if !self.remember_if_own(reader, key) {
+    pub fn report_read(&self, reader: GlobalClientId, key: &[u8]) {
+        if !self.record_read_if_local_client(reader, key) {
             self.followers.send(Invalidation::ReadBy(reader, key));
         }
     }
 
     /// Records the read of `key` if `reader` is a tracking client of this node. Returns whether `reader` belongs to
     /// this node, tracking or not.
-    pub fn remember_if_own(&self, reader: Writer, key: &[u8]) -> bool {
-        let id = self.writers.own_client(reader);
+    pub fn record_read_if_local_client(&self, reader: GlobalClientId, key: &[u8]) -> bool {
+        let id = self.writers.local_client_id(reader);
         if self.trackers.contains_key(&id) {
-            self.remember(id, std::iter::once(key));
+            self.record_reads(id, std::iter::once(key));
         }
         id != 0
     }
 
     /// Records that another node may report reads. If its link breaks, reports can be lost, so clients may cache keys
     /// that the table lacks.
-    pub fn expect_reads(&self) {
+    pub fn expect_remote_read_reports(&self) {
         self.expects_reads.store(true, Ordering::Relaxed);
     }
 
@@ -185,30 +185,30 @@ impl Tracking {
     /// must be locked.
     pub(super) fn invalidate(&self, origin: u64, key: &[u8]) {
         if !self.followers.is_empty() {
-            self.followers.send(match self.writers.of(origin) {
+            self.followers.send(match self.writers.remote_client_for(origin) {
                 Some(writer) => Invalidation::KeyBy(writer, key),
                 None => Invalidation::Key(key),
             });
         }
-        self.invalidate_for(Change { origin, is_local: true }, key);
+        self.invalidate_local_clients(ChangeSource { origin, is_local: true }, key);
     }
 
     /// Sends invalidations to this node's clients for a key that was changed at another node.
-    pub fn invalidate_for_peer(&self, writer: Option<Writer>, key: &[u8]) {
-        let origin = writer.map_or(0, |writer| self.writers.own_client(writer));
-        self.invalidate_for(Change { origin, is_local: false }, key);
+    pub fn invalidate_remote_change(&self, writer: Option<GlobalClientId>, key: &[u8]) {
+        let origin = writer.map_or(0, |writer| self.writers.local_client_id(writer));
+        self.invalidate_local_clients(ChangeSource { origin, is_local: false }, key);
     }
 
-    fn invalidate_for(&self, change: Change, key: &[u8]) {
-        let (limit, origin) = (self.live.push_limit(), change.origin);
-        self.broadcast.note(key, change, &limit);
+    fn invalidate_local_clients(&self, change: ChangeSource, key: &[u8]) {
+        let (limit, origin) = (self.live.pubsub_output_limit(), change.origin);
+        self.broadcast.record_change(key, change, &limit);
         if let Some(ids) = self.table.remove(key) {
             self.invalidate_readers(&ids, origin, key);
         }
     }
 
     fn invalidate_readers(&self, ids: &[u64], origin: u64, key: &[u8]) {
-        let limit = self.live.push_limit();
+        let limit = self.live.pubsub_output_limit();
         for id in ids {
             // Cloning releases the registry's guard before the mailbox is locked.
             let Some(tracker) = self.trackers.get(id).map(|entry| entry.value().clone()) else { continue };
@@ -221,9 +221,9 @@ impl Tracking {
 
     /// Sends the collected invalidations of broadcast mode. Called at the end of a batch.
     #[inline]
-    pub fn flush(&self) {
+    pub fn flush_bcast_invalidations(&self) {
         if self.broadcast.has_pending() {
-            self.broadcast.flush(&self.live.push_limit());
+            self.broadcast.flush(&self.live.pubsub_output_limit());
         }
     }
 
@@ -236,12 +236,12 @@ impl Tracking {
 
     /// Clears the table, and tells this node's clients to drop all cached keys, because any key of another node may
     /// have changed. Skips clients that track only this node's changes.
-    pub fn invalidate_all_for_peer(&self) {
+    pub fn invalidate_all_on_remote_change(&self) {
         self.invalidate_clients(|tracker| !tracker.gets_local_changes_only);
     }
 
     fn invalidate_clients(&self, is_affected: impl Fn(&Tracker) -> bool) {
-        let limit = self.live.push_limit();
+        let limit = self.live.pubsub_output_limit();
         self.table.clear();
         for entry in self.trackers.iter().filter(|entry| is_affected(entry.value())) {
             entry.value().send(InvalidatedKeys::All, &limit);
@@ -250,30 +250,30 @@ impl Tracking {
 
     /// Tells the tracking clients to drop all cached keys, because changes at other nodes may have been missed. Does
     /// nothing if no client can have cached a key.
-    pub fn invalidate_after_gap(&self) {
-        if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.keys() > 0 || self.broadcast.len() > 0 {
-            self.invalidate_all_for_peer();
+    pub fn invalidate_after_missed_changes(&self) {
+        if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.key_count() > 0 || self.broadcast.len() > 0 {
+            self.invalidate_all_on_remote_change();
         }
     }
 
-    /// Until [`Tracking::forget_writer`], changes under this id belong to a client of another node that wants no
-    /// invalidations for its own writes.
-    pub fn note_writer(&self, id: u64, writer: Writer) {
+    /// Attributes changes under the local client id `id` to `writer`, a NOLOOP client of another node, until
+    /// `unregister_noloop_writer` is called.
+    pub fn register_noloop_writer(&self, id: u64, writer: GlobalClientId) {
         self.writers.add(id, writer);
     }
 
-    /// Undoes `note_writer` when the request is complete.
-    pub fn forget_writer(&self, id: u64) {
+    /// Undoes `register_noloop_writer` when the request is complete.
+    pub fn unregister_noloop_writer(&self, id: u64) {
         self.writers.remove(id);
     }
 
     /// Registers a worker's origin id. Other nodes refer to this node's clients by origin id and client id.
-    pub fn add_origin(&self, origin: u64) {
-        self.writers.add_origin(origin);
+    pub fn register_worker_origin(&self, origin: u64) {
+        self.writers.register_worker_origin(origin);
     }
 
     /// Starts sending an invalidation to another node for every changed key.
-    pub fn add_follower(&self, follower: &Arc<LateFrames>) {
+    pub fn add_follower(&self, follower: &Arc<DeferredFrameQueue>) {
         let len = self.trackers_len.lock();
         self.followers.add(follower);
         self.live.interest.set_tracking(true);
@@ -281,7 +281,7 @@ impl Tracking {
     }
 
     /// Stops sending invalidations to another node.
-    pub fn remove_follower(&self, follower: &Arc<LateFrames>) {
+    pub fn remove_follower(&self, follower: &Arc<DeferredFrameQueue>) {
         if self.followers.remove(follower) {
             self.has_stale_ids.store(true, Ordering::Relaxed);
         }
@@ -295,8 +295,8 @@ impl Tracking {
     /// Housekeeping: sends pending BCAST invalidations, and removes keys beyond the limit and the ids of clients that
     /// have left. Turns off the store's tracking checks when no client or node needs them.
     pub fn tidy(&self) {
-        self.flush();
-        self.trim(TRIM_PER_TICK);
+        self.flush_bcast_invalidations();
+        self.trim_table(KEYS_TRIMMED_PER_TICK);
         if self.has_stale_ids.swap(false, Ordering::Relaxed) {
             // Check each id, even if no client tracks at present: the records of a client that starts at this moment
             // must stay.
@@ -308,7 +308,7 @@ impl Tracking {
 
     /// Removes at most `effort` keys while there are more than `tracking-table-max-keys`. Their clients get
     /// invalidations, as if the keys had changed.
-    fn trim(&self, effort: usize) {
+    fn trim_table(&self, effort: usize) {
         let keys_max = self.live.tracked_keys_max.load(Ordering::Relaxed);
         if keys_max == 0 {
             return;
@@ -324,25 +324,25 @@ impl Tracking {
 
     /// The number of tracking clients.
     #[must_use]
-    pub fn clients(&self) -> usize {
+    pub fn client_count(&self) -> usize {
         *self.trackers_len.lock()
     }
 
     /// The number of recorded keys.
     #[must_use]
-    pub fn keys(&self) -> usize {
-        self.table.keys()
+    pub fn key_count(&self) -> usize {
+        self.table.key_count()
     }
 
     /// The number of recorded pairs of a key and a client.
     #[must_use]
-    pub fn items(&self) -> usize {
-        self.table.items()
+    pub fn key_client_pair_count(&self) -> usize {
+        self.table.key_client_pair_count()
     }
 
     /// The number of prefixes.
     #[must_use]
-    pub fn prefixes(&self) -> usize {
+    pub fn prefix_count(&self) -> usize {
         self.broadcast.len()
     }
 }
@@ -351,19 +351,19 @@ impl Tracking {
 ///
 /// Bound: one per other node.
 #[derive(Debug, Default)]
-struct Followers {
+struct FollowerNodeLinks {
     len: AtomicUsize,
     /// Lock order: after a shard, before the connections' own locks.
-    links: RwLock<Vec<Arc<LateFrames>>>,
+    links: RwLock<Vec<Arc<DeferredFrameQueue>>>,
 }
 
-impl Followers {
+impl FollowerNodeLinks {
     fn is_empty(&self) -> bool {
         self.len.load(Ordering::Acquire) == 0
     }
 
     /// Adds a connection, if it is not there yet.
-    fn add(&self, link: &Arc<LateFrames>) {
+    fn add(&self, link: &Arc<DeferredFrameQueue>) {
         let mut links = self.links.write();
         if !links.iter().any(|known| Arc::ptr_eq(known, link)) {
             links.push(link.clone());
@@ -372,7 +372,7 @@ impl Followers {
     }
 
     /// Removes a connection. Returns `false` if it was not there.
-    fn remove(&self, link: &Arc<LateFrames>) -> bool {
+    fn remove(&self, link: &Arc<DeferredFrameQueue>) -> bool {
         if self.is_empty() {
             return false;
         }
@@ -385,7 +385,7 @@ impl Followers {
 
     fn send(&self, stale: Invalidation<'_>) {
         if !self.is_empty() {
-            self.links.read().iter().for_each(|link| link.invalidate(stale));
+            self.links.read().iter().for_each(|link| link.push_invalidation(stale));
         }
     }
 }
@@ -393,25 +393,25 @@ impl Followers {
 // NOLOOP across nodes: recognises a client's own writes when they run at a node other than its entry node.
 
 /// Identifies a client across the cluster: the origin id of its worker, and its client id at its entry node.
-pub(crate) type Writer = (u64, u64);
+pub(crate) type GlobalClientId = (u64, u64);
 
 /// A placeholder for any origin id of this node. It is never sent to another node.
-pub const OWN_ORIGIN: u64 = 0;
+pub const LOCAL_ORIGIN_ID: u64 = 0;
 
 /// The clients of other nodes that write here, and the origin ids of this node's workers.
 ///
 /// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
 #[derive(Debug, Default)]
-struct Writers {
+struct ClientIdMap {
     len: AtomicUsize,
     /// Clients of other nodes, by the local client id under which their writes run.
-    remote_by_local_id: DashMap<u64, Writer>,
+    remote_by_local_id: DashMap<u64, GlobalClientId>,
     /// The origin ids of this node's workers.
     origins: RwLock<Vec<u64>>,
 }
 
-impl Writers {
-    fn add(&self, id: u64, writer: Writer) {
+impl ClientIdMap {
+    fn add(&self, id: u64, writer: GlobalClientId) {
         if self.remote_by_local_id.insert(id, writer).is_none() {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -424,19 +424,19 @@ impl Writers {
     }
 
     /// The client of another node that writes here under this id, if it wants no invalidations for its own writes.
-    fn of(&self, id: u64) -> Option<Writer> {
+    fn remote_client_for(&self, id: u64) -> Option<GlobalClientId> {
         if self.len.load(Ordering::Relaxed) == 0 {
             return None;
         }
         self.remote_by_local_id.get(&id).map(|entry| *entry.value())
     }
 
-    fn add_origin(&self, origin: u64) {
+    fn register_worker_origin(&self, origin: u64) {
         self.origins.write().push(origin);
     }
 
     /// The id of a client of this node. 0 if it belongs to another node.
-    fn own_client(&self, (origin, client): Writer) -> u64 {
-        if origin == OWN_ORIGIN || self.origins.read().contains(&origin) { client } else { 0 }
+    fn local_client_id(&self, (origin, client): GlobalClientId) -> u64 {
+        if origin == LOCAL_ORIGIN_ID || self.origins.read().contains(&origin) { client } else { 0 }
     }
 }

@@ -7,17 +7,17 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use rondache_store::types::hashing::{Keyed, KeyedMap};
+use rondache_store::types::hashing::{KeyedHashBuilder, KeyedMap};
 
 /// The number of parts, a power of two. Much larger than the number of threads, so that they seldom wait for each
 /// other, and large enough that a pass over one part is short.
-const PARTS: usize = 256;
+const PARTITION_COUNT: usize = 256;
 
 /// The table's byte budget per key name. The total budget is at least [`KEY_BYTES_BUDGET_MIN`].
-const KEY_LEN_MEAN: usize = 128;
+const BUDGET_BYTES_PER_KEY: usize = 128;
 const KEY_BYTES_BUDGET_MIN: usize = 16 * 1024 * 1024;
 
-type Part = KeyedMap<Box<[u8]>, Vec<u64>>;
+type Partition = KeyedMap<Box<[u8]>, Vec<u64>>;
 
 /// Recorded keys, with the ids of the clients that have read them.
 ///
@@ -25,7 +25,7 @@ type Part = KeyedMap<Box<[u8]>, Vec<u64>>;
 /// which [`super::Tracking`] enforces.
 #[derive(Debug)]
 pub(super) struct Table {
-    parts: Box<[CachePadded<Mutex<Part>>]>,
+    parts: Box<[CachePadded<Mutex<Partition>>]>,
     keys: AtomicUsize,
     items: AtomicUsize,
     /// The sum of the keys' lengths.
@@ -35,7 +35,7 @@ pub(super) struct Table {
 impl Default for Table {
     fn default() -> Self {
         Self {
-            parts: (0..PARTS).map(|_| CachePadded::default()).collect(),
+            parts: (0..PARTITION_COUNT).map(|_| CachePadded::default()).collect(),
             keys: AtomicUsize::new(0),
             items: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -44,14 +44,14 @@ impl Default for Table {
 }
 
 impl Table {
-    fn part(&self, key: &[u8]) -> &Mutex<Part> {
+    fn partition_of(&self, key: &[u8]) -> &Mutex<Partition> {
         // Choose the part by the middle bits of the hash, because the part's own map uses the low bits.
-        &self.parts[(Keyed.hash_one(key) >> 32) as usize % PARTS]
+        &self.parts[(KeyedHashBuilder.hash_one(key) >> 32) as usize % PARTITION_COUNT]
     }
 
     /// Records that a client has read a key.
     pub(super) fn insert(&self, key: &[u8], client_id: u64) {
-        let mut part = self.part(key).lock();
+        let mut part = self.partition_of(key).lock();
         match part.get_mut(key) {
             Some(ids) if ids.contains(&client_id) => return,
             Some(ids) => ids.push(client_id),
@@ -69,19 +69,19 @@ impl Table {
         if self.keys.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        let ids = self.part(key).lock().remove(key)?;
-        self.count_removed(Some(key), ids.len());
+        let ids = self.partition_of(key).lock().remove(key)?;
+        self.subtract_from_counters(Some(key), ids.len());
         Some(ids)
     }
 
     /// Removes an arbitrary key, searching the parts from index `from`. Returns the key and its clients' ids, or `None`
     /// if the table is empty.
     pub(super) fn remove_any(&self, from: usize) -> Option<(Box<[u8]>, Vec<u64>)> {
-        for offset in 0..PARTS {
-            let mut part = self.parts[(from + offset) % PARTS].lock();
+        for offset in 0..PARTITION_COUNT {
+            let mut part = self.parts[(from + offset) % PARTITION_COUNT].lock();
             let Some(key) = part.keys().next().cloned() else { continue };
             let ids = part.remove(&key)?;
-            self.count_removed(Some(&key), ids.len());
+            self.subtract_from_counters(Some(&key), ids.len());
             return Some((key, ids));
         }
         None
@@ -94,7 +94,7 @@ impl Table {
             part.retain(|key, ids| {
                 let before = ids.len();
                 ids.retain(|&id| is_live(id));
-                self.count_removed(ids.is_empty().then_some(key), before - ids.len());
+                self.subtract_from_counters(ids.is_empty().then_some(key), before - ids.len());
                 !ids.is_empty()
             });
             part.shrink_to_fit();
@@ -105,11 +105,11 @@ impl Table {
     pub(super) fn clear(&self) {
         for part in &self.parts {
             let part = std::mem::take(&mut *part.lock());
-            part.iter().for_each(|(key, ids)| self.count_removed(Some(key), ids.len()));
+            part.iter().for_each(|(key, ids)| self.subtract_from_counters(Some(key), ids.len()));
         }
     }
 
-    fn count_removed(&self, key: Option<&[u8]>, items: usize) {
+    fn subtract_from_counters(&self, key: Option<&[u8]>, items: usize) {
         if let Some(key) = key {
             self.keys.fetch_sub(1, Ordering::Relaxed);
             self.bytes.fetch_sub(key.len(), Ordering::Relaxed);
@@ -118,18 +118,18 @@ impl Table {
     }
 
     /// The number of keys.
-    pub(super) fn keys(&self) -> usize {
+    pub(super) fn key_count(&self) -> usize {
         self.keys.load(Ordering::Relaxed)
     }
 
     /// Whether the table has more than `keys_max` keys, or their names exceed the byte budget for `keys_max` keys.
     pub(super) fn exceeds(&self, keys_max: usize) -> bool {
-        let bytes_max = keys_max.saturating_mul(KEY_LEN_MEAN).max(KEY_BYTES_BUDGET_MIN);
-        self.keys() > keys_max || self.bytes.load(Ordering::Relaxed) > bytes_max
+        let bytes_max = keys_max.saturating_mul(BUDGET_BYTES_PER_KEY).max(KEY_BYTES_BUDGET_MIN);
+        self.key_count() > keys_max || self.bytes.load(Ordering::Relaxed) > bytes_max
     }
 
     /// The number of pairs of a key and a client.
-    pub(super) fn items(&self) -> usize {
+    pub(super) fn key_client_pair_count(&self) -> usize {
         self.items.load(Ordering::Relaxed)
     }
 }
@@ -144,10 +144,10 @@ mod tests {
         table.insert(b"k", 1);
         table.insert(b"k", 1);
         table.insert(b"k", 2);
-        assert_eq!((table.keys(), table.items()), (1, 2));
+        assert_eq!((table.key_count(), table.key_client_pair_count()), (1, 2));
         assert_eq!(table.remove(b"k"), Some(vec![1, 2]));
         assert_eq!(table.remove(b"k"), None);
-        assert_eq!((table.keys(), table.items()), (0, 0));
+        assert_eq!((table.key_count(), table.key_client_pair_count()), (0, 0));
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
         table.insert(b"b", 1);
         table.insert(b"b", 2);
         table.retain_clients(|id| id == 2);
-        assert_eq!((table.keys(), table.items()), (1, 1));
+        assert_eq!((table.key_count(), table.key_client_pair_count()), (1, 1));
         assert_eq!(table.remove(b"b"), Some(vec![2]));
     }
 

@@ -66,7 +66,7 @@ impl Tracker {
     /// redirect instead. A RESP2 connection gets invalidations only as a subscribed REDIRECT target.
     pub(super) fn send(&self, stale: InvalidatedKeys<'_>, limit: &OutputLimit) {
         let target = match &self.redirect {
-            Some(redirect) if redirect.mailbox.is_shut() || redirect.mailbox.is_closing() => {
+            Some(redirect) if redirect.mailbox.is_disconnected() || redirect.mailbox.is_closing() => {
                 return self.report_broken_redirect(redirect.id, limit);
             }
             Some(redirect) => redirect,
@@ -74,13 +74,13 @@ impl Tracker {
         };
         let message = if target.is_resp3() {
             encode(RespVersion::V3, |reply| {
-                reply.push(2);
+                reply.push_message_header(2);
                 reply.bulk(b"invalidate");
                 stale.write(reply);
             })
         } else if self.redirect.is_some() && target.is_subscribed() {
             encode(RespVersion::V2, |reply| {
-                reply.push(3);
+                reply.push_message_header(3);
                 reply.bulk(b"message");
                 reply.bulk(INVALIDATION_CHANNEL);
                 stale.write(reply);
@@ -96,7 +96,7 @@ impl Tracker {
         self.client.has_broken_redirect.store(true, Ordering::Relaxed);
         if self.client.is_resp3() {
             let message = encode(RespVersion::V3, |reply| {
-                reply.push(2);
+                reply.push_message_header(2);
                 reply.bulk(b"tracking-redir-broken");
                 reply.integer(i64::try_from(redirect).unwrap_or(i64::MAX));
             });
