@@ -271,7 +271,16 @@ impl SessionComparer {
         let mut expected = mem::take(&mut reference.received);
         let has_pushes = |found: &Received| {
             let is_dropped = |key: &String| {
-                found.invalidated.contains_key(key) || self.owner.is_some() && self.dropped[at].contains(key)
+                // Another node's invalidation of all keys can arrive steps after the flush. It replaces the key's own
+                // invalidation, unless it overtakes the reply that fills the cache.
+                let follows_read = |replies_before: &usize| {
+                    at != step.connection
+                        || *replies_before >= expected.invalidated[key]
+                        || step.last_read_of(key).is_none_or(|read| *replies_before > read)
+                };
+                found.invalidated.contains_key(key)
+                    || self.owner.is_some()
+                        && (self.dropped[at].contains(key) || found.invalidated.get("*").is_some_and(follows_read))
             };
             found.messages.len() >= expected.messages.len() && expected.invalidated.keys().all(is_dropped)
         };
