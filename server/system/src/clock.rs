@@ -33,10 +33,14 @@ pub fn boot_ms() -> u64 {
     u64::try_from(now.tv_sec).unwrap_or(0) * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
 }
 
-/// Nanoseconds for measuring short durations. It costs half as much as [`Instant`], and is never simulated.
+/// Nanoseconds for measuring short durations. It costs half as much as [`Instant`].
 #[inline]
 #[must_use]
 pub fn monotonic_ns() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(times) = simulated::times() {
+        return times.boot_ms * 1_000_000;
+    }
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
