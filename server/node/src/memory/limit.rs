@@ -76,7 +76,7 @@ impl Limit {
     /// Sets `maxmemory`. A new value resets the excess and the bonus, and tolerates the memory that is resident now.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
-            self.is_lowered = bytes < self.maxmemory_bytes;
+            self.is_lowered = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
             self.maxmemory_bytes = bytes;
             (self.excess_bytes, self.bonus_bytes) = (0, 0);
             self.tolerated_bytes = self.resident_bytes.max(self.tolerated_bytes_min());
@@ -223,6 +223,19 @@ mod tests {
         // Memory that was returned to the system is not tolerated again.
         (0..100).for_each(|_| limit.record_resident(70 * MIB));
         assert!(limit.bytes() < 45 * MIB);
+    }
+
+    #[test]
+    fn bonus_waits_until_a_first_or_lower_limit_is_reached() {
+        for before in [0, 100 * MIB] {
+            let mut limit = limit(before);
+            limit.set_maxmemory(50 * MIB);
+            limit.grant_rebalance_bonus(90 * MIB);
+            assert_eq!(limit.bytes(), 50 * MIB);
+            limit.finish_lowering();
+            limit.grant_rebalance_bonus(50 * MIB);
+            assert_eq!(limit.bytes(), 50 * MIB + REBALANCE_BONUS_BYTES);
+        }
     }
 
     #[test]

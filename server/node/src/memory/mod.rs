@@ -139,6 +139,9 @@ impl Memory {
                 0 => wanted.max(used),
                 before => wanted.max(used.min(before)),
             };
+            if now == wanted {
+                limit.finish_lowering();
+            }
             self.limit_bytes.store(now, Relaxed);
             self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
         }
