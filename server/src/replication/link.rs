@@ -7,7 +7,7 @@
 //!       ◄── Acks ───────────────────────         one per read, unless the frames allow a delay
 //! ```
 
-use std::{future::poll_fn, io, sync::Arc, time::Duration};
+use std::{cell::Cell, future::poll_fn, io, sync::Arc, time::Duration};
 
 use rondache_protocol::bus::{
     frame::{self, FrameError},
@@ -182,7 +182,7 @@ pub(crate) async fn receive(
     let (mut payload, mut out) = (Vec::new(), Vec::new());
     let mut requests = EvictionRequester::new(&replication.node);
     let mut deadline = Instant::now() + IO_TIMEOUT;
-    let mut turn_left = TIME_SLICE_MIN;
+    let mut turn = TimeSlice { left: TIME_SLICE_MIN };
     applier.append_earlier_refusals(&mut payload);
     // Set while the acknowledgement is delayed.
     let mut ack_at: Option<Instant> = None;
@@ -195,13 +195,7 @@ pub(crate) async fn receive(
             timeout(IO_TIMEOUT, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
             out.clear();
         }
-        if turn_left.is_zero() {
-            // Yield, because a large slot copy always has more to read. The next time slice is as long as the other
-            // tasks took, so that busy clients do not make the replica fall behind.
-            let yielded = Instant::now();
-            tokio::task::yield_now().await;
-            turn_left = yielded.elapsed().max(TIME_SLICE_MIN);
-        }
+        turn.yield_if_over().await;
         tokio::select! {
             biased;
             read = timeout_at(ack_at.unwrap_or(deadline), records.read(&mut connection)) => {
@@ -214,7 +208,8 @@ pub(crate) async fn receive(
                 let began = Instant::now();
                 let flags = records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
                 let now = Instant::now();
-                (turn_left, deadline) = (turn_left.saturating_sub(now - began), now + IO_TIMEOUT);
+                turn.spend(now - began);
+                deadline = now + IO_TIMEOUT;
                 ack_at = Some(ack_at.unwrap_or(now + ACK_DELAY)).filter(|at| flags & MAY_DELAY_ACK != 0 && *at > now);
             }
             () = requests.wait_until_due() => {}
@@ -222,9 +217,37 @@ pub(crate) async fn receive(
         if requests.append_request_if_due(&replication.node, &mut payload) {
             // Yield now, so that clients get a turn. Each round of evictions wakes the other streams, which would start
             // the next round at once.
-            turn_left = Duration::ZERO;
+            turn.left = Duration::ZERO;
         }
         replication.node.memory.publish_thread_usage();
+    }
+}
+
+thread_local! {
+    /// The total time that this worker has spent on applying records.
+    static APPLY_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// An incoming stream's turn on its worker. Without one, a large slot copy would always have more to read.
+struct TimeSlice {
+    left: Duration,
+}
+
+impl TimeSlice {
+    fn spend(&mut self, time: Duration) {
+        self.left = self.left.saturating_sub(time);
+        APPLY_TIME.set(APPLY_TIME.get() + time);
+    }
+
+    /// The next turn is as long as the clients took meanwhile, so that busy clients do not make the replica fall
+    /// behind. The turns of other streams do not count: two busy streams would lengthen each other's without end.
+    async fn yield_if_over(&mut self) {
+        if self.left.is_zero() {
+            let (yielded, applied_before) = (Instant::now(), APPLY_TIME.get());
+            tokio::task::yield_now().await;
+            let of_other_streams = APPLY_TIME.get().saturating_sub(applied_before);
+            self.left = yielded.elapsed().saturating_sub(of_other_streams).max(TIME_SLICE_MIN);
+        }
     }
 }
 
@@ -319,6 +342,22 @@ pub(crate) async fn send_with_reconnect<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_streams_do_not_lengthen_each_others_turns() {
+        const OF_CLIENTS: Duration = Duration::from_millis(5);
+        let (mut waiting, mut running) = (TimeSlice { left: Duration::ZERO }, TimeSlice { left: TIME_SLICE_MIN });
+        for _ in 0..10 {
+            let other_tasks = async {
+                let time = running.left;
+                running.spend(time);
+                tokio::time::advance(time + OF_CLIENTS).await;
+            };
+            tokio::join!(waiting.yield_if_over(), other_tasks);
+            assert_eq!(waiting.left, OF_CLIENTS);
+            std::mem::swap(&mut waiting, &mut running);
+        }
+    }
 
     #[tokio::test]
     async fn buffer_of_a_stream_shrinks_after_a_burst() {
