@@ -292,4 +292,8 @@ fn calls_with_conditions_are_not_idempotent() {
     for line in ["incr k", "set k v NX", "set k v get", "expire k 10 gt", "zadd k incr 1 m", "lpush k v", "setnx k v"] {
         assert!(!idempotent(line), "{line}");
     }
+    // The destination is also a source, so a second run has another result.
+    for line in ["sdiffstore d a d", "zdiffstore d 2 a d", "zunionstore d 2 a d", "bitop xor d a d"] {
+        assert!(!idempotent(line), "{line}");
+    }
 }

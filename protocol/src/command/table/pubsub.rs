@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .syntax("[pattern]…")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .connection(ConnectionEffect::Subscribes)
-        .docs("Unsubscribes from patterns, or to all of them.", "O(N) for N patterns"),
+        .docs("Unsubscribes from patterns, or from all of them.", "O(N) for N patterns"),
     command("spublish", 3, "7.0.0")
         .syntax("shardchannel message")
         .flags(&[F::PUBSUB, F::LOADING, F::STALE, F::FAST, F::MAY_REPLICATE])
@@ -53,12 +53,12 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .keys(&[K::range(1, -1, 1, &[A::NOT_KEY])])
         .connection(ConnectionEffect::Subscribes)
-        .docs("Unsubscribes from shard channels, or to all of them.", "O(N) for N shard channels"),
+        .docs("Unsubscribes from shard channels, or from all of them.", "O(N) for N shard channels"),
     command("unsubscribe", -1, "2.0.0")
         .syntax("[channel]…")
         .flags(&[F::PUBSUB, F::NOSCRIPT, F::LOADING, F::STALE])
         .connection(ConnectionEffect::Subscribes)
-        .docs("Unsubscribes from channels, or to all of them.", "O(N) for N channels"),
+        .docs("Unsubscribes from channels, or from all of them.", "O(N) for N channels"),
 ];
 
 /// The subcommands of PUBSUB.

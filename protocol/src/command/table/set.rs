@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .docs("Returns the members of the first set that no other given set has.", "O(N) for N members in all sets"),
     command("sdiffstore", -3, "1.0.0")
         .syntax("destination key…")
-        .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
+        .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::SET])
         .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::range(2, -1, 1, &[A::RO, A::ACCESS])])
         .docs("Stores the members of the first set that no other given set has.", "O(N) for N members in all sets"),

@@ -74,7 +74,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         ),
     command("zdiffstore", -4, "6.2.0")
         .syntax("destination numkeys key…")
-        .flags(&[F::WRITE, F::DENYOOM, F::IDEMPOTENT])
+        .flags(&[F::WRITE, F::DENYOOM])
         .acl(&[C::SORTEDSET])
         .keys(&[K::one(1, &[A::OW, A::UPDATE]), K::counted(2, &[A::RO, A::ACCESS])])
         .docs(

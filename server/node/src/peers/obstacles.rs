@@ -118,7 +118,7 @@ impl Obstacles {
 #[must_use]
 pub fn can_add_node_text(obstacles: &[Problem]) -> &'static str {
     match obstacles {
-        [] => "Can I add a node? Yes: a cluster would accept all commands since this node's start.",
+        [] => "Can I add a node? Yes: a cluster would accept all commands since this node's start or RESETSTAT.",
         _ => "Can I add a node? Not yet.",
     }
 }
