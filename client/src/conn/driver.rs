@@ -285,12 +285,9 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                     }
                 }
             }
-            // TLS may keep bytes until it is flushed. For TCP this does nothing.
-            if self.output_written > 0 {
-                match Pin::new(&mut self.stream).poll_flush(cx) {
-                    Poll::Ready(Err(error)) => return Err(error.into()),
-                    Poll::Ready(Ok(())) | Poll::Pending => {}
-                }
+            // Flush even without new output: TLS may still hold bytes that a full socket did not take last time.
+            if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
+                return Err(error.into());
             }
             self.output.clear();
             self.output_written = 0;
@@ -396,4 +393,35 @@ impl<S: Stream> Future for SocketLoop<'_, S> {
 
 fn silence_check_interval(silence_max: Duration) -> Duration {
     (silence_max / CHECKS_PER_SILENCE_TIMEOUT).max(Duration::from_millis(10))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, BufWriter};
+
+    use super::*;
+    use crate::{
+        Cmd,
+        config::seed::HostPort,
+        conn::{Conn, Payload},
+    };
+
+    #[tokio::test]
+    async fn bytes_that_the_stream_has_buffered_are_sent_once_the_socket_has_room() {
+        let conn = Conn::new(HostPort::new("localhost", 1), Arc::default(), Arc::default());
+        conn.shared.queue.lock().status = Status::Up;
+        let (near, mut far) = tokio::io::duplex(4);
+        let decoder = ReplyDecoder::new(conn.shared.link.limits.clone());
+        let pump = SocketLoop::new(
+            &conn.shared,
+            EstablishedStream { stream: BufWriter::new(near), decoder, rest: Vec::new() },
+        );
+        let (ping, mut received) = (Cmd::new("PING"), [0; 14]);
+        tokio::select! {
+            _ = conn.request(Payload::One(&ping), Instant::now() + Duration::from_secs(5)) => {}
+            _ = pump => {}
+            _ = far.read_exact(&mut received) => {}
+        }
+        assert_eq!(&received, b"*1\r\n$4\r\nPING\r\n");
+    }
 }
