@@ -155,6 +155,8 @@ class Chart(Case):
             ("nodes=many", "nodes"), ("config.requirepass=word", "use auth.password"), ("config.port=1", "remove it"),
             ("tls.authClients=true", "needs tls.secret"), ("config.maxmemory=2Gi", "write 2gb"),
             ("fullnameOverride=1c", "begin with a letter"), ("invalidator.enabled=true", "invalidator.config needs"),
+            ("config.restore-wait=0.5", "needs a unit"), ("extraEnv[0].value=1", "extraEnv"),
+            ("extraVolumes[0].name=data", "choose another"),
         ]:
             ended = render(value)
             self.assertNotEqual(ended.returncode, 0, value)
@@ -166,6 +168,9 @@ class Entrypoint(Case):
         for name in ("rondache", "redis-server"):
             self.file(name, f"#!/bin/sh\necho {name}").chmod(0o755)
         return run(DEPLOY / "image/entrypoint", *flags, env={"PATH": f"{self.folder}:{os.defpath}", **variables})
+
+    def test_configuration_file_of_redis_is_not_taken_for_a_program(self):
+        self.assertEqual(self.program_for(self.file("redis.conf", "")), "redis-server")
 
     def test_only_settings_that_redis_lacks_bring_our_defaults(self):
         servers = ["valkey-server", os.environ.get("TEST_REDIS_SERVER", "redis-server")]

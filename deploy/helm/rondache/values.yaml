@@ -13,7 +13,8 @@ nodes:
 memory: 1Gi
 # The processors that each node requests. It runs one thread for each, rounded up.
 cpu: 500m
-# The container's `requests` and `limits`. They outrank the two values above.
+# The container's `requests` and `limits`. They outrank the two values above. A memory that you give in only one of
+# them applies to both. With a limit of processors below `cpu`, lower `cpu`, too.
 resources: {}
 
 # The Service for clients. From outside Kubernetes only the main port works: the others name the addresses of pods.

@@ -12,7 +12,7 @@
     {{- fail (printf "config.%s has the units of Redis: write 2gb for 2Gi" $name) }}
   {{- end }}
   {{- $isDuration := regexMatch "^(forget-after|probe-interval|request-deadline|restore-max-age|restore-wait|suspicion-timeout|ttl-jitter-min|upgrade-delay)$" $name }}
-  {{- if and $isDuration (regexMatch "^[1-9][0-9.e+]*$" (toString $value)) }}
+  {{- if and $isDuration (regexMatch "^[-+0.]*[1-9][0-9.e+]*$" (toString $value)) }}
     {{- fail (printf "config.%s needs a unit, as in 500ms, 10s or 1h" $name) }}
   {{- end }}
   {{- with get $owned $name }}
@@ -20,6 +20,11 @@
   {{- end }}
   {{- if regexMatch "^(.*listen|bind|port|tls-port|tls-admin|advertise|node-name|dir|new-cluster)$" $name }}
     {{- fail (printf "config.%s cannot be set, because the services and probes depend on it: remove it" $name) }}
+  {{- end }}
+{{- end }}
+{{- range .Values.extraVolumes }}
+  {{- if has .name (list "account" "config" "data" "run" "secrets" "tls") }}
+    {{- fail (printf "extraVolumes: the chart uses the name %s, so choose another one" .name) }}
   {{- end }}
 {{- end }}
 {{- with .Values.auth }}
