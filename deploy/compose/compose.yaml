@@ -41,6 +41,7 @@ services:
       RONDACHE_SENTINEL_NAME: ${SENTINEL_NAME:-mymaster}
       RONDACHE_REQUIREPASS_FILE: /secrets/password
       RONDACHE_CLUSTER_SECRET_FILE: /secrets/cluster-secret
+      # Add any further setting of docs/configuration.md here, such as RONDACHE_WRITE_ACKS: 1.
     # Each node gets free ports of the host, for clients and for the console: see `docker compose ps`.
     ports: ["127.0.0.1::6379", "127.0.0.1::8379"]
     restart: unless-stopped
