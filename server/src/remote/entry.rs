@@ -11,7 +11,7 @@ use std::{
 
 use rondache_commands::{
     executor::{
-        batch::{BatchEnd, BatchMode, DelayReason, Input, RemoteRequestCollector, keep_last_reply},
+        batch::{BatchEnd, BatchMode, DelayReason, Input, RemoteRequestCollector},
         execute::{Executor, ForwardedGroupState, PreparedCommand, RemoteRoute},
         place::ExecutionTarget,
     },
@@ -328,9 +328,6 @@ impl<'e> EntryNode<'e> {
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
             self.blocked_locally = Some(blocked);
             served.ends.push((Status::Done, replies.len()));
-        }
-        if served.is_unit {
-            keep_last_reply(&mut replies, from, &mut served.ends);
         }
         remote.written.append(&mut worker.runner.tools.scratch.written);
         for mut write in worker.runner.tools.scratch.unacked.drain(..) {

@@ -12,7 +12,7 @@ use std::{
 
 use hashbrown::HashMap;
 use rondache_commands::executor::{
-    batch::{BatchEnd, BatchMode, Input, REPLY_FLUSH_THRESHOLD_BYTES, keep_last_reply},
+    batch::{BatchEnd, BatchMode, Input, REPLY_FLUSH_THRESHOLD_BYTES},
     execute::{ForwardedGroupState, reader_id},
 };
 use rondache_node::{
@@ -362,6 +362,9 @@ impl LinkServer {
         out: &mut Vec<u8>,
     ) -> io::Result<bool> {
         let manner = &group.manner;
+        if manner.is_unit && out.len() >= full_at {
+            return Ok(false);
+        }
         let link = self.session.client.id;
         let user = match manner.user {
             0 => None,
@@ -394,7 +397,6 @@ impl LinkServer {
         }
         let mut served = ForwardedGroupState::new(std::mem::take(&mut worker.ends), group, link, full_at);
         let mut from = 0;
-        let start = out.len();
         let unacked_before = worker.runner.tools.scratch.unacked.len();
         self.parser.restart();
         let mode = BatchMode::Serve(&mut served);
@@ -423,9 +425,6 @@ impl LinkServer {
             && own.watch.is_some()
         {
             self.clients.insert(manner.client, own);
-        }
-        if group.manner.is_unit {
-            keep_last_reply(out, start, &mut ends);
         }
         // Sets the index of each write's request in the frame.
         for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {

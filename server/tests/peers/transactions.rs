@@ -159,3 +159,21 @@ fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
         client.assert_reply(&format!("MULTI|SET {watched} 1|EXEC"), &format!("+OK|+QUEUED|{outcome}"));
     }
 }
+
+#[test]
+fn transaction_runs_whole_although_the_owner_has_reason_to_stop_its_batch() {
+    let cluster = Cluster::start(2);
+    let (key, large) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(1, 1));
+    let (mut client, mut owner) = (cluster.connect(0), cluster.connect(1));
+    owner.query_text(&format!("SETRANGE {large} 300000 x"));
+    for (at_owner, before, count) in
+        [("PING", &*format!("GET {large}"), 1), ("CLIENT PAUSE 200 WRITE", "PING", 1), ("PING", "PING", 30_000)]
+    {
+        owner.query_text(at_owner);
+        client.send(&format!("{before}|MULTI|{}EXEC", format!("INCR {key}|").repeat(count)));
+        client.reply();
+        client.expect(&format!("+OK|{}*{count}|", "+QUEUED|".repeat(count)));
+        client.read_until(&format!(":{count}|"));
+        assert_eq!(owner.query_text(&format!("GETDEL {key}")), count.to_string());
+    }
+}

@@ -585,7 +585,7 @@ impl Runner {
             terms.role = ExpiryRole::Replica;
         }
         executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !terms.guards_writes);
-        let batch = &mut self.batch;
+        let (batch, replies_from) = (&mut self.batch, out.len());
         // A bug in a command must affect only its own client.
         let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
         executor.timer.finish(executor.stats);
@@ -594,6 +594,11 @@ impl Runner {
         node.memory.count_reply_buffer(out.capacity());
         node.memory.publish_unless_large();
         self.tools.stats.add_keyspace(&ks.take_counts());
+        if let BatchMode::Serve(served) = mode
+            && served.is_unit
+        {
+            keep_reply_of_exec(out, replies_from, &mut served.ends, end.as_ref().ok());
+        }
         if end.is_err() {
             tracing::error!(client = session.client.id, "a command panicked; its connection is closed");
             out.extend_from_slice(b"-ERR internal error, the connection is closed\r\n");
@@ -602,8 +607,14 @@ impl Runner {
     }
 }
 
-/// Keeps only the last of a transaction's replies after `from`: that of EXEC.
-pub fn keep_last_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, usize)>) {
+/// Reduces the replies of a forwarded transaction, which begin at `from`, to that of EXEC. A transaction that was
+/// delayed before its EXEC gets no reply, so the entry node sends it again. `batch_end` is `None` after a panic.
+fn keep_reply_of_exec(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, usize)>, batch_end: Option<&BatchEnd>) {
+    if let None | Some(BatchEnd::Before(_)) = batch_end {
+        out.truncate(from);
+        ends.clear();
+        ends.extend(batch_end.is_none().then_some((Status::Unknown, from)));
+    }
     let Some((status, end)) = ends.pop() else { return };
     let begin = ends.last().map_or(from, |(_, end)| *end);
     out.drain(from..begin);
@@ -653,10 +664,11 @@ impl BatchMode<'_> {
         }
     }
 
-    /// The length of replies at which the batch stops.
+    /// The length of replies at which the batch stops. A forwarded transaction cannot stop halfway.
     #[inline]
     pub(crate) fn flush_threshold_bytes(&self) -> usize {
         match self {
+            Self::Serve(served) if served.is_unit => usize::MAX,
             Self::Serve(served) => served.full_at,
             _ => super::batch::REPLY_FLUSH_THRESHOLD_BYTES,
         }
