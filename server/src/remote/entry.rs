@@ -456,7 +456,10 @@ impl RemoteRequestCollector for RemoteBatch {
         match place {
             ExecutionTarget::Here => {}
             ExecutionTarget::Owner(slot) => {
-                let new_request = NewRequest { slot, ..new_request };
+                let mut new_request = NewRequest { slot, ..new_request };
+                // The owner must know of an earlier WATCH. If it has lost that one, the new one must not stand for it.
+                new_request.manner.is_watched =
+                    is_watch && (session.watch.is_some() || session.remote.watched != Slots::None);
                 let new_request =
                     if reads_replica { target_replica_if_possible(executor, new_request, self) } else { new_request };
                 if is_blocking {

@@ -417,7 +417,7 @@ impl LinkServer {
         }
         // Discard a rejected transaction, whose commands are still queued.
         session.transaction = None;
-        if is_unwatched {
+        if is_unwatched && manner.is_unit {
             session.watch = None;
         }
         session.update_is_plain();

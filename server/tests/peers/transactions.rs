@@ -177,3 +177,19 @@ fn transaction_runs_whole_although_the_owner_has_reason_to_stop_its_batch() {
         assert_eq!(owner.query_text(&format!("GETDEL {key}")), count.to_string());
     }
 }
+
+#[test]
+fn second_watch_does_not_hide_that_the_slot_has_moved() {
+    let (cluster, slot) = (Cluster::start(3), slot_of(b"{t}"));
+    let mut client = cluster.connect(0);
+    for (from, to) in (0..3).flat_map(|from| (0..3).map(move |to| (from, to))) {
+        cluster.assign_slot(slot, from);
+        client.assert_reply("WATCH {t}a", "+OK|");
+        if from != to {
+            cluster.connect(from).assert_reply("SET {t}a changed", "+OK|");
+            cluster.assign_slot(slot, to);
+        }
+        let outcome = if from == to { "*1|+OK|" } else { "*-1|" };
+        client.assert_reply("WATCH {t}b|MULTI|SET {t}a 1|EXEC", &format!("+OK|+OK|+QUEUED|{outcome}"));
+    }
+}
