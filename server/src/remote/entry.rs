@@ -381,6 +381,10 @@ fn timeout_failure(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
 }
 
 impl RemoteRequestCollector for RemoteBatch {
+    fn has_requests(&self) -> bool {
+        !self.is_empty()
+    }
+
     /// Adds a request to the batch. A request that needs a batch of its own waits until the earlier requests have their
     /// replies.
     fn add_request(

@@ -193,3 +193,20 @@ fn second_watch_does_not_hide_that_the_slot_has_moved() {
         client.assert_reply("WATCH {t}b|MULTI|SET {t}a 1|EXEC", &format!("+OK|+OK|+QUEUED|{outcome}"));
     }
 }
+
+#[test]
+fn message_does_not_overtake_the_write_before_it() {
+    let cluster = Cluster::start(2);
+    let (key, marker) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
+    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(key.as_bytes()));
+    for write in ["SET K v", "EVAL redis.call('SET',KEYS[1],1) 1 K", "MULTI|SET K v|EXEC"] {
+        cluster.set_route(0, slot, Route::Parked);
+        client.send(&format!("{}|RPUSH {marker} sent|PUBLISH c m|PING", write.replace(" K", &format!(" {key}"))));
+        other.query_text(&format!("BLPOP {marker} 0"));
+        other.assert_reply("SUBSCRIBE c", "*3|$9|subscribe|$1|c|:1|");
+        cluster.assign_slot(slot, 1);
+        other.expect("*3|$7|message|$1|c|$1|m|");
+        other.assert_reply("RESET", "+RESET|");
+        client.read_until("+PONG|");
+    }
+}

@@ -369,6 +369,11 @@ impl Batch {
     }
 }
 
+#[inline]
+fn is_publish(command: u16) -> bool {
+    registry::by_index(command).is_some_and(|command| command.spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE))
+}
+
 fn is_read(command: u16) -> bool {
     registry::by_index(command).is_some_and(|command| {
         let flags = command.spec.flags;
@@ -387,6 +392,13 @@ fn run_one(
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
+    // A subscriber may react to a message by reading what the pipeline has written before it.
+    if let BatchMode::Collect(remote) = mode
+        && planned.index.is_some_and(is_publish)
+        && remote.has_requests()
+    {
+        return Some(BatchEnd::Before(DelayReason::Replies));
+    }
     let mut circumstances = executor.context_of(session);
     if let BatchMode::Serve(served) = mode {
         (circumstances.write_id, circumstances.reader) = (Some(served.write_id()), served.reader);
@@ -624,6 +636,9 @@ fn keep_reply_of_exec(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, us
 
 /// Collects the remote requests of a batch.
 pub trait RemoteRequestCollector {
+    /// Whether any request has been collected.
+    fn has_requests(&self) -> bool;
+
     /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
     /// batch's local replies. Returns `None` if the batch continues.
     fn add_request(
