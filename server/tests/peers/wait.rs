@@ -61,3 +61,12 @@ fn wait_continues_with_the_next_owner_and_ends_on_a_single_node() {
     client.assert_reply("WAIT 1 0", ":0\r\n");
     formed.connect(0).assert_reply("WAIT 3 0", ":0\r\n");
 }
+
+#[test]
+fn write_right_after_a_pause_reaches_the_replica() {
+    let formed = FormedCluster::start(2, |_| {});
+    let (mut client, key) = (formed.connect(0), formed.key_with_owner_and_replica(0, 1));
+    client.assert_reply("CLIENT PAUSE 20000 WRITE", "+OK|");
+    client.assert_reply(&format!("CLIENT UNPAUSE|SET {key} new|WAIT 1 20000"), "+OK|+OK|:1|");
+    assert_eq!(formed.nodes[1].node().count_keys().replicated, 1);
+}

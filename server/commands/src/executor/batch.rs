@@ -594,7 +594,7 @@ impl Runner {
         terms.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
         if node.pause.delays_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
-            terms.role = ExpiryRole::Replica;
+            (terms.role, terms.began_paused) = (ExpiryRole::Replica, true);
         }
         executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !terms.guards_writes);
         let (batch, replies_from) = (&mut self.batch, out.len());

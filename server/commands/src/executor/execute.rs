@@ -115,6 +115,8 @@ pub(crate) struct BatchConditions {
     pub(crate) reads_replicas: bool,
     /// Whether commands delete the expired keys that they find.
     pub(crate) role: ExpiryRole,
+    /// Whether the batch began during CLIENT PAUSE. It records no effects, so its writes must wait for the next batch.
+    pub(crate) began_paused: bool,
     /// The size of request or reply from which [`Executor::log_large_request_or_reply`] must be called.
     logged_bytes_min: u64,
 }
@@ -177,6 +179,7 @@ impl<'e, 's> Executor<'e, 's> {
             guards_writes: false,
             reads_replicas: false,
             role: ks.command_context().role,
+            began_paused: false,
             logged_bytes_min,
         };
         let ThreadResources { stats, shared_runs, scratch } = tools;
@@ -248,7 +251,7 @@ impl<'e, 's> Executor<'e, 's> {
                 Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
-        if !session.is_plain || self.node.needs_command_checks() {
+        if !session.is_plain || self.terms.began_paused || self.node.needs_command_checks() {
             match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
