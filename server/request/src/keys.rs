@@ -254,9 +254,7 @@ pub fn sort_pattern_index(args: &Args<'_>) -> Option<usize> {
 
 /// The database that a queued command selects.
 pub fn selected_db(spec: &CommandSpec, args: &Args<'_>) -> Option<usize> {
-    let db =
-        std::str::from_utf8((spec.connection == ConnectionEffect::Selects).then(|| args.get(1))?).ok()?.parse().ok()?;
-    (db < rondache_store::DATABASES).then_some(db)
+    (spec.connection == ConnectionEffect::Selects).then(|| parse_db_index(args, 1).ok())?
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use redis::{Connection, Value};
 use rondache_test_kit::{
     lines::{call, expect_error, receive, send_and_wait_until_blocked},
     process::NodeProcess,
+    wire::Wire,
 };
 
 const KEY_DENIED_REPLY: &str = "-NOPERM No permissions to access a key|";
@@ -330,4 +331,16 @@ fn rules_may_name_commands_that_only_other_servers_have() {
     assert_eq!(wire.query_text(&format!("ACL SETUSER u {rules}")), "OK");
     assert!(wire.query_text("ACL GETUSER u").contains(&rules.to_ascii_lowercase()));
     assert!(wire.query_line("ACL SETUSER u -migrade").contains("Unknown command"));
+}
+
+#[test]
+fn select_that_fails_in_a_transaction_opens_no_other_database() {
+    let node = NodeProcess::start_standalone(&[]);
+    node.connect_raw().assert_reply("SET k hidden|ACL SETUSER one on >p ~* +@all db=1,8", "+OK|+OK|");
+    for (addr, db) in [(node.addr(), "01"), (node.addr(), "+1"), (node.addr(), "08"), (node.configured_addr("redirect-listen"), "1")] {
+        let mut wire = Wire::connect(addr);
+        wire.send(&format!("AUTH one p|MULTI|SELECT {db}|GET k|EXEC|PING"));
+        let replies = wire.read_until("+PONG|");
+        assert!(replies.contains("-EXECABORT") && !replies.contains("hidden"), "{replies}");
+    }
 }

@@ -17,7 +17,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::{Slots, named_subcommand, slots_of},
+    keys::{Slots, named_subcommand, selected_db, slots_of},
     table::LastCommand,
 };
 
@@ -26,7 +26,7 @@ use super::{
     execute::{Executor, Outcome, PreparedCommand},
     place::changes_session,
 };
-use crate::handlers::{ctx::Command, resolve_subcommand, scripting, server::debug};
+use crate::handlers::{connection, ctx::Command, resolve_subcommand, scripting, server::debug};
 
 /// The flags of commands that CLIENT PAUSE … WRITE delays.
 const WRITE_PAUSE_FLAGS: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
@@ -133,6 +133,10 @@ impl Executor<'_, '_> {
         }
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
             return Err(CommandError::OutOfMemory);
+        }
+        if let Some(db) = selected_db(spec, args) {
+            // The later commands are checked and locked for this database, so the SELECT must not fail at EXEC.
+            connection::check_may_select(self.node, session, db)?;
         }
         let db = self.node.store.database(session.db_for_next_command());
         if !session.is_redirected(&self.node.store) || spec.is_flush() {

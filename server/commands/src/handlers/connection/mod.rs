@@ -3,7 +3,10 @@
 mod client;
 
 use rondache_acl::user::DEFAULT_USER;
-use rondache_node::session::{ReplyMode, transaction::end};
+use rondache_node::{
+    Node,
+    session::{ReplyMode, Session, transaction::end},
+};
 use rondache_protocol::{command::lookup, resp::writer::RespVersion};
 use rondache_request::{
     REDIS_VERSION,
@@ -252,13 +255,18 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `SELECT index`
 fn select(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let db = parse_db_index(args, 1)?;
-    if ctx.session.caller.is_redirected() && db != 0 && ctx.node.store.database(db).whole_slot().is_none() {
+    check_may_select(ctx.node, ctx.session, db)?;
+    ctx.session.db = db;
+    ctx.session.client.facts.lock().db = db;
+    ctx.reply.ok();
+    Ok(())
+}
+
+pub(crate) fn check_may_select(node: &Node, session: &Session, db: usize) -> CommandResult {
+    if session.caller.is_redirected() && db != 0 && node.store.database(db).whole_slot().is_none() {
         return Err(CommandError::err(
             "SELECT is not allowed in cluster mode, except for a whole database; on the main port it is",
         ));
     }
-    ctx.session.db = db;
-    ctx.session.client.facts.lock().db = db;
-    ctx.reply.ok();
     Ok(())
 }
