@@ -191,3 +191,16 @@ fn order_for_a_locked_shard_waits_and_delays_no_other() {
     storage.retry_deferred();
     assert_eq!(storage.local_data_state(locked).map(|held| held.data), Some(Data::Own));
 }
+
+#[test]
+fn write_that_changes_nothing_leaves_nothing_to_merge_after_a_copy_or_a_handoff() {
+    for write in ["HDEL {t}k missing", "HEXPIRE {t}k 9 FIELDS 1 missing", "DEL {t}missing", "SET {t}missing v XX"] {
+        let mut world = World::new(2, 1);
+        world.assign_slot_to_first_node(slot());
+        world.0[0].run("HSET {t}k f v");
+        world.0[0].run(write);
+        world.replicate(slot(), 0, 1);
+        world.0[0].run(write);
+        world.hand_off(slot(), 0, 1, &[]);
+    }
+}

@@ -244,6 +244,7 @@ impl World {
         let epoch = self.0[from].position(slot).epoch;
         self.0[from].storage.execute_order(slot, Order::List(replica));
         self.0[to].storage.execute_order(slot, Order::Follow { epoch, owner: Some(owner), is_replica: true });
+        self.assert_nothing_to_merge(slot, from, to);
     }
 
     /// Hands a slot off to a replica. The former owner and the nodes in `others` are its replicas afterwards.
@@ -262,6 +263,19 @@ impl World {
         }
         self.deliver_all_frames();
         assert_eq!(self.0[to].drain_events(), []);
+        self.assert_nothing_to_merge(slot, from, to);
+    }
+
+    /// If one of two nodes that are in sync came back to the other, its change list must delete nothing there.
+    fn assert_nothing_to_merge(&self, slot: u16, a: usize, b: usize) {
+        let [a, b] =
+            [a, b].map(|at| self.0[at].node.store.with_slot_control(slot, |control| control.changes(usize::MAX, 0)));
+        assert_eq!(
+            a.changes_missing_from(&b)
+                .chain(b.changes_missing_from(&a))
+                .find(|change| change.kind.outdates_earlier_value()),
+            None
+        );
     }
 
     #[track_caller]

@@ -18,7 +18,9 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 
-use super::{Role, ShardSlotStates, ShardSlots, control::SlotControl, pending::PendingEffects, slot_index_in_shard};
+use super::{
+    EMPTY_EFFECT, Role, ShardSlotStates, ShardSlots, control::SlotControl, pending::PendingEffects, slot_index_in_shard,
+};
 use crate::{
     DATABASES, SHARDS, Store, entry::EntryRef, keyspace::WrittenSlot, shard::Shard, shield::load::WrappingTime,
     table::hash_key,
@@ -408,6 +410,19 @@ impl SlotControl<'_> {
             }));
         }
         self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
+    }
+
+    /// Appends an empty effect if the list ends in changes that had none, such as HDEL of a missing field. Those are
+    /// numbered as the next effect. Without it, a node that shares the list would later report them as made apart from
+    /// the owner, which would delete their keys.
+    pub(super) fn advance_past_listed_changes(&mut self, now_ms: u64) {
+        let (slot, seq) = (self.slot, self.position().seq);
+        let mut listed = self.shard.slots.iter().flat_map(|slots| &slots.changes);
+        if listed.any(|change| change.slot == slot && change.seq > seq) && self.role() == Role::Owner {
+            let mut effects = PendingEffects::default();
+            effects.push((slot, 0, now_ms), std::iter::once(EMPTY_EFFECT));
+            self.shard.append_effects(slot, &effects, None, self.wakes);
+        }
     }
 
     /// Adds the owner's changes to this replica's list. Does nothing unless this node replicates the slot in `epoch`.

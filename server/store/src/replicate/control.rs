@@ -300,7 +300,11 @@ impl SlotControl<'_> {
     pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64) -> FillStep {
         let (slot, limits) = (self.slot, &self.store.changes);
         let changes = |shard: &mut Shard| shard.changes_of(slot, limits, SENT_CHANGES_MAX, limits.now_ms());
-        self.shard.fill_chunk(slot, to, changes, now_ms, self.wakes)
+        let step = self.shard.fill_chunk(slot, to, changes, now_ms, self.wakes);
+        if matches!(step, FillStep::Done(_)) {
+            self.advance_past_listed_changes(now_ms);
+        }
+        step
     }
 
     /// Stops replicating the slot to `to`, and notifies that node.
@@ -364,6 +368,7 @@ impl SlotControl<'_> {
         if !matches!(self.role(), Role::Owner | Role::Parked) {
             return;
         }
+        self.advance_past_listed_changes(now_ms);
         self.set_role(Role::Parked);
         let slot = self.slot;
         let epoch = self.state().at.epoch;
