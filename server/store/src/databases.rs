@@ -222,6 +222,7 @@ impl Keyspace<'_> {
         self.hold_all();
         self.store().snapshot.abort();
         let now_ms = self.now_ms();
+        [a, b].into_iter().for_each(|db| self.store().invalidated.add(db, b"", now_ms));
         self.notify_watchers_and_waiters([a, b], has_entry);
         if self.store().database(a) == self.store().database(b) {
             self.for_each_shard(|_, shard| shard.swap_dbs(a, b));

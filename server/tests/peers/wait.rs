@@ -68,5 +68,5 @@ fn write_right_after_a_pause_reaches_the_replica() {
     let (mut client, key) = (formed.connect(0), formed.key_with_owner_and_replica(0, 1));
     client.assert_reply("CLIENT PAUSE 20000 WRITE", "+OK|");
     client.assert_reply(&format!("CLIENT UNPAUSE|SET {key} new|WAIT 1 20000"), "+OK|+OK|:1|");
-    assert_eq!(formed.nodes[1].node().count_keys().replicated, 1);
+    assert_eq!(formed.nodes[1].node().count_keys().copied, 1);
 }

@@ -1,6 +1,7 @@
 //! Writes, deletions, and deadlines of keys.
 
 use super::*;
+use crate::entry::Marks;
 
 impl<'s> Keyspace<'s> {
     /// Finds a key for a write. Deletes an expired key, and returns `None` for it. Saves the old value for a running
@@ -207,15 +208,15 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Removes a key, and returns its value and deadline (RENAME). Strings are returned as shared bytes.
-    pub fn take(&mut self, key: &Key<'_>) -> Option<(OwnedValue, Option<u64>)> {
+    /// Removes a key, and returns its value, deadline and marks (RENAME). Strings are returned as shared bytes.
+    pub fn take(&mut self, key: &Key<'_>) -> Option<(OwnedValue, Option<u64>, Marks)> {
         if self.is_shielding() {
             self.note_removal(key);
         }
         let place = self.locate_for_write(key)?;
         let entry = self.unlink_and_shrink(key, place);
-        let deadline_ms = entry.as_ref().deadline_ms();
-        Some((entry.into_value(), deadline_ms))
+        let (deadline_ms, marks) = (entry.as_ref().deadline_ms(), entry.as_ref().marks());
+        Some((entry.into_value(), deadline_ms, marks))
     }
 
     /// Stores the result of [`Keyspace::take`].

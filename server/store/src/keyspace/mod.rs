@@ -571,6 +571,10 @@ impl<'s> Keyspace<'s> {
     /// changes a key must call this once per event.
     #[inline]
     pub fn notify_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
+        // Deletions tell the shield themselves, and a TTL or its end says nothing about the origin's value.
+        if self.is_shielding() && !class.intersects(EventClass::GENERIC | EventClass::EXPIRED | EventClass::EVICTED) {
+            self.invalidate_tokens(key);
+        }
         self.signal_modified_as(key, change_kind_of_event(event));
         self.sample_change(key, class, event);
         self.publish_event(key, class, event);

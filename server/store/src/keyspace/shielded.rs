@@ -527,6 +527,11 @@ impl<'s> Keyspace<'s> {
         }
     }
 
+    #[cold]
+    pub(super) fn invalidate_tokens(&mut self, key: &Key<'_>) {
+        self.load_record_mut(key).into_iter().for_each(LoadRecord::invalidate_tokens);
+    }
+
     /// Invalidates any lease token that FETCH has issued for a key without a rule.
     fn note_unprotected_change(&mut self, key: &Key<'_>) {
         let now = self.wrapping_now();

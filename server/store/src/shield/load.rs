@@ -391,13 +391,13 @@ impl LoadRecord {
     pub fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
         self.outdated_nil_at = self.nil_at;
         self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
-        self.marks -= LoadFlags::ABSENT;
         self.marks.set(LoadFlags::CHANGED_DURING_LOAD, self.nil_at.is_within(times.lease_ms, now));
         self.invalidate_tokens();
     }
 
-    /// Invalidates all tokens issued so far.
+    /// Invalidates all tokens issued so far, and an absence that was reported with one of them.
     pub fn invalidate_tokens(&mut self) {
+        self.marks -= LoadFlags::ABSENT;
         self.version = self.version.wrapping_add(1);
     }
 

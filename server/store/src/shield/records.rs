@@ -274,6 +274,13 @@ mod tests {
     }
 
     #[test]
+    fn absence_is_forgotten_when_another_node_has_served_the_key() {
+        let (mut loads, now) = (full_of_absent_keys(), WrappingTime::from_unix_ms(2000));
+        loads.note_untracked_activity(now);
+        assert!(!loads.by_key.values().any(|load| load.is_absent_at_origin(now)));
+    }
+
+    #[test]
     fn absent_keys_make_room_for_loads() {
         assert!(add(&mut full_of_absent_keys(), "new", 10_000).is_some());
     }

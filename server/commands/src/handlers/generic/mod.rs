@@ -115,9 +115,10 @@ fn rename_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<
         return Ok(false);
     }
     ctx.check_kept_memory_for_move(&from, ctx.session.db, to.bytes, None)?;
-    let Some((value, deadline_ms)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
+    let Some((value, deadline_ms, marks)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
     ctx.ks.remove(&to);
     ctx.ks.put_owned_value(&to, value, deadline_ms);
+    ctx.ks.set_marks(&to, marks);
     ctx.notify_changed(&from, EventClass::GENERIC, "rename_from");
     ctx.notify_changed(&to, EventClass::GENERIC, "rename_to");
     Ok(true)
@@ -159,12 +160,13 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             Value::Object(object) => OwnedValue::Object(object.clone()),
             Value::Flat(flat) => OwnedValue::Object(flat.to_object()),
         };
-        (value, entry.deadline_ms())
+        (value, entry.deadline_ms(), entry.marks())
     });
     let copied = ctx.ks.in_database(to_db, |ks| {
-        let Some((value, deadline_ms)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
+        let Some((value, deadline_ms, marks)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
         ks.remove(&to);
         ks.put_owned_value(&to, value, deadline_ms);
+        ks.set_marks(&to, marks);
         ks.notify_change(&to, EventClass::GENERIC, "copy_to");
         true
     });
@@ -185,10 +187,12 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     ctx.check_kept_memory_for_move(&key, to_db, to.bytes, None)?;
     let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
-    if let Some((value, deadline_ms)) = moved {
+    if let Some((value, deadline_ms, marks)) = moved {
         ctx.notify_changed(&key, EventClass::GENERIC, "move_from");
         ctx.ks.in_database(to_db, |ks| {
+            ks.remove(&to);
             ks.put_owned_value(&to, value, deadline_ms);
+            ks.set_marks(&to, marks);
             ks.notify_change(&to, EventClass::GENERIC, "move_to");
         });
         ctx.reply.integer(1);

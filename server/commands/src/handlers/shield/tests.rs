@@ -244,7 +244,9 @@ fn fetch_lease_token(harness: &mut Harness, key: &str) -> String {
 
 #[test]
 fn change_makes_a_token_void() {
-    for change in ["DEL K", "SET K new", "SETEX K 100 new", "MSET K new", "GETDEL K", "FLUSHALL"] {
+    let changes = "DEL K|SET K new|SETEX K 100 new|MSET K new|GETDEL K|FLUSHALL|SWAPDB 0 1|INCR K|APPEND K a|\
+                   SETRANGE K 1 a|SETBIT K 1 1|PFADD K a|RPUSH K a|HSET K f v|SADD K a|ZADD K 1 a|XADD K * f v";
+    for change in changes.split('|') {
         let mut harness = node_with_shield_rule("");
         for key in ["page:1", "other:1"] {
             let token = fetch_lease_token(&mut harness, key);
@@ -691,4 +693,14 @@ fn lag_is_refused_while_old_nodes_may_be_members() {
         assert!(harness.run(line).contains("needs cluster version 2"), "{line}");
     }
     assert_eq!(harness.run("SHIELD GET a:"), NIL);
+}
+
+#[test]
+fn doubtful_value_keeps_its_short_life_under_another_name() {
+    for command in ["RENAME", "COPY"] {
+        let mut harness = node_with_shield_rule("");
+        let lines = format!("GET page:1|DEL page:1|SET page:1 old|{command} page:1 page:2|EXPIRE page:2 1000");
+        lines.split('|').for_each(|line| drop(harness.run(line)));
+        assert!((1..10_000).contains(&ttl_ms(&mut harness, "page:2")), "{command}");
+    }
 }

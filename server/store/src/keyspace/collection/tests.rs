@@ -54,7 +54,7 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
                 deadline_ms = deadline_ms.xor(Some(99));
                 ks.set_deadline(key, deadline_ms);
             } else if at % 7 == 6 {
-                let (taken, deadline_ms) = ks.take(key).unwrap();
+                let (taken, deadline_ms, _) = ks.take(key).unwrap();
                 ks.put_owned_value(key, taken, deadline_ms);
             }
             let (value, object) = (ks.peek(key).unwrap().value(), twin.clone().into_object());
