@@ -141,7 +141,7 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
     if kind != kind::STREAM {
         // Skip the first id: it can be derived from the entries.
         decode_id(input)?;
-        (log.max_removed_id, log.added) = (decode_id(input)?, input.read_number()?);
+        (log.max_removed_id, log.added) = (decode_id(input)?, input.read_number()?.min(i64::MAX as u64));
         if log.added < len as u64 || log.max_removed_id > last_id {
             return Err(Malformed);
         }

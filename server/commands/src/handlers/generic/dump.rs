@@ -33,7 +33,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let deadline_ms = match ttl_ms {
         0 => None,
         _ if options.is_absolute => Some(ttl_ms),
-        _ => Some(ctx.now_ms().saturating_add(ttl_ms)),
+        _ => Some(ctx.now_ms().saturating_add(ttl_ms).min(i64::MAX as u64)),
     };
     let has_passed = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms());
     if has_passed {

@@ -97,7 +97,7 @@ impl Log {
         if let Some(node) = self.nodes.back_mut() {
             node.push(id, pairs, len);
         }
-        self.added += 1;
+        self.added = (self.added + 1).min(i64::MAX as u64);
         self.note_appended(id);
     }
 
