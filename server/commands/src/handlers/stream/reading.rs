@@ -66,7 +66,8 @@ pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let resolved = (!resolved.is_empty()).then(|| {
-        let resolved_at = |at| resolved.iter().find(|(index, _)| *index == at).map(|(_, id)| id.as_bytes());
+        let resolved_at =
+            |at| Some(resolved[resolved.binary_search_by_key(&at, |(index, _)| *index).ok()?].1.as_bytes());
         OwnedArgs::from_parts(args.from(0).enumerate().map(|(at, arg)| resolved_at(at).unwrap_or(arg)))
     });
     request.block_or_reply_null(ctx, args, resolved);

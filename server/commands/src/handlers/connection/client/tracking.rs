@@ -108,24 +108,19 @@ impl<'a> TrackingRequest<'a> {
 
     /// Prefixes of one client must not overlap. Otherwise it would get two invalidations for one change.
     fn check_prefixes(&self, session: &Session) -> CommandResult {
-        let overlaps = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
-        for (index, prefix) in self.prefixes.iter().enumerate() {
-            let name = String::from_utf8_lossy(prefix);
-            let existing = session.pushes.tracking.iter().flat_map(|state| &state.prefixes);
-            if let Some(other) = existing.into_iter().find(|other| overlaps(prefix, other)) {
-                return Err(CommandError::err(format_args!(
-                    "Prefix '{name}' overlaps with an existing prefix '{}'. Prefixes for a single client must not \
-                     overlap.",
-                    String::from_utf8_lossy(other)
-                )));
-            }
-            if let Some(other) = self.prefixes[index + 1..].iter().find(|other| overlaps(prefix, other)) {
-                return Err(CommandError::err(format_args!(
-                    "Prefix '{name}' overlaps with another provided prefix '{}'. Prefixes for a single client must not \
-                     overlap.",
-                    String::from_utf8_lossy(other)
-                )));
-            }
+        let existing = session.pushes.tracking.iter().flat_map(|state| &state.prefixes).map(|prefix| &**prefix);
+        let mut all: Vec<(&[u8], usize)> =
+            self.prefixes.iter().map(|prefix| &**prefix).chain(existing).zip(0..).collect();
+        // If any prefixes overlap, two neighbours in this order do.
+        all.sort_unstable();
+        if let Some(&[one, other]) = all.array_windows().find(|[(short, _), (long, _)]| long.starts_with(short)) {
+            let (first, second) = if one.1 < other.1 { (one, other) } else { (other, one) };
+            let which = if second.1 < self.prefixes.len() { "another provided" } else { "an existing" };
+            return Err(CommandError::err(format_args!(
+                "Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
+                String::from_utf8_lossy(first.0),
+                String::from_utf8_lossy(second.0)
+            )));
         }
         Ok(())
     }
