@@ -30,7 +30,10 @@ pub(super) fn for_each<'a>(
 fn read_length(reader: &mut Reader<'_>) -> Result<Option<usize>, Malformed> {
     Ok(match reader.read_byte()? {
         END => None,
-        LONG_LEN_MARKER => Some(u32::from_le_bytes(reader.read_array()?) as usize),
+        LONG_LEN_MARKER => match u32::from_le_bytes(reader.read_array()?) {
+            len if len < LONG_LEN_MARKER.into() => return Err(Malformed),
+            len => Some(len as usize),
+        },
         len => Some(len.into()),
     })
 }
