@@ -163,11 +163,9 @@ impl Engine {
         {
             return Ok(function.clone());
         }
+        self.scripts.retain(|_, (script, _)| script.is_cached());
         if self.scripts.len() >= COMPILED_SCRIPTS_MAX {
-            self.scripts.retain(|_, (script, _)| script.is_cached());
-            if self.scripts.len() >= COMPILED_SCRIPTS_MAX {
-                self.scripts.clear();
-            }
+            self.scripts.clear();
         }
         let function = self.compile(&script.text[script.code_at..], "@user_script")?;
         self.scripts.insert(script.digest, (script.clone(), function.clone()));

@@ -93,6 +93,11 @@ pub struct Script {
 }
 
 impl Script {
+    /// Whether the script comes from SCRIPT LOAD, and so is never evicted.
+    pub fn is_loaded(&self) -> bool {
+        self.is_loaded.load(Relaxed)
+    }
+
     pub(crate) fn is_cached(&self) -> bool {
         self.is_known.load(Relaxed)
     }
@@ -154,13 +159,13 @@ impl ScriptCache {
 
     /// Records an EVALSHA, and returns whether to share the script with the cluster. That is needed at the first
     /// EVALSHA of a script from EVAL: its client relies on the digest, so the next owner needs the script, too. At most
-    /// `EVAL_SCRIPTS_MAX` scripts are shared, because other nodes never drop them.
+    /// `EVAL_SCRIPTS_MAX` scripts are shared, because other nodes never drop them. Each 32 KiB count as one more.
     #[inline]
     pub fn should_share_after_evalsha(&self, script: &Script) -> bool {
         !script.is_named.load(Relaxed)
             && !script.is_named.swap(true, Relaxed)
             && !script.is_loaded.load(Relaxed)
-            && self.shared.fetch_add(1, Relaxed) < EVAL_SCRIPTS_MAX as u64
+            && self.shared.fetch_add(1 + script.text.len() as u64 / (32 * 1024), Relaxed) < EVAL_SCRIPTS_MAX as u64
     }
 
     /// Records that a script is used.
@@ -180,7 +185,7 @@ impl ScriptCache {
             return script.clone();
         }
         if !loaded {
-            self.evict_lru_if_full(&mut scripts);
+            self.evict_lru_if_full(&mut scripts, usize::MAX);
         }
         let script = Arc::new(Script {
             digest,
@@ -199,16 +204,24 @@ impl ScriptCache {
         script
     }
 
-    fn evict_lru_if_full(&self, scripts: &mut KeyedMap<Digest, Arc<Script>>) {
-        let evaluated = || scripts.values().filter(|script| !script.is_loaded.load(Relaxed));
-        if evaluated().count() < EVAL_SCRIPTS_MAX {
-            return;
+    /// Drops scripts from EVAL until their texts have at most `bytes_max`.
+    pub fn shrink_evaluated_to(&self, bytes_max: usize) {
+        while self.evict_lru_if_full(&mut self.by_digest.lock(), bytes_max) {}
+    }
+
+    fn evict_lru_if_full(&self, scripts: &mut KeyedMap<Digest, Arc<Script>>, bytes_max: usize) -> bool {
+        let evaluated = || scripts.values().filter(|script| !script.is_loaded());
+        if evaluated().count() < EVAL_SCRIPTS_MAX
+            && evaluated().map(|script| script.text.len()).sum::<usize>() <= bytes_max
+        {
+            return false;
         }
         let oldest = evaluated().min_by_key(|script| script.used_at.load(Relaxed)).map(|script| script.digest);
         if let Some(script) = oldest.and_then(|digest| scripts.remove(&digest)) {
             self.note_dropped(&script);
             self.evicted.fetch_add(1, Relaxed);
         }
+        true
     }
 
     fn note_dropped(&self, script: &Script) {

@@ -145,3 +145,16 @@ fn transaction_on_the_thread_of_an_endless_script_runs_whole_or_not_at_all() {
     assert_eq!(opened.query_line("INCR k"), "+QUEUED");
     opened.assert_reply("EXEC", "*1|:1|");
 }
+
+#[test]
+fn texts_of_scripts_evict_no_key() {
+    let node = NodeProcess::start_standalone(&["--maxmemory", "32mb"]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("SET k v", "+OK|");
+    for number in 0..150 {
+        let script = format!("return({number})--{}", "x".repeat(300_000));
+        assert_eq!(wire.query_text(&format!("EVAL {script} 0")), number.to_string());
+        wire.query(&["SCRIPT", "LOAD", &script]);
+    }
+    wire.assert_reply("SET other v|GET k", "+OK|$1|v|");
+}

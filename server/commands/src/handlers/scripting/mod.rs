@@ -67,7 +67,7 @@ fn script(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let scripts = &ctx.node.scripts;
     match resolve_subcommand(ctx.spec, args)?.name {
         "load" => {
-            if scripts.texts.find(&ScriptCache::digest_of(args.get(2))).is_none() {
+            if scripts.texts.find(&ScriptCache::digest_of(args.get(2))).is_none_or(|script| !script.is_loaded()) {
                 check_code_memory_limit(ctx)?;
             }
             let digest = load_script(ctx.node, args.get(2))?;
@@ -171,15 +171,16 @@ fn wrong_arguments_error(subcommand: &str) -> CommandError {
     ))
 }
 
-/// Checks the memory of scripts and libraries. They are never evicted, so a node that evicts limits them to an eighth
-/// of its memory.
+/// The memory that scripts and libraries may use: an eighth of the limit, in a node that evicts.
+fn code_bytes_max(ctx: &Ctx<'_, '_>) -> usize {
+    const BYTES_MIN: u64 = 1024 * 1024;
+    if ctx.node.memory.evicts() { (ctx.settings.maxmemory_bytes / 8).max(BYTES_MIN) as usize } else { usize::MAX }
+}
+
 fn check_code_memory_limit(ctx: &Ctx<'_, '_>) -> CommandResult {
-    const CODE_LIMIT_BYTES_MIN: u64 = 1024 * 1024;
-    let (memory, scripts) = (&ctx.node.memory, &ctx.node.scripts);
-    let bytes = || {
-        scripts.texts.count_and_bytes().1 + scripts.libraries.all().libraries().map(|it| it.text.len()).sum::<usize>()
-    };
-    if memory.evicts() && bytes() as u64 > (ctx.settings.maxmemory_bytes / 8).max(CODE_LIMIT_BYTES_MIN) {
+    let scripts = &ctx.node.scripts;
+    let of_libraries: usize = scripts.libraries.all().libraries().map(|it| it.text.len()).sum();
+    if scripts.texts.count_and_bytes().1 + of_libraries > code_bytes_max(ctx) {
         return Err(CommandError::coded("OOM scripts and functions fill an eighth of 'maxmemory'. See SCRIPT FLUSH."));
     }
     Ok(())

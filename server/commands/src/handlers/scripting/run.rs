@@ -126,7 +126,7 @@ pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: EvalVariant) ->
     with_engine(scripts, Kind::Script, |engine| {
         let script = match call.is_by_digest {
             true => find_script_by_digest(engine, &scripts.texts, args.get(1))?,
-            false => get_or_compile(engine, &scripts.texts, args.get(1), false)?,
+            false => get_or_compile(ctx, engine, args.get(1))?,
         };
         scripts.texts.note_use(&script);
         if call.is_by_digest && scripts.texts.should_share_after_evalsha(&script) {
@@ -187,24 +187,27 @@ fn find_script_by_digest(engine: &Engine, texts: &ScriptCache, digest: &[u8]) ->
     engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)).ok_or(NO_SCRIPT)
 }
 
-/// Returns the script with this text. Adds it to the known scripts if it is new and compiles.
-fn get_or_compile(
+/// Returns the script of an EVAL. A new one may evict others, which keep half of the memory for code.
+fn get_or_compile(ctx: &Ctx<'_, '_>, engine: &Engine, text: &[u8]) -> Result<Arc<Script>, CommandError> {
+    let (texts, digest) = (&ctx.node.scripts.texts, ScriptCache::digest_of(text));
+    if let Some(script) = engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)) {
+        return Ok(script);
+    }
+    texts.shrink_evaluated_to(super::code_bytes_max(ctx) / 2);
+    compile_and_add(engine, texts, text, false)
+}
+
+fn compile_and_add(
     engine: &Engine,
     texts: &ScriptCache,
     text: &[u8],
     is_loaded: bool,
 ) -> Result<Arc<Script>, CommandError> {
-    let digest = ScriptCache::digest_of(text);
-    if let Some(script) =
-        engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)).filter(|_| !is_loaded)
-    {
-        return Ok(script);
-    }
     let (flags, code_at) = parse_shebang(text)?;
     engine
         .compile(&text[code_at..], "@user_script")
         .map_err(|problem| CommandError::err(format_args!("Error compiling script (new function): {problem}")))?;
-    Ok(texts.add(digest, text, flags, code_at, is_loaded))
+    Ok(texts.add(ScriptCache::digest_of(text), text, flags, code_at, is_loaded))
 }
 
 /// Adds a script for EVALSHA, and returns its digest.
@@ -213,7 +216,7 @@ fn get_or_compile(
 /// The script does not compile.
 pub(crate) fn load_script(node: &Node, text: &[u8]) -> Result<Digest, CommandError> {
     let scripts = &node.scripts;
-    with_engine(scripts, Kind::Script, |engine| get_or_compile(engine, &scripts.texts, text, true))?
+    with_engine(scripts, Kind::Script, |engine| compile_and_add(engine, &scripts.texts, text, true))?
         .map(|script| script.digest)
 }
 
