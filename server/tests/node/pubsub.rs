@@ -107,3 +107,14 @@ fn total_output_buffer_bytes(wire: &mut Wire) -> usize {
     let list = wire.read_until("+PONG|");
     list.split([' ', '\n']).filter_map(|field| field.strip_prefix("omem=")?.parse::<usize>().ok()).sum()
 }
+
+#[test]
+fn no_message_follows_the_end_of_a_slow_subscription() {
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut slow, mut publisher) = (node.connect_raw(), node.connect_raw());
+    slow.query(&["SUBSCRIBE", "c"]);
+    (0..200).for_each(|_| drop(publisher.query(&["PUBLISH", "c", &"m".repeat(100_000)])));
+    slow.send("UNSUBSCRIBE");
+    (0..200).for_each(|_| drop(slow.reply()));
+    slow.expect("*3|$11|unsubscribe|$1|c|:0|");
+}

@@ -82,7 +82,8 @@ fn remove_subscriptions(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Subscripti
         // If replies are off, the confirmation goes through the mailbox as well, and so keeps its order.
         let writes_here = !ctx.waiting.is_in_transaction_or_script() && ctx.session.modes.reply_mode == ReplyMode::On;
         if writes_here && ctx.session.client.mailbox.has_pending() {
-            ctx.session.client.mailbox.take(ctx.reply.buf());
+            let mailbox = &ctx.session.client.mailbox;
+            mailbox.take_up_to(mailbox.received_count(), ctx.reply.buf());
         }
         confirm_subscription_change(ctx, verb, Some(&name), subscription_count(&own, kind));
     }

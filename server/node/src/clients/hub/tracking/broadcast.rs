@@ -73,7 +73,10 @@ impl BcastPrefixes {
         }
         for (prefix, entry) in self.prefixes.lock().iter_mut() {
             if key.starts_with(prefix) {
-                entry.changed.insert(key.into(), change);
+                // A client that is not told of the last change must still hear of an earlier one.
+                let known = entry.changed.entry(key.into()).or_insert(change);
+                known.origin = if known.origin == change.origin { change.origin } else { 0 };
+                known.is_local |= change.is_local;
                 self.has_pending.store(true, Ordering::Release);
                 if entry.changed.len() >= PENDING_KEYS_MAX {
                     entry.send_invalidations(limit);
