@@ -275,7 +275,12 @@ pub(crate) fn finalize_settings(settings: &mut Settings) {
 
 /// CONFIG REWRITE: replaces the lines of the parameters whose values differ from those in `started`.
 pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Settings) -> String {
-    let may_change = |it: &&Parameter| (!it.is_fixed || it.name == "user") && !it.name.starts_with("cluster-");
+    // A secret that the file does not have is random, or comes from elsewhere.
+    let is_foreign = |it: &Parameter| {
+        it.name.starts_with("cluster-")
+            && (started.cluster.secret.is_empty() || crate::rewrite::is_in_secret_file(it, settings))
+    };
+    let may_change = |it: &&Parameter| (!it.is_fixed || it.name == "user") && !is_foreign(it);
     let changed: Vec<_> =
         parameters::all().filter(may_change).filter(|it| it.get(started) != it.get(settings)).collect();
     let is_replaced = |line: &&str| {
@@ -374,6 +379,16 @@ mod tests {
             let error =
                 settings_from(&[("redis.conf", &format!("\n{line}"))], &["rondache", "redis.conf"]).unwrap_err();
             assert!(error.contains("redis.conf:2") && error.contains(remedy) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn rewritten_file_has_the_new_cluster_secret_if_it_had_the_old_one() {
+        for text in ["cluster-secret the-secret-before-the-rotation-0\n", ""] {
+            let before = settings_from(&[("redis.conf", text)], &["rondache", "redis.conf"]).unwrap();
+            let mut after = before.clone();
+            after.cluster.secret = "rotated".into();
+            assert_eq!(rewritten_conf_text(text, &before, &after).contains("rotated"), !text.is_empty());
         }
     }
 

@@ -124,3 +124,21 @@ fn setting_without_effect_is_logged() {
     redis::cmd("CONFIG").arg(&["SET", "activerehashing", "yes"]).exec(&mut connection).unwrap();
     assert!(node.log().contains("effect here: appendfsync") && warnings() == 2, "{}", node.log());
 }
+
+#[test]
+fn rewrites_at_the_same_time_keep_the_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "# mine\nthreads = 4\n").unwrap();
+    let node = NodeProcess::start_standalone(&["--config", file.path().to_str().unwrap()]);
+    let mut wires = [(); 4].map(|()| node.connect_raw());
+    wires.iter_mut().for_each(|wire| wire.send_all(&["CONFIG REWRITE"; 10]));
+    wires.iter_mut().for_each(|wire| wire.expect(&"+OK|".repeat(10)));
+    assert!(std::fs::read_to_string(file.path()).unwrap().starts_with("# mine\n"));
+}
+
+#[test]
+fn immutable_setting_is_refused_before_its_file_is_read() {
+    let node = NodeProcess::start_standalone(&[]);
+    let refusal = config_set_error(&mut node.connect(), &["requirepass-file", "/missing"]);
+    assert!(refusal.ends_with("can't set immutable config"), "{refusal}");
+}

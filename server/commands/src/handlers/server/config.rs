@@ -171,8 +171,10 @@ fn parse_changes<'a>(args: &Args<'a>) -> Result<Vec<ParameterChange<'a>>, Comman
 
 fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
-        // Refuse before comparing with the current value: otherwise a client could test guesses of a hidden setting.
-        if parameter.is_fixed && parameter.is_hidden {
+        // Refuse before trying the value. Otherwise a client could test guesses of a hidden setting, or make the node
+        // read any file.
+        let is_other_file = || parameter.name.ends_with("-file") && parameter.get(settings) != **value;
+        if parameter.is_fixed && (parameter.is_hidden || is_other_file()) {
             return Err(set_failed_error(name, "can't set immutable config"));
         }
         let before = parameter.is_fixed.then(|| parameter.get(settings));
@@ -206,6 +208,9 @@ fn set_failed_error(name: &str, refusal: &str) -> CommandError {
 }
 
 fn rewrite(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    /// Guards the temporary file, which has one name for all callers.
+    static REWRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _alone = REWRITING.lock();
     let settings = ctx.node.settings.load();
     let Some(path) = &settings.file else {
         return Err(CommandError::err("The server is running without a config file"));
