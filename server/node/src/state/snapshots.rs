@@ -68,7 +68,7 @@ pub struct State {
     pub expired_keys: u64,
     /// The run that the `.run` file recorded at startup. The file still has this run if it cannot be written.
     pub run_at_start: Option<NodeRun>,
-    /// `Some(true)` after SHUTDOWN SAVE, `Some(false)` after SHUTDOWN NOSAVE, and `None` if neither was given.
+    /// `Some(true)` after a SHUTDOWN that saves, `Some(false)` after SHUTDOWN NOSAVE, and otherwise `None`.
     pub saves_at_end: Option<bool>,
     /// How the node has left its cluster.
     pub parting: Option<ClusterExit>,

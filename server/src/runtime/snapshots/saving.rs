@@ -146,9 +146,9 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     }
     let (saves, parting, is_saved) = {
         let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
-        // The change counter ignores functions. So skip the final save only right after another save, such as
-        // SHUTDOWN's own.
-        let is_recent = state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
+        // The change counter ignores functions. So skip the final save only right after SHUTDOWN's own.
+        let is_recent = state.saves_at_end == Some(true)
+            && state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())
     };
     let is_alone = !node.cluster.routing.is_clustered();

@@ -67,7 +67,7 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
             return Err(CommandError::err("Errors trying to SHUTDOWN. Check logs."));
         }
     }
-    ctx.node.snapshots.state.lock().saves_at_end = (asks("save") || asks("nosave")).then_some(saves);
+    ctx.node.snapshots.state.lock().saves_at_end = (saves || asks("nosave")).then_some(saves);
     tracing::info!(client = %ctx.session.client.addr, "shutting down because of SHUTDOWN");
     ctx.session.modes.closes = true;
     if asks("now") {
