@@ -126,3 +126,19 @@ fn one_busy_worker_does_not_stop_new_connections() {
     assert!(has_no_reply(&busy), "the worker is busy no more");
     assert!(waiting.len() < 5, "{} connections wait", waiting.len());
 }
+
+#[test]
+fn pipeline_beyond_the_socket_buffers_can_be_sent_before_any_reply_is_read() {
+    let victim = NodeUnderTest::start();
+    let mut wire = victim.connect();
+    // Short and long arguments, which are received in different ways.
+    let value = |number: usize| format!("{number:010}").repeat([1, 300, 12_000][number % 3]);
+    for number in 0..600 {
+        let requests = [encode_request(&["SET", "k", &value(number)]), encode_request(&["GET", "k"])].concat();
+        wire.transport().write_all(&requests).expect("the node goes on reading");
+    }
+    for number in 0..600 {
+        wire.expect("+OK|");
+        assert!(wire.reply().is_some_and(|reply| text_of(&reply) == value(number)), "{number}");
+    }
+}

@@ -59,6 +59,9 @@ impl Connection {
             (self.refusal, self.long_arg, self.loan) = (Some(CommandError::NoRoom(len_max)), None, None);
             return true;
         }
+        if !self.read_ahead.is_empty() {
+            return true;
+        }
         // If the client has stopped sending, release its overdraft (its right to exceed the memory budget), unless its
         // request already holds much memory.
         let is_medium = received + missing <= MEDIUM_REQUEST_BYTES_MAX;

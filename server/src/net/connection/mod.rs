@@ -8,15 +8,17 @@
 //!    a client that does not read its replies cannot use more and more memory.
 //!
 //! `handshake` begins a connection with TLS. `admission` and `receiving` handle large requests, `remote` requests for
-//! other nodes, and `waiting` commands that are blocked or delayed.
+//! other nodes, `sending` full sockets, and `waiting` commands that are blocked or delayed.
 
 mod admission;
 mod handshake;
 mod receiving;
 mod remote;
+mod sending;
 mod waiting;
 
 use std::{
+    collections::VecDeque,
     future::poll_fn,
     io,
     sync::{Arc, atomic::Ordering},
@@ -69,6 +71,9 @@ pub(crate) struct Connection {
     parser: RequestParser,
     /// Received bytes that were not executed yet: an incomplete request, or requests after a blocked command.
     pending: Vec<u8>,
+    /// Input that follows `pending`, in chunks of `READ_BUF_LEN`. Bound: `client-query-buffer-limit`, and the budget for
+    /// memory in flight.
+    read_ahead: VecDeque<Vec<u8>>,
     /// A long argument of the first request in `pending`.
     long_arg: Option<LongArg>,
     /// A long argument that is being received.
@@ -116,6 +121,7 @@ impl Connection {
             session,
             parser: RequestParser::new(RequestLimits::default()),
             pending: Vec::new(),
+            read_ahead: VecDeque::new(),
             long_arg: None,
             incoming: None,
             had_long_arg: false,
@@ -166,7 +172,10 @@ impl Connection {
                 return;
             }
             let received = self.session.client.bytes_in.load(Ordering::Relaxed) - received_before;
-            if received >= THROTTLED_READ_BYTES_MIN || self.published_bytes >= PUBLISH_THROTTLE_BYTES {
+            if received >= THROTTLED_READ_BYTES_MIN
+                || self.published_bytes >= PUBLISH_THROTTLE_BYTES
+                || !self.read_ahead.is_empty()
+            {
                 Box::pin(self.throttle_heavy_client()).await;
             }
         }
@@ -196,7 +205,7 @@ impl Connection {
             self.published_bytes = 0;
             self.node.shutdown.run_until_cancelled(self.node.hub.broadcasts.wait_for_backlog_to_drain()).await;
         }
-        if !self.pending.is_empty() {
+        if !self.pending.is_empty() || !self.read_ahead.is_empty() {
             // Yield, because this client probably has more input and would monopolise the worker.
             tokio::task::yield_now().await;
         }
@@ -268,6 +277,9 @@ impl Connection {
         if self.has_more {
             self.has_more = false;
             return Poll::Ready(self.execute_pending(worker, out));
+        }
+        if !self.read_ahead.is_empty() {
+            return Poll::Ready(self.execute_read_ahead(worker, out));
         }
         if self.incoming.is_some() {
             return self.receive_arg(cx, worker, read_buf, out);
@@ -473,6 +485,7 @@ impl Connection {
     fn recount_buffer_memory(&mut self) {
         let bytes = self.unsent.memory_usage()
             + self.pending.capacity()
+            + self.read_ahead.len() * READ_BUF_LEN
             + self.incoming.as_ref().map_or(0, |arg| arg.string.memory_usage())
             + self.long_arg.as_ref().map_or(0, LongArg::memory_usage)
             + self.session.transaction.as_ref().map_or(0, |open| open.bytes());
@@ -502,37 +515,6 @@ impl Connection {
         }
     }
 
-    /// Waits until everything is sent. Returns `false` if the connection is closed, or must be.
-    async fn write_unsent(&mut self) -> bool {
-        while !self.unsent.is_empty() {
-            let is_writable = poll_fn(|cx| {
-                if self.is_draining {
-                    return self.transport.poll_writable(cx).map(|ready| ready.is_ok());
-                }
-                // Register first, then check. Otherwise an order to close in between would be missed.
-                self.session.client.mailbox.register_waker(cx.waker());
-                if self.session.client.mailbox.is_closing() {
-                    return Poll::Ready(false);
-                }
-                self.transport.poll_writable(cx).map(|ready| ready.is_ok())
-            })
-            .await;
-            if !is_writable {
-                return false;
-            }
-            match self.unsent.send(&self.transport) {
-                Ok(len) => {
-                    self.session.client.mailbox.set_unsent(self.unsent.len());
-                    with_worker(|worker| self.count_sent(worker, len));
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(_) => return false,
-            }
-        }
-        self.unsent.clear();
-        true
-    }
-
     /// Removes the client's state at other nodes and in the store.
     fn release_client_state(&mut self, worker: &mut Worker) {
         if self.session.remote.is_held {
@@ -546,7 +528,8 @@ impl Drop for Connection {
     /// Removes all registrations of the connection. As a destructor it also runs after a panic, so that the connection
     /// does not count against `maxclients` for ever.
     fn drop(&mut self) {
-        (self.pending, self.incoming, self.long_arg, self.unsent, self.session.transaction) = Default::default();
+        (self.pending, self.read_ahead, self.incoming, self.long_arg, self.unsent, self.session.transaction) =
+            Default::default();
         self.set_charged_buffer_bytes(0);
         self.session.client.end_remote_wait();
         self.session.client.mailbox.mark_disconnected();

@@ -9,7 +9,7 @@
 
 use std::{
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll},
 };
 
@@ -94,13 +94,14 @@ impl Connection {
         self.count_received(worker, len);
         self.finish_long_arg_if_complete();
         if self.incoming.is_some() {
+            self.session.client.active_ms.store(rondache_system::clock::unix_ms(), Relaxed);
             return Poll::Ready(BatchEnd::Drained);
         }
         self.pending.extend_from_slice(&read_buf[..len - missing]);
         Poll::Ready(self.execute_pending(worker, out))
     }
 
-    fn finish_long_arg_if_complete(&mut self) {
+    pub(super) fn finish_long_arg_if_complete(&mut self) {
         if let Some(arg) = self.incoming.take_if(|arg| arg.string.missing_len() == 0) {
             self.long_arg = Some(LongArg::new(arg.index, Arc::new(arg.string.finish())));
         }

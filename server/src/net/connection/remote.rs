@@ -15,7 +15,7 @@ use rondache_node::{
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
 use rondache_request::{args::Args, keys::Slots};
 
-use super::{Connection, REPLY_BUFFER_RETAINED_MAX, waiting::READ_WHILE_BLOCKED_MAX};
+use super::{Connection, REPLY_BUFFER_RETAINED_MAX};
 use crate::remote::{
     batch::Kind,
     entry::{EntryNode, Progress},
@@ -49,7 +49,7 @@ impl Connection {
             self.session.client.begin_remote_wait();
         }
         loop {
-            let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
+            let may_read = self.may_read_while_blocked();
             let poll = |cx: &mut Context<'_>| {
                 with_worker(|worker| self.poll_remote(cx, worker, key, end, &mut interruptions, may_read))
             };

@@ -24,16 +24,20 @@ use crate::{
 
 /// While a command is blocked, at most this many bytes are read from the client. That is enough to notice that the
 /// connection was closed.
-pub(super) const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
+const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
 
 impl Connection {
+    pub(super) fn may_read_while_blocked(&self) -> bool {
+        self.pending.len() < READ_WHILE_BLOCKED_MAX && self.read_ahead.is_empty()
+    }
+
     /// Waits for the reply of a blocked command, and sends it. If the slot moves, puts the command back into `pending`
     /// instead. Returns `false` if the connection is closed, or must be.
     pub(super) async fn wait_blocked(&mut self, mut blocked: BlockedHandle) -> bool {
         let (began, yields) = (Instant::now(), blocked.ends_on_client_input());
         let mut has_yielded = false;
         let unblocked = loop {
-            let may_read = !yields && self.pending.len() < READ_WHILE_BLOCKED_MAX;
+            let may_read = !yields && self.may_read_while_blocked();
             tokio::select! {
                 biased;
                 unblocked = blocked.wait(&self.node, began) => break unblocked,
@@ -116,7 +120,7 @@ impl Connection {
         let _waiting = node.pause.register_paused_client();
         self.session.client.facts.lock().is_blocked = true;
         let goes_on = loop {
-            let may_read = self.pending.len() < READ_WHILE_BLOCKED_MAX;
+            let may_read = self.may_read_while_blocked();
             let has_input = tokio::select! {
                 biased;
                 () = node.pause.wait(clock::unix_ms()) => false,
@@ -154,7 +158,7 @@ impl Connection {
         if !self.write_unsent().await {
             return false;
         }
-        if !may_read {
+        if !may_read || !self.may_read_while_blocked() {
             return true;
         }
         let mut buf = [0; 4096];

@@ -1,0 +1,101 @@
+//! Waits for a client that does not take its replies at once.
+//!
+//! Many libraries write a whole pipeline before they read a reply. If the node stopped reading while its replies wait,
+//! both sides would wait for ever. So it reads ahead from a stalled client, but executes nothing: requests are usually
+//! far shorter than their replies.
+
+use std::{
+    future::poll_fn,
+    io,
+    sync::atomic::Ordering::Relaxed,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use rondache_system::clock;
+use tokio::time::{Instant, interval_at};
+
+use super::{BatchEnd, Connection};
+use crate::remote::worker::{READ_BUF_LEN, Worker, with_worker};
+
+/// A client that has taken no reply for this long is stalled. One that is merely slow is held back by its full socket.
+const STALLED_AFTER: Duration = Duration::from_millis(200);
+
+impl Connection {
+    /// Waits until everything is sent. Returns `false` if the connection is closed, or must be.
+    pub(super) async fn write_unsent(&mut self) -> bool {
+        while !self.unsent.is_empty() {
+            if !self.wait_until_writable().await {
+                return false;
+            }
+            match self.unsent.send(&self.transport) {
+                Ok(len) => {
+                    self.session.client.mailbox.set_unsent(self.unsent.len());
+                    self.session.client.active_ms.store(clock::unix_ms(), Relaxed);
+                    with_worker(|worker| self.count_sent(worker, len));
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(_) => return false,
+            }
+        }
+        self.unsent.clear();
+        true
+    }
+
+    async fn wait_until_writable(&mut self) -> bool {
+        let (mut ticks, mut is_stalled) = (None, false);
+        poll_fn(|cx| {
+            if self.is_draining {
+                return self.transport.poll_writable(cx).map(|ready| ready.is_ok());
+            }
+            // Register first, then check. Otherwise an order to close in between would be missed.
+            self.session.client.mailbox.register_waker(cx.waker());
+            if self.session.client.mailbox.is_closing() {
+                return Poll::Ready(false);
+            }
+            if let Poll::Ready(ready) = self.transport.poll_writable(cx) {
+                return Poll::Ready(ready.is_ok());
+            }
+            // The later ticks check whether the memory budget has room again.
+            let ticks = ticks.get_or_insert_with(|| interval_at(Instant::now() + STALLED_AFTER, STALLED_AFTER));
+            while ticks.poll_tick(cx).is_ready() {
+                is_stalled = true;
+            }
+            if is_stalled && self.session.login.is_authenticated {
+                self.read_ahead_within_budget(cx);
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn read_ahead_within_budget(&mut self, cx: &mut Context<'_>) {
+        let chunks_max = self.node.settings.load().query_buffer_len_max / READ_BUF_LEN;
+        while self.read_ahead.len() < chunks_max && self.node.memory.fits_in_flight_budget(READ_BUF_LEN) {
+            let unfilled = self.read_ahead.pop_back_if(|last| last.len() < READ_BUF_LEN);
+            let mut chunk = unfilled.unwrap_or_else(|| Vec::with_capacity(READ_BUF_LEN));
+            let read =
+                self.transport.poll_readable(cx).map(|ready| ready.and_then(|()| self.transport.try_read(&mut chunk)));
+            self.read_ahead.extend(Some(chunk).filter(|chunk| !chunk.is_empty()));
+            match read {
+                Poll::Ready(Ok(len @ 1..)) => with_worker(|worker| self.count_received(worker, len)),
+                Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return,
+            }
+            self.recount_buffer_memory();
+        }
+    }
+
+    /// Takes the oldest chunk that was read ahead, as if it had just arrived.
+    #[cold]
+    pub(super) fn execute_read_ahead(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> BatchEnd {
+        let chunk = self.read_ahead.pop_front().unwrap_or_default();
+        let of_long_arg = self.incoming.as_mut().map_or(0, |arg| arg.string.append(&chunk));
+        self.finish_long_arg_if_complete();
+        if self.incoming.is_some() {
+            return BatchEnd::Drained;
+        }
+        self.pending.extend_from_slice(&chunk[of_long_arg..]);
+        self.execute_pending(worker, out)
+    }
+}
