@@ -21,7 +21,7 @@ use rondache_commands::{
 };
 use rondache_node::{
     Node,
-    clients::client::Client,
+    clients::{client::Client, mailbox::CloseReason},
     session::{Session, transaction, transaction::Transaction},
 };
 use rondache_protocol::{
@@ -111,8 +111,9 @@ enum ReplyStatus {
 /// Serves the idle clients of this thread.
 fn serve_idle_clients() {
     let Some(node) = NODE.take() else { return };
-    let idle: Vec<_> =
-        SOCKETS.with_borrow(|sockets| sockets.values().filter(|(client, _)| client.is_idle()).cloned().collect());
+    let idle: Vec<_> = SOCKETS.with_borrow(|sockets| {
+        sockets.values().filter(|(client, _)| client.is_idle() && !client.mailbox.is_closing()).cloned().collect()
+    });
     for (client, transport) in idle {
         serve_during_busy_script(&node, &client, &transport);
     }
@@ -144,8 +145,10 @@ fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Trans
         // Removes the served requests from the socket. Only this thread reads from it, so they are the bytes that were
         // peeked.
         let _ = transport.take_peeked(&mut buf[..served]);
-        // A short reply fits into the socket's buffer, unless the client has stopped reading.
-        let _ = transport.write_directly(&out);
+        // Replies that the socket does not take are lost, so no later one may follow them.
+        if transport.write_directly(&out).ok() != Some(out.len()) {
+            client.mailbox.close(CloseReason::OutputLimit);
+        }
     }
 }
 
