@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use rondache_test_kit::{
-    process::{NodeProcess, binary},
+    process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
     programs::print_skip_reason,
 };
 
@@ -190,4 +190,18 @@ fn node_takes_the_place_of_a_redis_with_its_configuration() {
     let mut refused =
         ServerProcess::spawn(&program, None, &["--appendonly", "yes", "--dir", folder.path().to_str().unwrap()]);
     assert!(!refused.wait_until_serving() && refused.log().contains("rondache import"), "{}", refused.log());
+}
+
+#[test]
+fn export_leaves_out_no_database_during_a_failover_or_at_another_port() {
+    let (mut cluster, folder) = (ClusterProcess::start(3, &[]), tempfile::tempdir().unwrap());
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    let mut wire = cluster.nodes[0].connect_raw();
+    (0..16).for_each(|db| wire.assert_reply(&format!("SELECT {db}|SET {db} v|WAIT 1 0"), "+OK|+OK|:1|"));
+    let export = |addr| run_cli(&format!("export {}/all.rdb --verify --node {addr}", folder.path().display()));
+    let (is_done, text) = export(cluster.nodes[0].redirect_addr());
+    assert!(!is_done && text.contains("use the main port"), "{text}");
+    cluster.nodes[1].kill();
+    let (is_done, text) = export(cluster.nodes[0].addr());
+    assert!(is_done && text.contains("16 keys"), "{text}");
 }

@@ -67,6 +67,12 @@ impl ServerConnection {
         peer.has_pexpiretime =
             version.and_then(|it| it.split('.').next()?.parse().ok()).is_none_or(|major: u32| major >= 7);
         peer.is_cluster = peer.info_field("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
+        if peer.is_cluster && peer.info_field("server", "rondache_version")?.is_some() {
+            return Err(TransferError::Other(format!(
+                "{} redirects clients, and shows only some keys: use the main port",
+                target.node
+            )));
+        }
         Ok(peer)
     }
 
@@ -170,6 +176,16 @@ impl ServerConnection {
 
     /// The databases that have keys, each with its number of keys.
     pub(super) fn key_counts_by_db(&mut self) -> Result<Vec<(usize, u64)>> {
+        if !self.members.is_empty() {
+            // INFO leaves out the keys of a member that does not reply. DBSIZE waits for the failover.
+            let mut counts = Vec::new();
+            for db in 0..rondache_store::DATABASES {
+                if let Value::Integer(keys @ 1..) = self.query_in_db(db, &[b"DBSIZE"])? {
+                    counts.push((db, keys.unsigned_abs()));
+                }
+            }
+            return Ok(counts);
+        }
         let parse = |(name, value): (String, String)| {
             Some((
                 name.strip_prefix("db")?.parse().ok()?,
