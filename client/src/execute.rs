@@ -94,12 +94,12 @@ impl Inner {
     }
 
     /// Executes several commands. Those for the same node are sent together, in their order. Commands that must be
-    /// split or that block are executed one by one after the others.
+    /// split or that block are executed alone, after the earlier commands and before the later ones.
     pub(crate) async fn execute_batch(
         self: &Arc<Self>,
         cmds: &[Cmd],
         started: Instant,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Vec<Result<Value, ClientError>> {
         let mut entries: Vec<BatchEntry<'_>> = Vec::with_capacity(cmds.len());
         let mut alone: Vec<usize> = Vec::new();
@@ -123,12 +123,17 @@ impl Inner {
                 entries[place].result = Some(Err(error.clone()));
             }
         }
-        while !pending.is_empty() {
-            pending = self.send_pending(&mut entries, pending, deadline).await;
-        }
-        for place in alone {
+        for place in alone.into_iter().chain([entries.len()]) {
+            let mut before = Vec::from_iter(pending.drain(..pending.partition_point(|other| *other < place)));
+            while !before.is_empty() {
+                before = self.send_pending(&mut entries, before, deadline).await;
+            }
             if let Some(entry) = entries.get_mut(place) {
+                let began = Instant::now();
                 entry.result = Some(Box::pin(self.execute(entry.cmd, started, deadline)).await);
+                if entry.cmd.is_blocking() {
+                    deadline += began.elapsed();
+                }
             }
         }
         entries.into_iter().map(|entry| entry.result.unwrap_or(Err(ClientError::Closed))).collect()

@@ -195,3 +195,10 @@ async fn a_dropped_blocking_command_takes_nothing() {
     client.cmd(Cmd::new("RPUSH").arg("list").arg("x")).await.expect("RPUSH");
     assert_eq!(client.query::<i64>(Cmd::new("LLEN").arg("list")).await.expect("LLEN"), 1);
 }
+
+#[tokio::test]
+async fn command_on_several_slots_keeps_its_place_in_a_pipeline() {
+    let node = TestNode::start();
+    let commands = (cmd::set("a", 1), cmd::del(["a", "b"]), cmd::incr("a"), cmd::get::<i32>("a"));
+    assert_eq!(node.client().await.pipeline(commands).await.expect("a node").3, 1);
+}
