@@ -11,7 +11,7 @@ use crate::{
     Cmd,
     attempts::Attempts,
     call::reply_to_result,
-    conn::{Outcome, Payload, refusal_error, request_error},
+    conn::{Failure, FailureKind, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, LinkError},
     inner::{Inner, wait_until_closed},
     pool::{FOREVER, PooledConn},
@@ -39,6 +39,19 @@ impl Inner {
         Ok(value)
     }
 
+    /// Returns when two PINGs in a row have failed on the node's shared connection. A blocked connection is silent
+    /// anyway, so it cannot show that the node's machine is gone.
+    async fn wait_until_unresponsive(&self, link: &NodeLink) {
+        let (config, mut failures) = (&self.config.link, 0);
+        while failures < 2 {
+            tokio::time::sleep(config.keepalive).await;
+            match link.conn().request(Payload::One(&Cmd::new("PING")), Instant::now() + config.silence_max).await {
+                Ok(Outcome::Failed(_)) | Err(Refusal::Down(_)) => failures += 1,
+                _ => failures = 0,
+            }
+        }
+    }
+
     /// Sends a command on a separate connection. Returns the reply and the connection.
     pub(crate) async fn call_on_dedicated_connection(
         self: &Arc<Self>,
@@ -60,6 +73,10 @@ impl Inner {
             let outcome = tokio::select! {
                 biased;
                 outcome = conn.request(Payload::One(cmd), deadline) => outcome,
+                () = self.wait_until_unresponsive(&link) => {
+                    let kind = FailureKind::Link(LinkError::Silent(self.config.link.silence_max));
+                    Ok(Outcome::Failed(Failure { kind, sent: true, replies: Vec::new() }))
+                }
                 // The node may already have popped an element for this command.
                 () = wait_until_closed(self.watch_state()) => {
                     return Err(ClientError::MaybeExecuted { node: link.name(), reason: LinkError::ShutDown });

@@ -152,7 +152,11 @@ impl Session {
         let EstablishedStream { mut stream, mut decoder, mut rest } = greeted;
         let mut chunk = vec![0; READ_LEN];
         let mut quiet_for = 0u32;
-        write(&mut stream, &Cmd::new(self.kind.subscribe_command()).args(&self.channels)).await?;
+        // The first subscription fails as a whole. Later, one channel that is refused must not silence the others.
+        let groups = if self.ready.is_some() { vec![&self.channels[..]] } else { self.channels.chunks(1).collect() };
+        for channels in groups {
+            write(&mut stream, &Cmd::new(self.kind.subscribe_command()).args(channels)).await?;
+        }
         loop {
             loop {
                 let decoded = decoder.decode(&rest).map_err(|error| DisconnectReason::Lost(error.into()))?;
@@ -207,6 +211,10 @@ impl Session {
             Value::Push(message) => message,
             other => {
                 return match other.as_error() {
+                    Some(text) if self.ready.is_none() && text.starts_with(b"NOPERM") => {
+                        tracing::warn!(refusal = %text.escape_ascii(), "cannot subscribe to a channel");
+                        Ok(())
+                    }
                     Some(text) => Err(DisconnectReason::Refused(ServerError::parse(text))),
                     // The reply to a PING.
                     None => Ok(()),

@@ -82,3 +82,15 @@ async fn shard_channels_of_several_slots_are_refused() {
     };
     assert!(matches!(error, ClientError::Request(RequestError::CrossSlot(_))), "{error}");
 }
+
+#[tokio::test]
+async fn channel_that_is_refused_does_not_silence_the_others() {
+    let node = TestNode::start();
+    let client = node.client().await;
+    client.cmd(Cmd::new("ACL").args(["SETUSER", "default", "resetchannels", "&open:*"])).await.expect("ACL");
+    let news = client.subscribe("open:1").await.expect("SUBSCRIBE");
+    news.add("closed");
+    news.add("open:2");
+    let heard = async { while client.publish("open:2", "m").await.expect("PUBLISH") == 0 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(20), heard).await.expect("the subscription goes on");
+}
