@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_client::{Client, ClientError, Cmd};
+use rondache_client::{Client, ClientBuilder, Cmd};
 
 use crate::{
     Error, Result,
@@ -26,7 +26,8 @@ const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
 pub(crate) struct Cache<'a> {
     config: &'a Config,
     for_keys: Client,
-    for_prefixes: Client,
+    /// Each INVALIDATE connects anew. With its long timeout, a kept connection to a frozen node would look healthy.
+    for_prefixes: ClientBuilder,
 }
 
 impl<'a> Cache<'a> {
@@ -45,8 +46,7 @@ impl<'a> Cache<'a> {
                 builder = builder.tls_name(name);
             }
         }
-        let patient = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
-        let for_prefixes = patient.build_lazy().map_err(ClientError::from)?;
+        let for_prefixes = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
         let cache = Self { config, for_keys: builder.build().await?, for_prefixes };
         cache.check_no_overlap_with_kept_keys().await?;
         for template in config.tables.values().flat_map(|table| &table.keys) {
@@ -85,7 +85,7 @@ impl<'a> Cache<'a> {
     pub(crate) async fn invalidate(&self, prefixes: BTreeSet<&str>) -> Result<()> {
         for prefix in prefixes {
             self.check_no_overlap_with_kept_keys().await?;
-            let keys: u64 = self.for_prefixes.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
+            let keys: u64 = self.for_prefixes.clone().build().await?.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
             tracing::info!(prefix, keys, "invalidated");
             metrics::PREFIX_INVALIDATIONS.add(1);
         }

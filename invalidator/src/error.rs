@@ -30,7 +30,9 @@ pub(crate) enum Error {
     NotStandby(String),
     #[error("an instance uses the replication slot: stop all instances first")]
     SlotInUse,
-    #[error("the cache: {0}. Check `[cache]` and REDISCLI_AUTH. The user needs +release +del +invalidate +config|get")]
+    #[error(
+        "the cache: {0}. If that lasts, check `[cache]` and REDISCLI_AUTH. The user needs +release +del +invalidate +config|get"
+    )]
     Cache(#[from] ClientError),
     #[error("the cache's replicas do not acknowledge deletions in time: see `rondache doctor`")]
     SlowReplicas,
