@@ -7,7 +7,7 @@ use rondache_protocol::resp::request::{ParseStep, RequestLimits, RequestParser};
 
 const PIPELINE_DEPTHS: [u64; 3] = [1, 16, 64];
 
-/// A pipeline of the sizes that the project's targets are stated for: keys of 16 bytes, values of 64.
+/// Encodes `depth` requests with keys of 16 bytes and values of 64, the sizes that the performance targets assume.
 fn encode_pipeline(command: &str, depth: u64) -> Vec<u8> {
     let value = "v".repeat(64);
     let request = |number: u64| match command {

@@ -15,7 +15,7 @@ pub enum BenchError {
         /// The system's reason.
         source: io::Error,
     },
-    /// The server closed a connection while replies were still due.
+    /// The server closed a connection while replies were outstanding.
     #[error("{addr} closed a connection with {outstanding} replies outstanding")]
     ConnectionClosed {
         /// The server's address.
@@ -23,7 +23,7 @@ pub enum BenchError {
         /// Requests sent on that connection without a reply.
         outstanding: u64,
     },
-    /// No reply arrived for a long time although some were due.
+    /// No reply arrived for a long time although some were outstanding.
     #[error("{addr} sent nothing for {seconds} s with {outstanding} replies outstanding")]
     Stalled {
         /// The server's address.

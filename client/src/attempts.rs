@@ -32,10 +32,10 @@ pub(crate) struct Attempts {
     target: Option<Arc<NodeLink>>,
     /// Whether the redirection was ASK, which applies only to this request.
     pub(crate) asking: bool,
-    /// The nodes do not agree on the owner. Send the command to a main port, which finds the owner or waits until there
-    /// is one.
+    /// Set after repeated redirections. The next attempt goes to a node's main port, which forwards the command to the
+    /// owner instead of replying with MOVED.
     through_entry: bool,
-    /// The owner could not execute the command. Send it to a main port, but not to that of this node.
+    /// The node at which the last attempt failed. The next attempt prefers another node.
     avoid: Option<HostPort>,
     /// The first error after which the command may have been executed.
     uncertain: Option<ClientError>,
@@ -58,10 +58,11 @@ impl Attempts {
         }
         let owner = slot.and_then(|slot| topology.owner(slot));
         match (owner, &self.avoid) {
-            // An owner that did not reply gets only probes. All other requests go through another node.
+            // Use the owner unless its circuit breaker is open and another node can forward the request.
             (Some(owner), None) if !topology.entries_forward || !owner.is_blocked_by_breaker() => Some(owner.clone()),
             (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
-            // Without main ports, other nodes could only redirect to the owner, so the owner is tried again.
+            // Use the owner if it is not the node that failed. If no node forwards requests, return to it from the
+            // second retry on.
             (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entries_forward && self.retries > 1 => {
                 Some(owner.clone())
             }
@@ -110,7 +111,7 @@ impl Attempts {
         let through_entry =
             slot.is_some() || matches!(error, ClientError::NotSent { .. } | ClientError::Timeout { .. });
         self.avoid = through_entry.then(|| link.addr.clone());
-        // Another node can be tried at once. If the node has sent an error for a temporary reason, waiting helps.
+        // Make the first retry at once, unless the node replied with an error: such a condition needs time to pass.
         let at_once = self.retries == 1 && !matches!(error, ClientError::Server(_));
         Ok(if at_once { Duration::ZERO } else { BACKOFF.delay(self.retries - 1, &mut fastrand::Rng::new()) })
     }
@@ -149,8 +150,8 @@ impl Attempts {
         })
     }
 
-    /// Returns the error for the caller. If the command may have been executed by an earlier attempt, that is the error
-    /// of the earlier attempt.
+    /// Returns the error for the caller. Prefers an error that says "may have been executed", even from an earlier
+    /// attempt.
     pub(crate) fn final_error(&mut self, error: ClientError) -> ClientError {
         if error.may_have_executed() { error } else { self.uncertain.take().unwrap_or(error) }
     }
@@ -159,9 +160,9 @@ impl Attempts {
 impl Inner {
     /// Whether a request may be sent again, although its attempt may have been executed.
     ///
-    /// A node is gone if its connection has broken, its port refuses new ones, and the slot table no longer lists it. A
-    /// closed connection alone proves nothing: a proxy may still deliver the request. A main port is never listed, which
-    /// is right, because it may have forwarded the request.
+    /// `IfNodeIsGone` needs a broken connection, a port that refuses new ones, and the node's removal from the slot
+    /// table. A broken connection alone is not enough: a proxy may still deliver the request. A forwarding (main) port
+    /// never qualifies, because it may have passed the request on.
     pub(crate) async fn may_resend(
         &self,
         resend: ResendRule,

@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Inner {
-    /// Executes a blocking command. Its deadline is the command's own timeout plus the call's deadline.
+    /// Executes a blocking command. Extends `deadline` by the timeout in the command's arguments.
     pub(crate) async fn execute_blocking(
         self: &Arc<Self>,
         cmd: &Cmd,

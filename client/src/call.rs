@@ -66,7 +66,7 @@ impl Inner {
         }
     }
 
-    /// Makes one attempt. The outer error is returned to the caller, the inner one may lead to another attempt.
+    /// Makes one attempt. `Err` ends the call. `Ok(Err(..))` names the node and its error, and may be retried.
     #[inline]
     async fn attempt(
         &self,
@@ -94,7 +94,7 @@ impl Inner {
         now: Instant,
         deadline: Instant,
     ) -> Result<Value, ClientError> {
-        // A large command may need all the time until the deadline to be sent.
+        // Apply `attempt_timeout` only to small commands that can always be resent. Others may take until the deadline.
         let is_brief = cmd.resend_rule() == ResendRule::Always && cmd.encoded_len() < LARGE_REQUEST_BYTES;
         let until = if is_brief { deadline.min(now + self.config.attempt_timeout) } else { deadline };
         let prefix;
@@ -118,8 +118,8 @@ impl Inner {
         }
     }
 
-    /// Records the result of a request in the node's breaker. Only a missing reply counts as a failure. Lost and
-    /// refused connections have their own back-off, and after a short timeout the node may still be healthy.
+    /// Records a result in the node's circuit breaker. Only a timeout after at least half of `attempt_timeout` counts
+    /// as a failure. Lost and refused connections have their own back-off.
     #[inline]
     pub(crate) fn record_in_breaker(&self, link: &NodeLink, outcome: &Result<Outcome, Refusal>, took: Duration) {
         match outcome {
@@ -142,8 +142,7 @@ impl Inner {
         if payload.encoded_len() >= LARGE_REQUEST_BYTES
             || matches!(payload, Payload::One(cmd) if cmd.purpose == Purpose::Invalidation)
         {
-            // On a shared connection a large request would delay other calls and fill their queue. Large requests are
-            // sent one after the other.
+            // Send large requests and invalidations on a separate connection, so that they do not delay other calls.
             let conn = link.side_conn();
             return Box::pin(async move {
                 match conn.request(payload, until).await {

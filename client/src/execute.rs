@@ -87,7 +87,7 @@ impl Inner {
         }
         let decoded = ReplyDecoder::new(self.config.link.limits.clone()).decode(&reply);
         let value = decoded.ok().and_then(|decoded| decoded.value);
-        // The command was executed, so it must not be sent again.
+        // Turn an incomplete reply into an error. `None` would make the caller send the executed command again.
         Some(
             value.unwrap_or_else(|| Value::Error(bytes::Bytes::from_static(b"ERR the local node gave no whole reply"))),
         )
@@ -206,7 +206,7 @@ impl Inner {
                 }
             }
         }
-        // Restores the order of commands in the same slot, because the groups may be in any order.
+        // Restore the pipeline's order, which grouping by node has mixed up.
         again.sort_unstable();
         if !pause.is_zero() {
             self.wait_before_retry(pause).await;
@@ -248,7 +248,7 @@ impl Inner {
         let mut groups: Vec<NodeBatch> = Vec::new();
         let mut keyless: Option<Arc<NodeLink>> = None;
         let topology = self.topology();
-        // A read after a write in the same pipeline must see the write, so it must not go to a replica.
+        // Use replicas only if the whole pipeline is read-only: a read must see the pipeline's earlier writes.
         let reads_replicas = self.reads_replicas() && entries.iter().all(|entry| entry.cmd.is_read_only());
         for place in pending {
             let Some(entry) = entries.get_mut(*place) else {

@@ -35,7 +35,7 @@ pub(crate) struct Inner {
     main_ports: AtomicBool,
     pub(crate) runtime: Arc<TaskSpawner>,
     state: watch::Sender<State>,
-    /// Whether the state is [`State::Ready`]. While it is, calls read nothing else.
+    /// Whether `state` is [`State::Ready`]. Lets calls check the usual case without a lock.
     is_ready: AtomicBool,
 }
 
@@ -65,7 +65,7 @@ const RETRY_BUDGET: BudgetConfig = BudgetConfig { share: 0.2, burst: 10_000 };
 impl Inner {
     /// Creates a client that has not connected yet.
     pub(crate) fn new(mut config: Config) -> Self {
-        // Clients that are built from clones of one builder must not share the pinned cluster id.
+        // Each client remembers its own cluster id. Replace the `Arc`, which clones of a builder would share.
         config.link.cluster_id = Arc::default();
         let refresher = Arc::<RefreshTrigger>::default();
         config.link.observers.push(refresher.clone());
@@ -89,7 +89,8 @@ impl Inner {
         }
     }
 
-    /// The client's database. In a cluster, its connections can select only database 0 and whole databases.
+    /// The selected database, for mapping keys to slots. Any database but 0 is assumed to have all its keys in one
+    /// slot.
     #[inline]
     pub(crate) fn database(&self) -> Database {
         WholeDatabases::ALL_BUT_DB_0.database(self.config.link.db as usize)
@@ -100,7 +101,7 @@ impl Inner {
         self.topology.read().clone()
     }
 
-    /// Reads the current topology without copying the pointer.
+    /// Runs `look` on the current topology under the read lock, without cloning the `Arc`.
     #[inline]
     pub(crate) fn with_topology<T>(&self, look: impl FnOnce(&Topology) -> T) -> T {
         look(&self.topology.read())
@@ -116,7 +117,7 @@ impl Inner {
         self.is_ready.load(Ordering::Relaxed)
     }
 
-    /// Returns an error if the call must not continue. The state can change between two attempts.
+    /// Fails if the client is closed or no node can be reached. Checked before each attempt.
     #[inline]
     pub(crate) fn check_usable(&self) -> Result<(), ClientError> {
         if self.is_ready() { Ok(()) } else { self.state.borrow().check_usable() }
@@ -151,7 +152,8 @@ impl Inner {
         }
     }
 
-    /// Handles a failed refresh. It changes the state only if no topology is known, or no node accepts connections.
+    /// After a failed read of the slot table: makes calls fail at once if no table is known, or all nodes refuse
+    /// connections.
     pub(crate) fn on_refresh_failed(&self, error: &ClientError) {
         let is_unknown = matches!(*self.state.borrow(), State::Unknown);
         if is_unknown || self.with_topology(Topology::is_refused_by_all) {
@@ -159,8 +161,7 @@ impl Inner {
         }
     }
 
-    /// Whether no node accepts connections, checked after a request could not be sent. If so, this call and the next
-    /// ones fail without further attempts.
+    /// If all nodes refuse connections, makes further calls fail at once with `error`, and returns `true`.
     pub(crate) fn mark_unreachable_if_all_refuse(&self, error: &ClientError) -> bool {
         let is_refused = self.with_topology(Topology::is_refused_by_all);
         if is_refused {
@@ -181,7 +182,7 @@ impl Inner {
         self.refresher.request();
     }
 
-    /// Handles the end of the refresh task, which ended with its runtime.
+    /// Marks the topology as unknown, because the task that refreshes it was dropped with its Tokio runtime.
     pub(crate) fn on_refresh_task_ended(&self) {
         self.set_state(|state| (!matches!(state, State::Closed)).then_some(State::Unknown));
     }
@@ -196,7 +197,8 @@ impl Inner {
         });
     }
 
-    /// Whether the nodes have main ports, which serve every key. Stays true once `seen` was true.
+    /// Records whether a node was `seen` to have a main port, which forwards commands to owners. Returns whether any
+    /// ever was.
     pub(crate) fn update_has_main_ports(&self, seen: bool) -> bool {
         self.main_ports.fetch_or(seen, Ordering::Relaxed) || seen
     }
@@ -214,6 +216,6 @@ impl State {
 
 /// Returns when the client is closed or its last clone was dropped.
 pub(crate) async fn wait_until_closed(mut state: watch::Receiver<State>) {
-    // The result is an error if the last clone was dropped.
+    // Ignore the error: it means that the client's last clone was dropped, which counts as closed.
     let _ = state.wait_for(|state| matches!(state, State::Closed)).await;
 }

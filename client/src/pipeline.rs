@@ -23,7 +23,7 @@ use crate::{Client, Cmd, TypedCmd, convert::FromValue, error::ClientError, trace
 pub trait Commands: Sized {
     /// The type of all replies together.
     type Replies;
-    /// The same type with a `Result` for each command.
+    /// Like `Replies`, but with each reply wrapped in a `Result`.
     type Results;
 
     /// Appends the commands to a list.

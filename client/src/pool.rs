@@ -37,8 +37,8 @@ pub(crate) struct PooledConn {
 
 impl BlockingPool {
     pub(crate) fn new(config: &Config) -> Self {
-        // Disable the silence timeout, because nothing arrives while a command blocks. Observers follow only the shared
-        // connections.
+        // Disable the silence timeout, because nothing arrives while a command blocks. Drop the observers, so that
+        // closing such a connection does not refresh the slot table.
         let link = LinkConfig { silence_max: FOREVER, observers: Vec::new(), ..config.link.clone() };
         Self {
             idle: Mutex::default(),
@@ -82,7 +82,7 @@ impl BlockingPool {
 }
 
 impl PooledConn {
-    /// Returns the connection. `None` only after the loan has ended.
+    /// Returns the connection. It is only taken out by `give_back` or on drop.
     pub(crate) fn conn(&self) -> Option<&Conn> {
         self.conn.as_ref()
     }

@@ -78,7 +78,8 @@ impl Inner {
                 };
                 let raced = hedger.race(hedger.delay(&first.load), read, hedge).await;
                 if matches!(raced, RaceWinner::Hedge(Ok(_))) {
-                    // The first node was at least this slow. Without this sample it would still count as fast.
+                    // The second node won. Record the elapsed time for the first one, which would otherwise still count
+                    // as fast.
                     let now = Instant::now();
                     first.load.record(now.saturating_duration_since(started), now);
                 }

@@ -35,14 +35,14 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If a node does not reply within this time, the next one is asked too.
 const ASK_NEXT_NODE_AFTER: Duration = Duration::from_millis(150);
 
-/// Members that neither reply nor refuse may only be frozen. After this time a seed of another cluster is accepted.
+/// How long the known nodes may be silent (they may only be frozen) before the client switches to a seed's new cluster.
 const SILENCE_BEFORE_CLUSTER_SWITCH: Duration = Duration::from_secs(30);
 
 /// A node's reply to CLUSTER SLOTS.
 enum SlotsReply {
     Cluster(Vec<SlotRange>),
     NoCluster,
-    /// The user may not read the slot table.
+    /// The ACL user lacks the permission to read the slot table.
     Forbidden,
 }
 
@@ -136,7 +136,7 @@ impl Drop for RefreshTask {
     }
 }
 
-/// Reads the topology from a member, or else from a seed that belongs to another cluster by now.
+/// Reads the topology from a node of the client's cluster. If all are gone, switches to a seed's new cluster.
 pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
     let mut failures = match fetch_topology_from_members(inner).await {
         Ok(topology) => return Ok(topology),
@@ -210,8 +210,7 @@ fn nodes_to_query(inner: &Inner) -> Vec<Arc<NodeLink>> {
     candidates
 }
 
-/// Returns a node's cluster id and its slot table. A Rondache node is asked by its own command, which works at every
-/// port, and any other server by CLUSTER SLOTS.
+/// Returns a node's cluster id and slot table. Tries RONDACHE SLOTS, which works at every port, then CLUSTER SLOTS.
 async fn fetch_cluster_id_and_slots(conn: &Conn, limit: Duration) -> Result<(Option<String>, SlotsReply), ClientError> {
     let unreadable = || ClientError::NotSent { node: conn.name().clone(), reason: LinkError::Unexpected };
     let request = |cmd: Cmd| async move {
@@ -231,7 +230,8 @@ async fn fetch_cluster_id_and_slots(conn: &Conn, limit: Duration) -> Result<(Opt
             Some(error) if error.code() == "NOPERM" => learnt = SlotsReply::Forbidden,
             Some(error) if error.is_retry_safe() || error.is_credentials() => return Err(ClientError::Server(error)),
             Some(_) => {}
-            // A null means that the selected database keeps all its keys in one slot, and every node serves them.
+            // Treat the node as a single server: null means that the database keeps all keys in one slot, and any node
+            // serves them.
             None if reply == Value::Null && command == "RONDACHE" => break,
             None => {
                 return Ok((id, SlotsReply::Cluster(parse_slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?)));

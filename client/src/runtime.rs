@@ -5,8 +5,8 @@ use std::future::pending;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-/// The runtime of the first call. The client may outlive it, for example a static client in tests with one runtime
-/// each. After that, background tasks run in the runtime of the next call.
+/// Spawns background tasks in the Tokio runtime of the client's first call. If that runtime has ended, as for a static
+/// client in tests, it switches to the current caller's.
 #[derive(Default)]
 pub(crate) struct TaskSpawner {
     /// Locked only to compare and replace the handle.
@@ -32,7 +32,7 @@ impl TaskSpawner {
     }
 }
 
-/// Whether a runtime has ended. If so, it drops new tasks at once. This spawns a task, so it must not be called often.
+/// Tests whether a runtime has shut down, by spawning a task and seeing whether it is dropped at once. Call it rarely.
 fn has_ended(runtime: &Handle) -> bool {
     let task = runtime.spawn(pending::<()>());
     let has_ended = task.is_finished();

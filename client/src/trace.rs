@@ -3,7 +3,7 @@
 //! | field | span | contents |
 //! |---|---|---|
 //! | `command`, `family` | `call` | the command's name, and its family in the command table |
-//! | `commands` | `in_pipeline_span`, `in_transaction_span` | the number of commands |
+//! | `commands` | `pipeline`, `transaction` | the number of commands |
 //! | `node` | all | the nodes that requests were sent to, each once, in order |
 //! | `attempts` | all | the number of requests, with redirections, retries, hedges and parts of a split command |
 //! | `outcome` | all | `ok`, the text of the error, or `cancelled` if the future was dropped |
@@ -39,11 +39,11 @@ tokio::task_local! {
 #[derive(Default)]
 struct CallAttempts {
     attempts: AtomicU32,
-    /// There are only few nodes, so searching a list is faster than a set.
+    /// The distinct nodes that the call was sent to. There are few, so a list is faster than a set.
     nodes: Mutex<Vec<Arc<str>>>,
 }
 
-/// Whether a subscriber is interested in the spans.
+/// Whether a `tracing` subscriber wants spans of the level DEBUG.
 #[inline]
 pub(crate) fn is_enabled() -> bool {
     tracing::span_enabled!(Level::DEBUG)
@@ -59,7 +59,7 @@ pub(crate) fn record_attempt(link: &NodeLink) {
 
 #[cold]
 fn add_attempt_to_current_call(node: Arc<str>) {
-    // Outside a call the client sends requests of its own, such as those for the topology. They are not counted.
+    // Ignore requests outside a traced call, such as those that refresh the topology.
     let _ = CURRENT_CALL.try_with(|call| {
         call.attempts.fetch_add(1, Ordering::Relaxed);
         let mut nodes = call.nodes.lock();
@@ -69,7 +69,7 @@ fn add_attempt_to_current_call(node: Arc<str>) {
     });
 }
 
-/// Creates a span with the common fields. The additional ones come first, because `tracing` expects them in one place.
+/// Creates a span with the fields that all calls share, preceded by the extra fields in `$field`.
 macro_rules! span {
     ($name:literal, $db:expr, $operation:expr, $batch_size:expr, $($field:tt)*) => {
         debug_span!(

@@ -179,7 +179,7 @@ pub(crate) fn exec_replies(mut replies: Vec<Value>) -> Result<Vec<Value>, Client
         Ok(Value::Array(values)) => Ok(values),
         Ok(other) => Err(ConvertError::new("transaction's reply", &other).into()),
         Err(ClientError::Server(aborted)) => {
-            // The first refused command has the reason. EXECABORT only says that there was one.
+            // Return the error of the first command that could not be queued. EXECABORT does not give the reason.
             let reason = replies.into_iter().find_map(|reply| reply_to_result(reply).err());
             match reason {
                 Some(reason) if aborted.kind() == &ServerErrorKind::ExecAborted => Err(reason),

@@ -102,8 +102,7 @@ impl Client {
         let key = bytes_of(key);
         let deadline = Instant::now() + self.deadline;
         loop {
-            // If SET fails, another client has changed the value. So some client always makes progress. The deadline
-            // ends the loop.
+            // Retry until the deadline, without a back-off: the SET only fails if another client's write has succeeded.
             let client = self.with_deadline(deadline.saturating_duration_since(Instant::now()));
             let old: Option<Bytes> = client.get(&key).await?;
             let typed = old.clone().map(|old| T::from_value(Value::Bulk(old))).transpose()?;
@@ -157,7 +156,8 @@ impl Watch {
                 self.loan.give_back();
                 replies
             }
-            // The slot has moved, or the connection was lost before the transaction was sent.
+            // Nothing was executed, for example because the slot has moved. Report a conflict, so that the caller
+            // starts over.
             Err(error) if error.is_retry_safe() => None,
             Err(error) => return Err(error),
         };

@@ -1,5 +1,5 @@
-//! Clients that send at a fixed rate, independent of the replies. So a pause delays all requests that were due in it,
-//! and each of them counts.
+//! Clients that send at a fixed rate, without waiting for replies. So a pause of the cluster shows in the latency of
+//! every request that was scheduled during it.
 
 use std::{
     net::SocketAddr,
@@ -27,7 +27,7 @@ use crate::{
     wire::{push_request, read_reply},
 };
 
-/// Due requests are sent together, at this interval.
+/// At this interval, all requests whose scheduled time has come are sent together.
 const TICK: Duration = Duration::from_millis(1);
 /// The largest number of requests in flight per connection. Beyond it requests are sent late, which increases their
 /// latencies.
@@ -53,7 +53,7 @@ pub struct Schedule {
 /// The latencies, errors and misses of one measurement interval.
 #[derive(Clone, Debug)]
 pub struct WindowStats {
-    /// Latencies in µs, measured from the time at which a request was due.
+    /// Latencies in µs, measured from each request's scheduled send time.
     pub latency_us: Histogram<u64>,
     /// The number of errors, including broken connections.
     pub errors: u64,
@@ -95,7 +95,7 @@ pub struct OpenLoop {
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// A request in flight: when it was due, and whether it is a read.
+/// A request in flight: its scheduled send time, and whether it is a read.
 type InFlightRequest = (Instant, bool);
 
 impl OpenLoop {

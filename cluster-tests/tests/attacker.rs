@@ -65,7 +65,7 @@ struct Attacker {
 type SharedAttacker = Arc<Mutex<Attacker>>;
 
 impl Attacker {
-    /// Records bytes, and changes them if an attack is due.
+    /// Records `bytes`, and applies the pending attack if they are long enough to be a client's write.
     fn record_and_tamper(&mut self, bytes: &mut Vec<u8>, is_handshake: bool) -> Option<Attack> {
         self.recorded.extend_from_slice(bytes);
         let attack = self.next.take_if(|_| !is_handshake && bytes.len() >= WRITE_LEN)?;
@@ -183,7 +183,8 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
     let (key, piece) = (PLAINTEXT_MARKER.as_bytes(), PLAINTEXT_MARKER.repeat(WRITE_LEN / PLAINTEXT_MARKER.len()));
     let mut writes = 0;
     for attack in [Attack::FlipBit, Attack::Repeat, Attack::Cut, Attack::Reflect, Attack::Replace] {
-        // At the key's owner the attack hits the effect, at the other node the remote request.
+        // Write through each node. At the key's owner the attack hits the replication stream, otherwise the forwarded
+        // request.
         for node in &mut nodes {
             attacker.lock().next = Some(attack);
             let mut client = Conn::open(node.addr()).await.expect("it listens");

@@ -16,7 +16,7 @@ use rondache_test_kit::process::ClusterProcess;
 
 use crate::support::{Load, wait_until};
 
-/// The longest duration of a call while its node dies. `rondache-bench client kill` measures it on an idle machine.
+/// The longest that a call may take while its node dies. `rondache-bench client kill` measures the actual time.
 const FAILOVER_LATENCY_MAX: Duration = Duration::from_millis(1200);
 
 async fn client_seeded_with(cluster: &ClusterProcess, nodes: &[usize]) -> Client {
@@ -128,7 +128,7 @@ async fn replicas_serve_reads_under_every_policy() {
     ] {
         let builder = Client::builder().seed(cluster.addrs(&[0])[0].to_string()).read_policy(policy).zone("east");
         let client = builder.hedge(HedgeConfig::default()).build().await.expect("a seed");
-        // Replicas get an acknowledged write a moment later.
+        // Poll until all values are visible, because replicas lag slightly behind the acknowledged writes.
         let complete = async {
             loop {
                 let mut values = Vec::new();
@@ -153,7 +153,7 @@ async fn reads_from_replicas_do_not_wait_for_a_frozen_owner() {
     let builder = Client::builder().seed(cluster.addrs(&[0])[0].to_string()).read_policy(ReadPolicy::RoundRobin);
     let client = builder.hedge(hedge).build().await.expect("a seed");
     client.mset((0..300).map(|number| (format!("k{number}"), number))).await.expect("MSET");
-    // Often enough that the client knows the latencies of all nodes.
+    // Warm up, so that the client has measured the latencies of all nodes.
     for _ in 0..3 {
         for number in 0..300 {
             client.get::<Option<u32>>(format!("k{number}")).await.expect("GET");

@@ -37,7 +37,7 @@ async fn frozen_node_causes_no_error_and_loses_no_old_key() {
 async fn acknowledged_writes_survive_the_death_of_their_owner() {
     let plan = death::Plan { write_acks: 1, keys: 5_000, clients: 4, answers: 2_000, ..death::Plan::default() };
     let report = death::run(&plan).await.expect("the survivors serve");
-    // Writes to slots whose replicas must be made again wait for them.
+    // Expect no errors: a write to a slot that has lost its replica waits for the new one.
     assert_eq!((report.seen.error_count(), report.keys_lost), (0, 0), "{report}");
     assert!(report.seen.wrong.is_empty() && report.differences.is_empty(), "{report}");
 }
@@ -95,7 +95,8 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
     }
     let report = parted::run(Duration::from_secs(12), 4).await.expect("every node serves");
     assert_eq!((report.seen.error_count(), report.keys_lost, report.differences.len()), (0, 0, 0), "{report}");
-    // The limit covers BLPOP's timeout, plus the time that the entry node needs to notice the silence and find a relay.
+    // The 5 s cover BLPOP's timeout, plus the entry node's time to notice the cut and reach the owner through a third
+    // node.
     assert!(report.waited.iter().all(|waited| *waited < Duration::from_secs(5)), "{report}");
 }
 
@@ -148,7 +149,8 @@ async fn nodes_without_a_writable_log_serve_requests() {
     for script in UNWRITABLE_LOG_SCRIPTS {
         let seed = nodes.first().map(|first: &NodeProcess| first.addr().to_string());
         let join = seed.iter().flat_map(|seed| ["--join", seed.as_str()]);
-        // Logs a line for almost every event. The last node could not write a snapshot either, and would exit with 1.
+        // Use `debug` to force many log writes. Disable saving: the node with the file size limit would fail at it and
+        // exit with 1.
         let arguments: Vec<&str> = ["--loglevel", "debug", "--save", ""].into_iter().chain(join).collect();
         nodes.push(start_via_shell_script(script, &arguments));
     }

@@ -156,7 +156,7 @@ fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
     let mut first = start_high_latency_node(None);
     first.wait_ready();
     let (mut second, mut client, began) = (start_high_latency_node(Some(&first)), first.connect_raw(), Instant::now());
-    // A busy node hands its slots off at the slowest pace.
+    // Keep the first node busy with PINGs, because a busy node hands its slots off at the slowest pace.
     second.wait_until("has its share", |second| {
         client.assert_reply(&["PING"; 300].join("|"), &"+PONG|".repeat(300));
         second.admin_get("/readyz").is_ok_and(|(code, _)| code == 200)

@@ -14,7 +14,7 @@ const IN_FLIGHT_BYTES: u64 = 4 * MIB;
 const VALUE: &[u8] = &[b'v'; 4000];
 
 fn start(count: usize, arguments: &[&str]) -> ClusterProcess {
-    // With `write-acks`, the writes on their way to a replica are limited on a busy machine, too.
+    // Use `write-acks 1` to bound the writes in flight to a replica, even on a busy machine.
     ClusterProcess::start(count, &[&["--threads", "2", "--write-acks", "1", "--compression", "no"], arguments].concat())
 }
 
@@ -53,7 +53,7 @@ fn set_by_script(key: u32) -> Cmd {
 }
 
 fn is_within_memory_limit(node: &NodeProcess, maxmemory: u64) -> bool {
-    // The memory of an empty node does not count against a small limit.
+    // Allow up to 4 MiB more: with a small `maxmemory`, the node does not count its own base memory.
     let allowance = (24 * MIB).saturating_sub(maxmemory).min(4 * MIB);
     memory_info(node, "used_memory") <= maxmemory + allowance + MIB
 }
@@ -138,7 +138,8 @@ fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
     let limit = memory_info(&cluster.nodes[1], "used_memory") + 8 * MIB;
     configure(&cluster.nodes[1], "maxmemory", &limit.to_string());
     configure(&cluster.nodes[0], "replicas", "1");
-    // Both nodes copy at the same pace, so the second one would have all keys by then, too.
+    // Wait until node 0 has all keys. Both copy at the same pace, so node 1 would have them too if it ignored its
+    // limit.
     let has_all = |node: &NodeProcess| memory_info(node, "used_memory") > 16_000 * VALUE.len() as u64;
     cluster.nodes[0].wait_until("has all keys", |node| has_all(node));
     assert!(is_within_memory_limit(&cluster.nodes[1], limit + IN_FLIGHT_BYTES));
@@ -162,7 +163,7 @@ fn used_memory_equals_the_allocators_figure_after_slots_have_moved() {
     for node in &mut cluster.nodes {
         node.wait_until("holds only its share, and knows its memory", |node| {
             let (used, allocated) = (memory_info(node, "used_memory"), memory_info(node, "allocator_allocated"));
-            // The allocator also counts the free blocks in the caches of the threads.
+            // Allow some difference: the allocator also counts the free blocks in its per-thread caches.
             used < before - 10 * MIB && used.abs_diff(allocated) <= allocated / 50 + 6 * MIB
         });
     }

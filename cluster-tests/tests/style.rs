@@ -134,7 +134,7 @@ fn nodes_use_the_words_of_the_vocabulary() {
         let mut parts = lower.split(|letter: char| !letter.is_alphabetic());
         parts.any(|part| words.contains(&part)) || for_replica.iter().any(|form| line.contains(form))
     };
-    // `geo` uses "plane" in its geometric sense.
+    // Exempt `geo`, which uses "plane" in its geometric sense.
     let is_node = |source: &&Source| source.path.starts_with("server/") && !source.path.contains("/geo/");
     let places: Vec<String> =
         sources().iter().filter(is_node).flat_map(|source| source.matching_lines(is_foreign)).collect();
@@ -150,7 +150,7 @@ fn lines_hold_no_tabs_and_end_without_blanks() {
 
 #[test]
 fn every_thread_of_a_node_has_a_meter_of_its_memory() {
-    // `spawn_blocking` uses helper threads of a runtime, which are metered together with it.
+    // `spawn_blocking` is not listed: the memory of its threads is counted with their runtime.
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
     // Exempt are the program's own threads, which do not belong to the node, and the simulation, which has only one
     // thread.
@@ -173,7 +173,7 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
 #[test]
 fn command_names_are_compared_only_in_their_families() {
     let forms = ["spec.name ==", "spec.name !=", "match spec.name", "matches!(spec.name", "args.is(0,"];
-    // `foreign.rs` looks for words of HTTP, which are no commands. A spec of the benches describes a server.
+    // Exempt `foreign.rs`, which compares HTTP words, and the benches, where `spec.name` is a server's name.
     let exempt = ["server/commands/src/handlers/", "server/commands/src/executor/foreign.rs", "benches/"];
     let is_checked = |source: &&Source| !source.is_test() && !exempt.iter().any(|path| source.path.starts_with(path));
     let compares = |line: &str| forms.iter().any(|form| line.contains(form));
@@ -233,7 +233,7 @@ fn script_runs_every_ignored_test() {
         for ((number, line), next) in source.lines().zip(source.text.lines().skip(1)) {
             let line = line.trim();
             let is_ignored = line.starts_with("#[ignore") || line.starts_with("#[cfg_attr") && line.contains(" ignore");
-            // The script finds a test's name in the next line.
+            // Require `fn` on the line after `#[ignore]`: `.ci/ignored` reads the test's name from there.
             if is_ignored
                 && !((runs_ignored_group(&gate, line) || may_wait && runs_ignored_group(&nightly, line))
                     && next.contains("fn "))

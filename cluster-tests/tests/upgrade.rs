@@ -78,7 +78,8 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
     call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1");
 
     let go_back_too_late = |cluster: &mut ClusterProcess| {
-        // The seed of the old program starts after it, and has no catalog yet in its first moments.
+        // Start the old program before its seed, so that it asks to join before the seed has received the cluster's
+        // catalog.
         let joining = |seed: SocketAddr| ["--join".to_owned(), seed.to_string()];
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
         let mut fresh = NodeProcess::start(&joining(addr));

@@ -26,7 +26,8 @@ const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
 pub(crate) struct Cache<'a> {
     config: &'a Config,
     for_keys: Client,
-    /// Each INVALIDATE connects anew. With its long timeout, a kept connection to a frozen node would look healthy.
+    /// Builds a new client for each INVALIDATE. With that command's long timeout, a reused connection could hide a
+    /// frozen node.
     for_prefixes: ClientBuilder,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Batch<'a> {
     keys: String,
     pub(crate) prefixes: BTreeSet<&'a str>,
     pub(crate) commits: Commits,
-    /// The position that may be confirmed when this batch and all before it are done. 0: none.
+    /// The WAL position to confirm to PostgreSQL once the keys of this and all earlier batches are deleted. 0: none.
     pub(crate) end: Lsn,
 }
 
@@ -135,8 +135,8 @@ impl<'a> ChangeStream<'a> {
             await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
             tables = self.configured_tables_of(oid).await?;
         }
-        // PostgreSQL's catalog is newer than the WAL being read. A relation that was dropped, renamed or detached since
-        // may have been a configured table.
+        // Check that the table still has this name and is published. PostgreSQL's catalog is newer than the WAL being
+        // read, so a table that was dropped, renamed or detached since may have been one of the configured tables.
         let is_unchanged = format!(
             "({oid}, {}) IN (SELECT oid, relname FROM pg_class JOIN pg_get_publication_tables('{}') ON relid = oid)",
             escape_literal(name),
@@ -162,7 +162,7 @@ impl<'a> ChangeStream<'a> {
         Ok(relation)
     }
 
-    /// The configured tables among this relation and its ancestors.
+    /// The configured tables among this table and the parents of which it is a partition or a child.
     async fn configured_tables_of(&mut self, oid: u32) -> Result<Vec<&'a TableConfig>> {
         let names = Vec::from_iter(self.config.tables.keys().map(|name| escape_literal(name))).join(",");
         let sql = format!(

@@ -79,7 +79,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
     for (name, table) in &config.tables {
         check_table(primary, name, table, publication, &mut findings).await?;
     }
-    // With `publish_via_partition_root`, the TRUNCATE of a partition is not sent.
+    // Require all kinds of changes. Reject `publish_via_partition_root`, which hides the TRUNCATE of a partition.
     let is_complete = "pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot";
     let found =
         primary.query(&format!("SELECT {is_complete} FROM pg_publication WHERE pubname = '{publication}'")).await?;

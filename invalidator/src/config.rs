@@ -39,7 +39,7 @@ pub(crate) struct PostgresConfig {
     pub(crate) publication: String,
     #[serde(default)]
     pub(crate) standbys: Vec<String>,
-    /// The replication lag to allow for standbys that are not listed.
+    /// The wait before keys are deleted a second time, to cover the lag of standbys that are not in `standbys`.
     #[serde(default)]
     pub(crate) delay_ms: u32,
     #[serde(default)]

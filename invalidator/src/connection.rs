@@ -46,7 +46,7 @@ const SESSION_SETTINGS: [(&str, &str); 13] = [
     ("IntervalStyle", "postgres"),
     ("bytea_output", "hex"),
     ("extra_float_digits", "1"),
-    // These timeouts make PostgreSQL release the replication slot and the lock if this instance's machine dies.
+    // These timeouts make PostgreSQL release the replication slot and our advisory lock if this machine dies.
     ("wal_sender_timeout", "20s"),
     ("tcp_keepalives_idle", "10"),
     ("tcp_keepalives_interval", "2"),
@@ -167,7 +167,7 @@ impl Connection {
         }
     }
 
-    /// Starts the stream at the slot's confirmed position.
+    /// Starts streaming changes from the last position that was confirmed to PostgreSQL's replication slot.
     pub(crate) async fn start_replication(mut self, slot: &str, publication: &str) -> Result<(Reader, Writer)> {
         let options = format!("proto_version '1', publication_names '{publication}'");
         let command = format!("START_REPLICATION SLOT \"{slot}\" LOGICAL 0/0 ({options})");
@@ -193,7 +193,7 @@ impl Reader {
     async fn read_message(&mut self) -> Result<Message> {
         loop {
             match Header::parse(&self.buffer)?.filter(|_| self.has_message()) {
-                // The library does not know CopyBothResponse, which only announces the stream.
+                // Skip CopyBothResponse: it only announces the stream, and `postgres-protocol` cannot parse it.
                 Some(header) if header.tag() == b'W' => self.buffer.advance(header.len() as usize + 1),
                 Some(_) => match Message::parse(&mut self.buffer)? {
                     Some(Message::ErrorResponse(body)) => return Err(error_from_response(&body)),
@@ -217,7 +217,7 @@ fn error_from_response(body: &ErrorResponseBody) -> Error {
         let fields = body.fields().iterator().map_while(Result::ok).filter(|field| kinds.contains(&field.type_()));
         Vec::from_iter(fields.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned())).join(": ")
     };
-    // The message, its detail and its hint.
+    // Field C is the SQLSTATE. M, D and H are the message, its detail and its hint.
     Error::Postgres { code: text(b"C"), message: text(b"MDH") }
 }
 

@@ -1,4 +1,4 @@
-//! Deletes each batch three times, and then confirms its position.
+//! Deletes the keys of each batch of changes three times, and then confirms its WAL position to PostgreSQL.
 //!
 //! ```text
 //! stream ─► delete ─► queue ─► visible? delete ─► queue ─► a second later: delete ─► confirm
@@ -31,7 +31,7 @@ use crate::{
 
 pub(crate) const THIRD_PASS_DELAY: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
-/// The bound of both queues together. When it is reached, further changes wait in PostgreSQL's log.
+/// The memory limit for batches that await their second or third deletion. Further changes wait in PostgreSQL's log.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 
 struct QueuedBatch<'a> {
@@ -52,8 +52,8 @@ impl<'a> DelayQueue<'a> {
         self.pushed.notify_one();
     }
 
-    /// Returns the first entry slightly after it is due, so that the following entries can be deleted in the same
-    /// requests.
+    /// Returns the first entry slightly after its scheduled time, so that the next ones can be deleted together with
+    /// it.
     async fn pop_when_due(&self) -> QueuedBatch<'a> {
         loop {
             let first = self.entries.borrow_mut().pop_front();
@@ -65,7 +65,7 @@ impl<'a> DelayQueue<'a> {
         }
     }
 
-    /// Returns `first` with the following entries that are due and ready.
+    /// Returns `first`, and pops the following entries as long as their time has come and `is_ready` accepts them.
     fn take_due_group(&self, first: QueuedBatch<'a>, is_ready: impl Fn(&Batch<'_>) -> bool) -> Vec<QueuedBatch<'a>> {
         let (mut entries, now) = (self.entries.borrow_mut(), Instant::now());
         let count = entries.iter().take_while(|entry| entry.due <= now && is_ready(&entry.batch)).count();

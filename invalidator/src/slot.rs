@@ -27,7 +27,8 @@ fn own_slots_sql(config: &PostgresConfig) -> String {
     )
 }
 
-/// Tries to make this instance the only one that uses the slot, until the connection ends.
+/// Tries to take the advisory lock that lets only one invalidator use the replication slot. It ends with the
+/// connection.
 pub(crate) async fn try_lock(primary: &mut Connection, config: &PostgresConfig) -> Result<bool> {
     let attempt = format!("pg_try_advisory_lock(hashtextextended('rondache-invalidator {}', 0))", config.publication);
     primary.query_bool(&attempt).await
@@ -39,7 +40,7 @@ pub(crate) async fn remove(primary: &mut Connection, config: &PostgresConfig) ->
     Ok(primary.query(&sql).await?.into_iter().map(|[name, _]| name).collect())
 }
 
-/// Updates the metrics of the slot.
+/// Updates the metrics for the replication slot's lag and retained WAL.
 pub(crate) async fn update_metrics(primary: &mut Connection, config: &PostgresConfig) -> Result<()> {
     let sql = format!(
         "SELECT pg_current_wal_flush_lsn() - '0/0', coalesce(min(confirmed_flush_lsn) - '0/0', 0),

@@ -92,7 +92,8 @@ impl<'a> CommitVisibility<'a> {
         Ok(Self { config, primary, snapshot, standbys: Standby::all_configured(config) })
     }
 
-    /// Whether the commits were visible at the end of the last wait.
+    /// Whether all servers show these commits, judging by the state that `wait_until_visible` last read. Sends no
+    /// query.
     pub(crate) fn are_visible(&self, commits: &Commits) -> bool {
         self.snapshot.sees_all(&commits.xids)
             && self.standbys.iter().all(|standby| standby.replayed >= commits.replayed)

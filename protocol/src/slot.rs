@@ -41,7 +41,8 @@ impl WholeDatabases {
     #[inline]
     #[must_use]
     pub const fn database(self, number: usize) -> Database {
-        /// [`SLOTS`] divided by the golden ratio. Its multiples are far apart, so they tend to have different owners.
+        /// The distance between the slots of whole databases: [`SLOTS`] / golden ratio, which spreads them evenly over
+        /// the slots.
         const STEP: usize = 10_126;
         let is_whole = number < u16::BITS as usize && self.0 >> number & 1 == 1;
         Database { whole: self, slot: if is_whole { Some((number * STEP % SLOTS as usize) as u16) } else { None } }
@@ -110,7 +111,7 @@ fn crc16_and_has_brace(bytes: &[u8]) -> (u16, bool) {
     let odd = bytes.len() % 8;
     let (head, words) = bytes.split_at(odd);
     let first = match bytes.first_chunk::<8>() {
-        // Without odd bytes this would shift by 64, which overflows.
+        // The guard avoids an overflowing shift by 64 when the length is a multiple of 8.
         Some(chunk) if odd > 0 => u64::from_be_bytes(*chunk) >> (64 - 8 * odd),
         _ => head.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)),
     };

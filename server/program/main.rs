@@ -144,7 +144,7 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
         return Ok(false);
     }
     if env::var_os(DAEMON_MARKER_ENV_VAR).is_some() {
-        // `setsid` fails harmlessly if the process has restarted for a merge, and is already a session leader.
+        // Ignore the error: `setsid` fails if the daemon has re-executed itself, and so already leads a session.
         let _ = rustix::process::setsid();
         return Ok(false);
     }
@@ -191,7 +191,7 @@ fn print_new_secret() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs an import or export. The first signal stops it. A transfer that follows its source catches up first.
+/// Runs an import or export. The first signal stops it. A continuous transfer copies the pending changes first.
 fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>> {
     let is_stopped = Arc::new(AtomicBool::new(false));
     let stop = is_stopped.clone();

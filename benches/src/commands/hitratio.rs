@@ -23,7 +23,7 @@ use super::servers::{ServerArgs, parse_bytes, rss_limit_bytes, with_memory_limit
 const PROCESS_ALLOWANCE_BYTES: u64 = 4 << 20;
 /// Key, entry header and table space, roughly.
 const ENTRY_OVERHEAD_BYTES: u64 = 80;
-/// The footprint of all keys of a trace with values of the default size.
+/// The default value size is chosen so that the values of all distinct keys of a trace total this many bytes.
 const FOOTPRINT_BYTES: u64 = 160 << 20;
 const VALUE_BYTES_MIN: u64 = 256;
 const VALUE_BYTES_MAX: u64 = 8192;

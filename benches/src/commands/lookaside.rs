@@ -1,4 +1,4 @@
-//! Look-aside replay of a trace against one server.
+//! Replays an access trace against one server: a GET for each access, and a SET after each miss.
 
 use crate::error::{BenchError, Result};
 use crate::load::outcome::Outcome;
@@ -12,9 +12,9 @@ use crate::trace::{Access, Trace};
 /// How a trace is replayed.
 #[derive(Debug, Clone)]
 pub struct LookAsideReplay<'a> {
-    /// Requests in flight together. A key that occurs twice ends a window early, so that order is kept per key.
+    /// The most GETs that are sent as one batch. A repeated key starts a new batch, so that it sees the earlier SET.
     pub window: usize,
-    /// Connections that a window is spread over, by key.
+    /// The number of connections. A key always uses the same one.
     pub connections: usize,
     /// Size of values in bytes, if the trace has no sizes or they are not used.
     pub value_size: usize,
@@ -33,7 +33,7 @@ pub struct LookAsideReplay<'a> {
 pub struct ReplayResult {
     /// The number of GETs that found their key.
     pub hits: u64,
-    /// Counts, errors and latencies of the windows' GETs.
+    /// Counts and latencies of the GETs, and all error replies.
     pub outcome: Outcome,
     /// SETs that the server refused.
     pub refused_sets: u64,
@@ -53,9 +53,9 @@ impl ReplayResult {
 struct ReplayState<'a> {
     options: &'a LookAsideReplay<'a>,
     clients: Vec<Client>,
-    /// Requests for each connection: SETs of the window before, then this window's GETs.
+    /// Unsent requests of each connection: SETs for the previous batch's misses, then the next batch's GETs.
     out: Vec<Vec<u8>>,
-    /// Per connection, the number of SETs that come before the GETs, and the accesses that are read.
+    /// For each connection, how many SETs precede the GETs in `out`. `asked` has the accesses behind those GETs.
     sets: Vec<usize>,
     asked: Vec<Vec<Access>>,
     values: ValuePool,
@@ -135,7 +135,7 @@ impl<'a> ReplayState<'a> {
         })
     }
 
-    /// Sends as many accesses as fit into a window and returns their number.
+    /// Sends one batch of GETs, which ends after `window` accesses or before a repeated key. Returns its length.
     fn replay_window(&mut self, accesses: &[Access]) -> Result<usize> {
         let mut taken = 0;
         for access in accesses.iter().take(self.options.window) {
@@ -203,7 +203,7 @@ impl<'a> ReplayState<'a> {
         self.sets[connection] += 1;
     }
 
-    /// Sends the last window's SETs.
+    /// Sends the SETs for the misses of the last batch.
     fn finish(&mut self) -> Result<()> {
         self.exchange()
     }

@@ -143,7 +143,7 @@ fn measure_round(args: &PairsArgs, pair: &Pair, generator: &mut Generator) -> Re
     let before = [pair.servers[0].cpu_ns()?, pair.servers[1].cpu_ns()?];
     let outcome = Engine::run(&load_plan(args, pair, args.requests), generator, |_| ())?;
     for server in &pair.servers {
-        // A replica may be behind. The rest of its work belongs to this round.
+        // Wait for a lagging replica to catch up, so that its CPU time counts for this round.
         usage::wait_until_idle(server.pid, IDLE_CHECKS_MAX)?;
     }
     if outcome.error_count() > 0 {

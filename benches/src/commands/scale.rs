@@ -207,8 +207,8 @@ impl Load {
         Ok(Self { connections: connections.collect::<Result<_>>()?, depth: PIPELINE_DEPTH })
     }
 
-    /// Each connection sends its next pipeline when it has the replies to the last. With `in_turn`, it also waits for
-    /// those of all other connections. Returns the number of requests.
+    /// Each connection sends its next pipeline once its previous one is answered. With `in_turn`, only one pipeline is
+    /// in flight over all connections. Returns the number of requests sent.
     fn run(&mut self, requests: usize, in_turn: bool) -> Result<usize> {
         let (turns, mut error) = (requests.div_ceil(self.depth * self.connections.len()), None);
         for turn in usize::from(in_turn)..=turns {

@@ -75,7 +75,7 @@ impl Distribution {
     pub fn draw(&mut self, rng: &mut fastrand::Rng) -> u64 {
         match &mut self.sampler {
             Sampler::Uniform => rng.u64(..self.keys),
-            // Ranks are scattered. Otherwise the hot keys would have neighbouring names.
+            // Multiply by `stride` to scatter the hot keys, which would otherwise have neighbouring names.
             Sampler::Zipf { zipf, stride } => {
                 let rank = zipf.sample(&mut SmallRng::seed_from_u64(rng.u64(..))) as u64 - 1;
                 (u128::from(rank) * u128::from(*stride) % u128::from(self.keys)) as u64

@@ -23,15 +23,15 @@ use crate::net::{Reply, ReplySkipper, Value};
 
 /// Bytes of one read.
 const READ_BUFFER_BYTES: usize = 256 << 10;
-/// The rest of a long string is discarded in the kernel, at most this much at once.
+/// The most bytes of a long reply that one `recv` with `MSG_TRUNC` discards without copying them.
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 /// If fewer bytes of a string remain, they are read normally, because discarding costs a system call of its own.
 const DISCARD_BYTES_MIN: usize = 4 << 10;
-/// Requests that may be outstanding on one connection of an open loop. Further ones are sent late, and count as late.
+/// The most unanswered requests per connection at a fixed rate. Further ones wait, which adds to their latency.
 const OPEN_LOOP_OUTSTANDING_MAX: u64 = 1024;
 /// A server that sends nothing for this long counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Epoll's timer is too coarse below this, so shorter waits of an open loop spin.
+/// Busy-poll for this long before a request's scheduled time, because epoll's timer is too coarse.
 const SPIN_WAIT_THRESHOLD: Duration = Duration::from_millis(2);
 const PROGRESS_EVERY_NS: u64 = 100_000_000;
 
@@ -42,11 +42,11 @@ pub struct LoadPlan {
     pub addr: SocketAddr,
     /// Number of connections.
     pub connections: usize,
-    /// Requests in a batch of the closed loop.
+    /// Without a `rate`: how many requests a connection sends at once before it waits for their replies.
     pub pipeline: u64,
     /// When to end.
     pub stop: StopCondition,
-    /// Requests per second of an open loop.
+    /// Requests per second, sent without waiting for replies (an open loop). `None`: send as fast as replies arrive.
     pub rate: Option<f64>,
     /// Send `HELLO 3` first.
     pub resp3: bool,
@@ -62,10 +62,10 @@ pub struct Engine {
     outcome: Outcome,
     start: Instant,
     outstanding: u64,
-    /// The connection that gets the next request of an open loop.
+    /// At a fixed request rate, the index of the connection that sends next (round robin).
     turn: usize,
     buffer: Vec<u8>,
-    /// The buffer for discarding reads. The kernel requires its length but never writes to it, so it takes no resident
+    /// The buffer for `recv` with `MSG_TRUNC`, which discards bytes. It is never written, so it takes no resident
     /// memory.
     discarded: Vec<u8>,
 }
@@ -79,7 +79,7 @@ struct Connection {
     /// Bytes of `out` and `body` that are already written to the socket.
     written: usize,
     skipper: ReplySkipper,
-    /// Send times in nanoseconds, each with the replies still due for it.
+    /// For each unanswered batch, oldest first: its send time in nanoseconds, and the number of missing replies.
     due: VecDeque<(u64, u64)>,
     outstanding: u64,
 }
@@ -190,7 +190,7 @@ impl Engine {
         }
     }
 
-    /// Sends the next batch of a closed loop.
+    /// Sends the next `pipeline` requests on a connection. Used when the load has no fixed rate.
     fn issue_batch(&mut self, index: usize, workload: &mut impl Workload) -> Result<()> {
         let now_ns = self.now_ns();
         let count = self.schedule.take_requests(self.plan.pipeline, now_ns);
@@ -205,7 +205,7 @@ impl Engine {
         self.flush(index)
     }
 
-    /// Sends every request of an open loop whose time has come.
+    /// Sends every request whose scheduled time has come. Used when the load has a fixed rate.
     fn issue_due_requests(&mut self, workload: &mut impl Workload) -> Result<()> {
         let now_ns = self.now_ns();
         let mut skipped = 0;
@@ -335,7 +335,8 @@ impl Engine {
 }
 
 impl Connection {
-    /// Appends an operation, and returns its number of requests. Only the last body may be sent without being copied.
+    /// Appends an operation, and returns its number of requests. A pending `body` is first copied to `out`, to keep the
+    /// order.
     fn encode(&mut self, workload: &mut impl Workload) -> u64 {
         if let Some(body) = self.body.take() {
             self.out.extend_from_slice(&body);

@@ -52,7 +52,7 @@ pub struct Generator {
     ends_in_shared_value: bool,
     /// The number of requests of the last operation.
     requests: u64,
-    /// The last id that a consumer has acknowledged.
+    /// The id of the stream entry in the last generated XACK.
     acknowledged: u64,
 }
 
@@ -87,7 +87,7 @@ impl Generator {
         })
     }
 
-    /// A generator that SETs every key once, in order, when it encodes as many requests as there are keys.
+    /// A generator that SETs the keys in order, so that `config.keys` requests write every key once.
     ///
     /// # Errors
     /// As [`Generator::new`].

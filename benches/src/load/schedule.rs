@@ -15,13 +15,13 @@ pub enum StopCondition {
 #[derive(Debug, Clone)]
 pub struct Schedule {
     stop: StopCondition,
-    /// Nanoseconds between requests in an open loop.
+    /// Nanoseconds between requests, if they are sent at a fixed rate.
     interval_ns: Option<f64>,
     issued: u64,
 }
 
 impl Schedule {
-    /// A schedule; `rate` is in requests per second and makes the loop open.
+    /// With a `rate` (requests per second), requests get fixed send times. Without one, they follow the replies.
     pub fn new(stop: StopCondition, rate: Option<f64>) -> Self {
         Self { stop, interval_ns: rate.map(|rate| 1e9 / rate.max(1e-3)), issued: 0 }
     }
@@ -31,7 +31,7 @@ impl Schedule {
         self.interval_ns.is_some()
     }
 
-    /// How many of `wanted` requests may be issued now in a closed loop; counts them as issued.
+    /// Returns how many of `wanted` requests the stop condition still allows, and counts them as issued.
     pub fn take_requests(&mut self, wanted: u64, now_ns: u64) -> u64 {
         let allowed = match self.stop {
             StopCondition::Requests(total) => wanted.min(total - self.issued.min(total)),
@@ -42,7 +42,7 @@ impl Schedule {
         allowed
     }
 
-    /// The intended time of the next request in an open loop, if there is one left.
+    /// The scheduled send time of the next request. `None` if the run is over or has no fixed rate.
     pub fn next_due_ns(&self) -> Option<u64> {
         let due_ns = (self.issued as f64 * self.interval_ns?) as u64;
         let left = match self.stop {

@@ -4,8 +4,8 @@ use std::str::FromStr;
 
 use crate::net::encode::push_bulk_header;
 
-/// Extra bytes in the pool, so that values start at varying offsets. They must be too many for a compression dictionary
-/// to hold.
+/// Extra bytes in the pool, so that values start at varying offsets. This is larger than a compression dictionary, so
+/// the server cannot learn the pool.
 const POOL_SLACK_BYTES: usize = 4 << 20;
 
 /// An inclusive range of value sizes: `64` or `64-1024`.

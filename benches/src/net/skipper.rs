@@ -120,8 +120,8 @@ impl ReplySkipper {
         Ok(())
     }
 
-    /// How many of the next bytes belong to a bulk string that does not end with them. They need not be read: see
-    /// [`ReplySkipper::skip`].
+    /// How many of the next bytes may be discarded unread: the rest of the current bulk string, except its last byte.
+    /// Report discarded bytes with [`ReplySkipper::skip`].
     pub fn skippable_bytes(&self) -> usize {
         match self.state {
             State::Body { left } => left.saturating_sub(1) as usize,

@@ -20,7 +20,7 @@ pub struct Series {
 pub struct Plot {
     /// The headline.
     pub title: String,
-    /// A second, smaller line: the conditions.
+    /// A smaller line below the title, with the conditions of the measurement.
     pub subtitle: String,
     /// The x axis with its unit.
     pub x_label: String,

@@ -33,7 +33,7 @@ pub struct ServerSpec {
     pub name: String,
     /// The program.
     pub program: PathBuf,
-    /// The program's arguments as given; more are added by dialect.
+    /// The arguments that the user gave. Those for the port and the threads are added according to `dialect`.
     pub arguments: Vec<String>,
     /// How the port and the settings are passed.
     pub dialect: Dialect,
@@ -197,7 +197,7 @@ impl Server {
         Err(failed(format!("no answer within {} s", START_TIMEOUT.as_secs())))
     }
 
-    /// A housekeeping connection.
+    /// Opens a blocking connection for set-up and sampling commands.
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -232,7 +232,7 @@ fn spawn(spec: &ServerSpec, port: u16) -> Result<u32> {
     }
 }
 
-/// The system's temporary directory, unless the program is given by a relative path, which is resolved from here.
+/// The directory to run a server in: the temporary one, or the current one if `program` is a relative path.
 fn working_directory(program: &Path) -> PathBuf {
     let relative_path = program.is_relative() && program.components().count() > 1;
     if relative_path { PathBuf::from(".") } else { std::env::temp_dir() }

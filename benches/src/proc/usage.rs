@@ -54,7 +54,7 @@ fn parse_sched_ns(text: &str) -> Option<u64> {
     (fraction.len() == 6).then_some(ms * 1_000_000 + ns)
 }
 
-/// utime + stime. The name before them may contain anything, so fields count from its closing bracket.
+/// Returns utime + stime of /proc/PID/stat. Counts fields from the last `)`, as the process name may contain spaces.
 fn parse_stat_ticks(stat: &str) -> Option<u64> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_whitespace().skip(11);

@@ -24,7 +24,7 @@ pub struct S3Fifo {
     entries: HashMap<u64, u8>,
     small: VecDeque<u64>,
     main: VecDeque<u64>,
-    /// Remembered names in order, each with a sequence number. An entry whose number is not the current one is stale.
+    /// Evicted keys, oldest first, each with a sequence number. An entry counts only if `ghost_turns` has that number.
     ghosts: VecDeque<(u64, u64)>,
     ghost_turns: HashMap<u64, u64>,
     next_turn: u64,

@@ -1,4 +1,4 @@
-//! The builder of a table.
+//! The builder of a `Table`: a typed cache that loads missing values from the origin.
 
 use std::{collections::HashMap, fmt::Display, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -10,7 +10,8 @@ use super::{
     table::Table,
 };
 
-/// The settings of a new table. [`Cache::table`](super::Cache::table) creates them, and a loader completes them.
+/// The settings of a new table, from [`Cache::table`](super::Cache::table). `loader` or `batch_loader` builds the
+/// table.
 ///
 /// ```text
 /// loaded               end of the TTL

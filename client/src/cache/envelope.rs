@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: &[u8] = b"\xc7T";
-/// The largest number of envelopes in a key.
+/// The most versions of a value (see `TableBuilder::version`) that one key holds.
 pub(super) const VERSIONS_MAX: usize = 4;
 
 /// Until when a value may be used. The times are Unix times, by the clock of the process that has loaded it.
@@ -88,7 +88,7 @@ impl Envelope {
         bytes.into()
     }
 
-    /// Decodes the envelopes of a stored key. Returns none if another program has written the key.
+    /// Decodes each stored version of a key's value. Yields nothing if the magic bytes or the checksum are wrong.
     pub(super) fn decode_all(stored: &Bytes) -> impl Iterator<Item = Self> + use<> {
         let mut rest = match stored.split_last_chunk() {
             Some((body, sum)) if body.starts_with(MAGIC) && u32::from_le_bytes(*sum) == xxh3_64(body) as u32 => {

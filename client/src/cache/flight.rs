@@ -38,10 +38,10 @@ pub(super) struct ValueWithExpiry<V> {
     pub(super) life: ExpiryTimes,
 }
 
-/// The state of a flight, which its callers watch.
+/// The state of a shared load, which the waiting callers watch.
 pub(super) struct FlightProgress<V, E> {
-    /// The result of the load. It is published before the FILL ends, so that a caller whose deadline passes during the
-    /// FILL still gets it.
+    /// The result of the load. It is set before the value is stored in the nodes, so that a caller whose deadline
+    /// passes during that write still gets it.
     pub(super) result: Option<Result<ValueWithExpiry<V>, TableError<E>>>,
     pub(super) valid_at: LogicalTime,
     pub(super) is_over: bool,
@@ -58,7 +58,7 @@ pub(super) struct Flight<V, E> {
     flights: Arc<FlightsByKey<V, E>>,
     pub(super) name: Bytes,
     pub(super) progress: watch::Sender<FlightProgress<V, E>>,
-    /// Whether a task with a permit is working on the flight.
+    /// Whether a task is fetching or loading the key. Other tasks for the same load then wait.
     pub(super) is_claimed: AtomicBool,
 }
 
@@ -67,7 +67,7 @@ impl<V, E> Flights<V, E> {
         Self(Arc::default())
     }
 
-    /// Returns the flight of a key, and whether it is new.
+    /// Returns the running load of a key, or registers a new one. The flag is true if it is new.
     pub(super) fn join_or_create(&self, name: &Bytes) -> (Arc<Flight<V, E>>, bool) {
         let mut flights = self.0.lock();
         if let Some(flight) = flights.get(name).and_then(Weak::upgrade) {
@@ -78,7 +78,7 @@ impl<V, E> Flights<V, E> {
         (flight, true)
     }
 
-    /// Returns a flight that no caller can join.
+    /// Creates a load without registering it, so that other callers cannot find and join it.
     pub(super) fn create_unshared(&self, name: &Bytes) -> Arc<Flight<V, E>> {
         let progress = watch::Sender::new(FlightProgress { result: None, valid_at: LogicalTime(0), is_over: false });
         Arc::new(Flight { flights: Arc::clone(&self.0), name: name.clone(), progress, is_claimed: false.into() })

@@ -18,11 +18,12 @@ tokio::task_local! {
 /// The permission to run one loader.
 pub(super) struct Permit {
     _held: Option<OwnedSemaphorePermit>,
-    /// The cache's semaphore, which identifies the cache. Each cache has its own limit, for its own origin.
+    /// The semaphore that limits the cache's loads. Compared by address, to check that two permits are of the same
+    /// cache.
     limit: Arc<Semaphore>,
-    /// Lends this permit to one inner load at a time.
+    /// Lets one nested load at a time (a miss inside this loader) run under this permit.
     loan: Arc<Semaphore>,
-    /// Identifies the table.
+    /// The address of the loader's `TableState`, to detect a loader that reads its own table.
     table: usize,
     outer: Option<Arc<Self>>,
     /// The earliest expiry of the cached values that this loader has read. Its result must not outlive them.

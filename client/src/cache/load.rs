@@ -124,13 +124,13 @@ pub(super) struct TableState<K, V, E> {
 pub(super) struct LoadJob<K, V, E> {
     pub(super) key: K,
     pub(super) flight: Arc<Flight<V, E>>,
-    /// The bytes that the last read found. They are due for a refresh, or this table cannot use them.
+    /// The stored bytes that this job should replace: the value needs a refresh, or this table cannot decode it.
     pub(super) stored: Option<Bytes>,
     /// Whether the job waits while another client holds the lease. If not, it loads without a lease.
     pub(super) may_wait: bool,
 }
 
-/// The token for storing a key, and the envelopes of other table versions that the write must preserve.
+/// The token for storing a key, and the values that other versions of the table keep in it, which must be preserved.
 type Lease = Result<(Token, Vec<Envelope>), Failure>;
 
 enum NextJobStep {
@@ -139,7 +139,7 @@ enum NextJobStep {
     Load(Lease),
 }
 
-/// A loader's value. It has no envelope if it cannot be encoded.
+/// A loaded value, and its encoded form for the store (`None` if encoding failed).
 type Loaded<V> = (ValueWithExpiry<V>, Option<Envelope>);
 
 impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> TableState<K, V, E> {
@@ -169,7 +169,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         core
     }
 
-    /// Decodes the newest envelope of a stored key that this table can use.
+    /// Decodes the newest value in a stored key that has this table's codec and version.
     pub(super) fn decode_stored(&self, stored: &Bytes) -> Option<(ValueWithExpiry<V>, Envelope)> {
         Envelope::decode_all(stored).find_map(|envelope| {
             let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
@@ -185,7 +185,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         while !jobs.is_empty() {
             let jobs = jobs.split_off(if self.settings.loads_batches { 0 } else { jobs.len() - 1 });
             let place = self.cache.limit.try_reserve_queue_place();
-            // Nested loads are never shed, because the number of running loaders already bounds them.
+            // Reject the load if the queue is full, unless another loader started it: the limit on loaders already
+            // bounds those.
             if place.is_none() && self.cache.limit.borrowable_permit(outer).is_none() {
                 self.metrics.counters.shed.add(jobs.len() as u64);
                 jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), LogicalTime::now()));
@@ -227,8 +228,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         while loads.join_next().await.is_some() {}
     }
 
-    /// Asks the store for the key's value or lease token. If a flight has several tasks, only the first one to get a
-    /// permit asks.
+    /// Asks the store for the key's value or lease token. If several tasks serve the same load, one asks and the others
+    /// wait.
     async fn fetch_value_or_lease(&self, job: &mut LoadJob<K, V, E>) -> NextJobStep {
         if job.flight.is_claimed.swap(true, SeqCst) {
             return if job.flight.progress.borrow().is_over { NextJobStep::Done } else { NextJobStep::Wait };
@@ -246,8 +247,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             job.flight.publish(Ok(dated), asked_at);
             job.flight.end();
             match &token {
-                // An unrequested token means that a shield rule considers the key due or in doubt. Reload it, and drop
-                // the other versions, which are just as old.
+                // We got a lease without asking to renew: the node considers the value nearly expired or possibly
+                // stale. Reload it in the background, and drop the key's other versions, which are just as old.
                 Some(token) if !renews => {
                     job.flight = self.flights.create_unshared(&name);
                     return NextJobStep::Load(Ok((token.clone(), Vec::new())));
@@ -265,8 +266,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             job.flight.is_claimed.store(false, SeqCst);
             return NextJobStep::Wait;
         };
-        // Keep the other versions: an invalidation would void the token. Cap their expiry at the key's TTL, so that
-        // this write does not extend it.
+        // Write the values of other table versions back with ours. This is safe: if the key is invalidated, the write
+        // fails. Cap their expiry at the key's TTL, so that the write does not extend their life.
         let cap = ExpiryTimes::all_at(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
         let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
@@ -332,7 +333,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         Ok(values.into_iter().map(seal).collect())
     }
 
-    /// Stores the result of a load or gives the token back, and ends the flight.
+    /// Stores the loaded value, or else releases the lease. Then wakes the callers that wait for the load.
     async fn finish_load(
         &self,
         flight: Arc<Flight<V, E>>,
@@ -401,7 +402,8 @@ impl<K, V: Send + Sync + 'static, E: Send + Sync> InvalidationListener for Table
 
     fn on_local_invalidation(&self, name: &[u8]) {
         if name.starts_with(self.prefix.as_bytes()) {
-            // Detach first: a joinable flight could put its value back into `unstored` after the removal below.
+            // Detach the running load first. Otherwise it could put its old value into `unstored` after the removal
+            // below.
             self.flights.detach(name);
             self.unstored.invalidate(name);
             self.on_stored_value_changed(name);

@@ -13,13 +13,13 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// The number of generation counters, which keys share by hash. A collision costs only an extra read.
+/// The number of counters of invalidations, which keys share by hash. A collision costs only an extra read.
 const GENERATION_COUNTERS: usize = 256;
 
 pub(super) struct LocalMemory<T> {
     /// Each entry with its weight.
     entries: Cache<Bytes, (Arc<T>, u32), KeyHasherBuilder>,
-    /// Locked while an entry is added or removed.
+    /// Counts invalidations, by key hash. A key's counter stays locked while its entry is added or removed.
     generations: Box<[Mutex<u64>]>,
 }
 
@@ -44,7 +44,7 @@ impl<T: Send + Sync + 'static> LocalMemory<T> {
         *self.generation_counter(name).lock()
     }
 
-    /// Adds an entry if `is_valid` holds for the key's present generation.
+    /// Adds an entry if `is_valid` accepts the key's current invalidation count. No invalidation can run in between.
     pub(super) fn insert_if(&self, name: &Bytes, entry: T, weight: u32, is_valid: impl FnOnce(u64) -> bool) {
         let generation = self.generation_counter(name).lock();
         if is_valid(*generation) {

@@ -26,7 +26,7 @@
 //! | the nodes fail | each process keeps what it has loaded for a second |
 //! | two versions of the service run | a key holds a value for each [version](TableBuilder::version) |
 
-// table ─► local memory ─► GET ─► flight ─► load: permit ─► FETCH ─► loader ─► FILL
+// The steps of a read: local memory ─► GET ─► join or start a load ─► load limit ─► FETCH ─► loader ─► FILL
 
 mod builder;
 mod codec;

@@ -26,8 +26,7 @@ pub(super) struct CacheState {
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
-    /// Counts the invalidations that are still pending although their callers have continued. Each holds a clone of
-    /// this `Arc`.
+    /// Used as a counter: each invalidation that is still being retried after its caller has moved on holds a clone.
     late: Arc<()>,
     /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
     last_in_line: Mutex<Option<oneshot::Receiver<()>>>,
@@ -96,7 +95,7 @@ impl CacheState {
     /// Deletes the keys once. Keys whose deletion failed stay in `names`.
     async fn delete(&self, names: &mut Vec<Bytes>) -> Result<(), ClientError> {
         let results = join_in_chunks(names.iter(), |name| self.store.delete(name)).await;
-        // A read during the deletion may have put the old value into local memory again.
+        // Drop the local copies again: a read during the deletion may have cached the old value.
         names.iter().for_each(|name| self.tables.for_each(|table| table.on_stored_value_changed(name)));
         let mut failures = results.iter().map(Result::is_err);
         names.retain(|_| failures.next() == Some(true));

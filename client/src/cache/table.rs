@@ -30,7 +30,7 @@ use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot};
 
 /// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
-/// Local memory reads a value again after this time, so that the nodes see that the key is in use.
+/// The longest life of an in-process copy. Reading the key again shows the nodes' eviction that it is in use.
 const LOCAL_TTL_MAX: Duration = Duration::from_secs(60);
 
 /// The deepest nesting of a batch loader that reads its own table. Deeper nesting is treated as a cycle: the load waits
@@ -47,23 +47,23 @@ pub struct Table<K, V, E = BoxError> {
     deadline: Duration,
 }
 
-/// One call of a table.
+/// The state of one `get` or `get_many` call.
 struct CallContext {
     began_at: LogicalTime,
     until: Instant,
-    /// The caller's permit, if the caller is itself a loader. Loaders bypass local memory, because a result built from
-    /// a stale value would be cached for a whole TTL.
+    /// Set if the call comes from inside a loader: that loader's permit. Such calls bypass the in-process cache,
+    /// because a result built from a stale value would be cached for a whole TTL.
     outer: Option<Arc<Permit>>,
 }
 
-/// One key of a call.
+/// The progress of one key in a `get` or `get_many` call.
 struct KeyLookup<K, V, E> {
     key: K,
     name: Bytes,
     found: Option<ValueWithExpiry<V>>,
     /// An expired value to fall back on if the load fails.
     expired: Option<ValueWithExpiry<V>>,
-    /// The stored bytes, if they have to be replaced.
+    /// The stored bytes, if a load must replace them: they are near or past expiry, or cannot be decoded.
     due: Option<Bytes>,
     flight: Option<watch::Receiver<FlightProgress<V, E>>>,
 }
@@ -204,7 +204,7 @@ where
             .collect())
     }
 
-    /// Reads a key from the store, or else from the values that could not be stored.
+    /// Reads a key from the store. Falls back on a value that this process has just loaded but could not store.
     async fn look_up(&self, wanted: &mut KeyLookup<K, V, E>, call: &CallContext) {
         if wanted.found.is_some() {
             return;
@@ -241,7 +241,7 @@ where
         }
     }
 
-    /// Decides whether a value that is due is returned at once, or only if its reload fails.
+    /// Decides whether a value near or past its TTL is returned at once, or only if its reload fails.
     fn use_due_value(
         &self,
         wanted: &mut KeyLookup<K, V, E>,
@@ -313,8 +313,8 @@ where
             };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
-            // A nested call adds a task even to an existing flight, and lends it its permit. The flight's first task
-            // may be queued for the permit that this caller holds.
+            // A call from inside a loader starts its own task, under that loader's permit, even if the key already has
+            // one. The existing task may be waiting for that very permit, which would deadlock.
             if is_new || self.core.cache.limit.borrowable_permit(call.outer.as_ref()).is_some() {
                 jobs.push(LoadJob { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }
@@ -322,14 +322,15 @@ where
         self.core.spawn_jobs(jobs, call.outer.as_ref());
     }
 
-    /// Takes the result of a key's flight if it is valid for this call. Otherwise keeps watching the flight, unless it
-    /// is over.
+    /// Takes the result of the key's shared load if it was still current after this call began. Otherwise keeps
+    /// watching the load, unless it is over.
     fn take_flight_result(&self, wanted: &mut KeyLookup<K, V, E>, call: &CallContext) -> Result<(), TableError<E>> {
         let Some(flight) = wanted.flight.take() else { return Ok(()) };
         let progress = flight.borrow();
         let result = match &progress.result {
             Some(result) if progress.valid_at > call.began_at => result.clone(),
-            // A loader's error can be outdated like a value, for example "not found".
+            // Accept an older load's error, unless the loader returned it (a "not found" may be outdated) and there is
+            // no expired value to fall back on.
             Some(Err(error)) if wanted.expired.is_some() || !matches!(error, TableError::Load(_)) => Err(error.clone()),
             _ if Instant::now() >= call.until => Err(TableError::TimedOut(self.deadline)),
             _ => {

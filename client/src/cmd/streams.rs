@@ -19,7 +19,7 @@ fn block_ms(timeout: Duration) -> u64 {
     if timeout.is_zero() { 0 } else { nonzero_millis(timeout) }
 }
 
-/// Adds the ids of entries that may only be removed if all groups have acknowledged them.
+/// Appends `ACKED IDS count id …`. ACKED removes an entry only if all groups have acknowledged it.
 fn with_acked_ids(cmd: Cmd, ids: impl IntoIterator<Item = impl ToArg>) -> Cmd {
     let ids: Vec<_> = ids.into_iter().collect();
     cmd.arg("ACKED").arg("IDS").arg(ids.len()).args(ids)

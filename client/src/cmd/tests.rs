@@ -18,7 +18,7 @@ const COMMAND_SOURCE_FILES: [&str; 13] = [
     include_str!("strings.rs"),
 ];
 
-/// Command families without functions, because applications do not call these commands directly.
+/// Command families for which the client has no typed functions, each with the reason.
 const FAMILIES_WITHOUT_FUNCTIONS: &[(Group, &str)] = &[
     (Group::Connection, "the client looks after its connections itself"),
     (Group::Cluster, "the client learns the topology itself, and the rest is for operators"),
@@ -61,7 +61,7 @@ const WITHOUT: &[(&str, &str)] = &[
     ("function stats", "for operators"),
 ];
 
-/// Whether a function builds this command.
+/// Whether the source of the typed command functions contains `Cmd::new` for this command.
 fn has_function(name: &str, subcommand: Option<&str>) -> bool {
     let built = match subcommand {
         None => format!("Cmd::new(\"{}\")", name.to_uppercase()),

@@ -58,7 +58,7 @@ pub(crate) struct LinkConfig {
     pub(crate) password: Option<String>,
     /// Takes the place of `username` and `password`.
     pub(crate) credentials: Option<Arc<CredentialsProvider>>,
-    /// The cluster that a node must belong to. Empty until a node has sent an id.
+    /// The first cluster id that a node has reported; empty until then. Connections to other clusters are rejected.
     pub(crate) cluster_id: Arc<Mutex<String>>,
     pub(crate) db: u32,
     pub(crate) name: Option<String>,

@@ -13,8 +13,8 @@ pub(crate) trait ConnectionObserver: Send + Sync {
         Vec::new()
     }
 
-    /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Replies that arrived
-    /// before it have been passed to their callers, but these may not have run yet.
+    /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Earlier replies have
+    /// been delivered, but the tasks that wait for them may not have run yet.
     fn on_push_message(&self, kind: &[u8], message: &[Value]);
 
     /// Called when an established connection has ended. A failed attempt to connect does not call it.

@@ -17,7 +17,7 @@ use crate::{
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// A connection after the handshake, with the bytes that were read after its replies.
+/// A connection after the handshake. `rest` has the bytes that were read beyond the handshake's replies.
 pub(crate) struct EstablishedStream<S> {
     pub(crate) stream: S,
     pub(crate) decoder: ReplyDecoder,
@@ -70,7 +70,7 @@ async fn perform_handshake<S: Stream>(
         }
     }
     if id.is_none() && !link.cluster_id.lock().is_empty() {
-        // During an upgrade, a member of version 0.1 has the id only in its status.
+        // Ask STATUS for the cluster id: a node of version 0.1 does not report it in HELLO.
         stream.write_all(b"RONDACHE STATUS\r\n").await?;
         let status = read_reply(&mut stream, &mut decoder, &mut rest).await?;
         let status = String::from_utf8_lossy(status.as_bytes().unwrap_or_default());
@@ -84,7 +84,7 @@ async fn perform_handshake<S: Stream>(
     Ok(EstablishedStream { stream, decoder, rest })
 }
 
-/// Returns the request for a node's cluster id. Every user may send it, and other servers refuse it.
+/// Returns the request for a node's cluster id. It needs no permission. Redis and Valkey reply with an error.
 pub(crate) fn cluster_id_request() -> Cmd {
     Cmd::new("HELLO").arg(3).arg("SHARED").arg("CLUSTERID")
 }
@@ -115,16 +115,15 @@ async fn handshake_commands(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkE
         // Only for CLIENT LIST. Servers that do not know these commands return an error.
         (info("LIB-NAME", "rondache-client"), false),
         (info("LIB-VER", env!("CARGO_PKG_VERSION")), false),
-        // Requests a push message when slots move. Other servers return an error, and only send redirections. `shared`
-        // says that many callers use the connection, so the node must not block a read to wait for another client's
-        // load.
+        // `topology` asks for a push message when slots move. `shared` says that many callers use this connection, so
+        // the node must not block a read to wait for another client's load. An error from other servers is ignored.
         (Cmd::new("CLIENT").arg("CAPA").arg("topology").arg("shared"), false),
     ];
     if link.db != 0 {
         commands.push((Cmd::new("SELECT").arg(link.db), true));
     }
     if link.reads_replicas {
-        // A server without a cluster returns an error. It has no replicas either.
+        // Ignore an error: a server without a cluster rejects READONLY, and does not need it.
         commands.push((Cmd::new("READONLY"), false));
     }
     for observer in &link.observers {

@@ -23,8 +23,8 @@ use crate::error::LinkError;
 
 /// Connects and serves the connection until it ends. Then all requests in its queue fail.
 pub(super) fn run(shared: Arc<Shared>) -> impl Future<Output = ()> + Send + 'static {
-    // Created before the future is polled, because a runtime that has ended drops it without polling. The task's `Drop`
-    // must run in this case too.
+    // Create `task` outside the async block, so that its `Drop` fails the queued requests even if the runtime drops the
+    // future without polling it.
     let mut task = DriverTask { shared, stage: Stage::Connecting };
     async move {
         let end = task.serve().await;
@@ -32,8 +32,7 @@ pub(super) fn run(shared: Arc<Shared>) -> impl Future<Output = ()> + Send + 'sta
     }
 }
 
-/// The state of the task. The runtime may end and drop it at any time. Its requests must fail then, and not wait
-/// forever.
+/// The state of the task that owns the socket. Dropping it, as at the runtime's shutdown, fails all queued requests.
 struct DriverTask {
     shared: Arc<Shared>,
     stage: Stage,
@@ -75,8 +74,7 @@ impl DriverTask {
 
     fn report_end(&mut self, end: &ConnectionEnd) {
         let shared = &self.shared;
-        // The observers come first. Local memory must drop its entries before a caller learns that its request has
-        // failed.
+        // Notify the observers first: in-process caches must drop their entries before a caller sees its request fail.
         if matches!(self.stage, Stage::Connected) {
             shared.link.observers.iter().for_each(|observer| observer.on_disconnect());
         }
@@ -89,7 +87,7 @@ impl Drop for DriverTask {
     fn drop(&mut self) {
         let written = match self.stage {
             Stage::Connecting => 0,
-            // The number of written bytes is unknown here, so all requests may have arrived.
+            // The number of written bytes is unknown here, so treat every request as possibly executed.
             Stage::Connected => u64::MAX,
             Stage::Ended => return,
         };
@@ -138,12 +136,11 @@ struct SocketLoop<'a, S> {
     replies: Vec<Value>,
     wakers: Vec<Waker>,
     got_reply: bool,
-    /// Whether the other ready tasks have run since output was first seen, so that their requests leave in the same
-    /// write.
+    /// Whether this task has already yielded once before the next write, to let other tasks add their requests to it.
     gathered: bool,
     timer: Pin<Box<Sleep>>,
     timer_at: Instant,
-    /// The earliest deadline in the queue, when it was last read.
+    /// The earliest deadline of a queued request, copied when the queue was last locked.
     earliest: Option<Instant>,
     closed: bool,
     watch: SilenceDetector,
@@ -188,7 +185,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
     /// Reads until the socket has no more data, and passes on the replies.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), LinkError> {
         if self.filled > 0 && !self.got_reply {
-            // Bytes that arrived after the replies of the handshake.
+            // First decode the bytes that the handshake read beyond its own replies.
             self.decode()?;
         }
         loop {
@@ -215,7 +212,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             let decoded = match decoded {
                 Ok(decoded) => decoded,
                 Err(error) => {
-                    // The replies before the malformed one are valid.
+                    // Deliver the replies before the malformed one: they are valid.
                     self.deliver_replies()?;
                     return Err(error.into());
                 }
@@ -264,7 +261,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
         self.shared.link.observers.iter().for_each(|observer| observer.on_push_message(kind, rest));
     }
 
-    /// Writes all output. Before it returns, it registers the waker, so that new requests wake the driver.
+    /// Writes queued requests until none is left or the socket is full. Arranges that new requests wake this task.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkError> {
         loop {
             while let Some(rest) = self.output.get(self.output_written..).filter(|rest| !rest.is_empty()) {
@@ -303,7 +300,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                 return Ok(());
             }
             if !self.gathered {
-                // The driver yields once, and stays marked as awake. It runs again after the tasks that are ready now.
+                // Yield once, so that other ready tasks can add their requests to the same write.
                 self.gathered = true;
                 cx.waker().wake_by_ref();
                 return Ok(());
@@ -357,7 +354,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
         let idle = !waits && was_quiet && !self.watch.written_since_check;
         if idle {
             queue.enqueue_without_caller(now + link.keepalive, b"*1\r\n$4\r\nPING\r\n");
-            // The PING is written the next time that the driver runs.
+            // Poll this task again, so that it writes the PING.
             cx.waker().wake_by_ref();
         }
         (self.watch.read_since_check, self.watch.written_since_check) = (false, false);

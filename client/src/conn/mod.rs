@@ -56,7 +56,7 @@ struct ConnectionEnd {
     why: LinkError,
     /// The number of request bytes that were written.
     written: u64,
-    /// Whether a reply arrived, or the node did not cause the end. Then a new connection may be started at once.
+    /// Whether to allow reconnecting without a back-off: the node has replied at least once, or our runtime ended.
     was_useful: bool,
     /// Whether the connection could not be established at all.
     is_refused: bool,
@@ -85,7 +85,7 @@ impl Conn {
         Request::new(self, payload, deadline)
     }
 
-    /// Waits until the queue has room, or the connection is not usable for another reason.
+    /// Waits while the queue is full. Also returns if the connection is lost or closed.
     pub(crate) async fn wait_for_room(&self) {
         poll_fn(|cx| if self.queue().poll_has_room(cx.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
@@ -144,7 +144,7 @@ impl Conn {
         {
             let mut queue = self.queue();
             match &queue.status {
-                // The new connection would not have the state of the last one.
+                // Do not reconnect: the caller relies on state of the old connection, such as watched keys.
                 Status::Idle | Status::Down { .. } if queue.is_pinned => return false,
                 Status::Idle => {}
                 Status::Down { until, .. } if Instant::now() >= *until => {}
@@ -204,14 +204,14 @@ pub(crate) fn request_error(node: &Arc<str>, failure: &Failure, after: Duration)
     }
 }
 
-/// Converts the refusal of a request to the caller's error.
+/// Converts the reason why the connection's queue did not accept a request to the caller's error.
 pub(crate) fn refusal_error(node: &Arc<str>, refusal: Refusal) -> ClientError {
     let node = node.clone();
     match refusal {
         Refusal::Busy(limit) => ClientError::Busy { node, limit },
         Refusal::Closed => ClientError::Closed,
         Refusal::Idle => ClientError::NotSent { node, reason: LinkError::NoRuntime },
-        // Only a change of the settings helps here, so each call returns the original reason.
+        // Report login and TLS errors as they are, not as `BackingOff`: the user probably has to change a setting.
         Refusal::Down(why @ (LinkError::Refused(_) | LinkError::Certificate(_) | LinkError::Tls(_))) => {
             ClientError::NotSent { node, reason: why }
         }

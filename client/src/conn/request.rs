@@ -109,7 +109,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Recognises GET by its flags: no other command is both mergeable and shielded.
+/// Recognises GET without comparing names: no other command has both of these properties.
 fn is_get(spec: &CommandSpec) -> bool {
     spec.can_share_reply() && spec.flags.contains(Flags::SHIELDED)
 }

@@ -28,7 +28,7 @@ pub(crate) fn config_from_ca_pem(pem: &[u8]) -> Result<ClientConfig, ConfigError
     if roots.is_empty() {
         return Err(ConfigError::Tls("the authorities hold no certificate (-----BEGIN CERTIFICATE-----)"));
     }
-    // Set explicitly, because the default depends on the other crates in the process.
+    // Choose the crypto provider explicitly, because rustls's default depends on the other crates in the program.
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.map_err(|_| ConfigError::Tls("no protocol version is supported"))?;
@@ -48,7 +48,7 @@ pub(super) async fn handshake(
     TlsConnector::from(config).connect(name, stream).await.map_err(to_link_error)
 }
 
-/// Converts the error of a handshake, or of the lost connection.
+/// Converts an error during the TLS handshake, separating certificate and TLS errors from plain I/O errors.
 fn to_link_error(error: io::Error) -> LinkError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error @ Error::InvalidCertificate(_)) => LinkError::Certificate(error.to_string().into()),

@@ -35,7 +35,7 @@ pub trait FromValue: Sized {
     /// Returns a [`ConvertError`] if the reply, or a value in it, has the wrong type.
     fn from_value(value: Value) -> Result<Self, ConvertError>;
 
-    /// Converts a key and a value of a map to a pair. Only tuples of two elements support this.
+    /// Converts one entry of a map. By default it is treated as an array of two elements.
     #[doc(hidden)]
     fn from_pair(key: Value, value: Value) -> Result<Self, ConvertError> {
         Self::from_value(Value::Array(vec![key, value]))

@@ -196,7 +196,7 @@ pub enum LinkError {
     /// The TLS handshake failed.
     #[error("TLS: {0}; is it a port for TLS?")]
     Tls(Arc<str>),
-    /// The last attempt to connect failed with this error, and the next one is not due yet.
+    /// The client is waiting before it reconnects. Contains the error of the last attempt.
     #[error("not reachable a moment ago ({0})")]
     BackingOff(Arc<str>),
     /// The call was made outside of a Tokio runtime, and the runtime that served the connections has ended.

@@ -17,7 +17,7 @@ counters! {
         load_failures,
         /// Keys that joined a load of the same process.
         coalesced,
-        /// Keys that waited for another holder of their lease.
+        /// Keys that waited because another client was already loading them.
         lease_waits,
         /// Attempts to refresh a value in the background.
         refreshes,
@@ -27,9 +27,9 @@ counters! {
         shed,
         /// Reads that found a stored value which this table cannot decode, for example one of another version.
         undecodable,
-        /// Reads that no node served.
+        /// Reads from the nodes that failed or timed out.
         read_failures,
-        /// Loaded values that could not be encoded or stored, and were kept for a second.
+        /// Loaded values that could not be encoded or stored, and were kept in this process for a second.
         unstored,
         /// Keys that were invalidated.
         invalidations,

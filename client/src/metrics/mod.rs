@@ -1,8 +1,7 @@
 //! The client's counters and latencies.
 //!
-//! [`Client::metrics`](crate::Client::metrics) and [`Cache::metrics`](crate::cache::CacheServers::metrics)
-//! return them. With the feature `prometheus`,
-//! `PrometheusCollector` exports them.
+//! [`Client::metrics`](crate::Client::metrics) and [`Cache::metrics`](crate::cache::Cache::metrics) return them. With
+//! the feature `prometheus`, `PrometheusCollector` exports them.
 
 #[cfg(feature = "cache")]
 pub(crate) mod cache;

@@ -13,7 +13,7 @@ use super::{ClientSnapshot, HistogramSnapshot, TableCounts, TableSnapshot};
 type SnapshotFn<T> = Box<dyn Fn() -> T + Send + Sync>;
 
 /// Exports the counters of clients and tables. Register it with
-/// [`Registry::register_collector`](prometheus_client::registry::NodeRegistry::register_collector).
+/// [`Registry::register_collector`](prometheus_client::registry::Registry::register_collector).
 ///
 /// Commands are exported twice: by family as `rondache_client_…`, and by command as
 /// `db_client_operation_duration_seconds`, the name in OpenTelemetry's conventions, which general database dashboards

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Exponential back-off with full jitter.
 ///
-/// The wait before retry *n* is random, from zero to `first × 2ⁿ`, and at most `longest`. With a fixed part, clients
-/// that failed at the same moment would return in waves.
+/// The wait before retry *n* is random, from zero to `first × 2ⁿ`, and at most `longest`. It is fully random, so that
+/// clients that failed together do not retry together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Backoff {
     /// The longest wait before the first retry.

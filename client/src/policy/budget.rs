@@ -1,4 +1,4 @@
-//! Limits additional requests to a share of the regular ones.
+//! Limits retries and hedged reads to a share of the regular requests.
 //!
 //! Retries and hedges help against single failures, but make an overload worse. If every request fails and is retried
 //! three times, the load is four times as high. Here each regular request adds to a budget, and each additional request
@@ -25,7 +25,7 @@ impl BudgetConfig {
     pub(crate) const HEDGE: Self = Self { share: 0.05, burst: 20 };
 }
 
-/// A token bucket. Regular requests fill it, and additional requests take from it.
+/// A token bucket. Regular requests fill it, and retries or hedged reads take from it.
 ///
 /// The bucket is usually full. Then regular requests only read it, so that threads do not compete for the cache line.
 #[derive(Debug)]
@@ -57,14 +57,14 @@ impl ExtraRequestBudget {
         }
     }
 
-    /// Takes one additional request from the budget. If this returns `false`, the request must not be sent.
+    /// Pays for one retry or hedged read. Returns `false` if the budget is empty; the request must not be sent then.
     #[must_use]
     pub(crate) fn try_spend(&self) -> bool {
         let take = |balance: u64| balance.checked_sub(UNITS_PER_REQUEST);
         self.balance_milli.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
-    /// Returns how many additional requests are allowed now.
+    /// Returns how many retries or hedged reads the budget allows now.
     #[must_use]
     pub(crate) fn available(&self) -> u64 {
         self.balance_milli.load(Ordering::Relaxed) / UNITS_PER_REQUEST

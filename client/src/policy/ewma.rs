@@ -28,7 +28,7 @@ impl Ewma {
         };
         let age_s = now.saturating_duration_since(then).as_secs_f64();
         let kept = if self.half_life_s > 0.0 { (-age_s / self.half_life_s).exp2() } else { 0.0 };
-        // Without this limit, samples at the same moment would have no weight. Each counts for at least 5 %.
+        // Give the new sample a weight of at least 5 %, even if no time has passed since the last one.
         let kept = kept.min(0.95);
         let average = if sample > average { sample } else { average * kept + sample * (1.0 - kept) };
         self.state = Some((average, now.max(then)));

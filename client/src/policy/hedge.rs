@@ -65,7 +65,7 @@ pub(crate) struct Hedger {
 pub(crate) enum RaceWinner<T> {
     /// The first request.
     First(T),
-    /// The hedge.
+    /// The second request, which went to another node.
     Hedge(T),
 }
 

@@ -21,7 +21,7 @@ const UNKNOWN_LATENCY_NS: u64 = u64::MAX;
 #[derive(Debug)]
 pub(crate) struct NodeLoad {
     outstanding: AtomicU32,
-    /// The latency after which a read is hedged. Copied from `estimators`, so that reading it takes no lock.
+    /// The latency quantile beyond which a read is also sent to a second node. A lock-free copy from `estimators`.
     quantile_ns: AtomicU64,
     /// Held for nanoseconds, and never together with another lock.
     estimators: Mutex<Estimators>,
@@ -86,7 +86,7 @@ impl NodeLoad {
     }
 }
 
-/// A request in flight. Dropping it ends the request.
+/// Counts a request in `NodeLoad::outstanding` until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     load: Arc<NodeLoad>,

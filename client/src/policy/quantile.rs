@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The number of buckets for each power of two, as a logarithm. It limits the error of the quantile to an eighth.
+/// Each power of two is split into 2^3 buckets, so the quantile is off by at most an eighth.
 const SUB_BUCKET_BITS: u32 = 3;
 const SUB_BUCKETS: usize = 1 << SUB_BUCKET_BITS;
 /// The number of powers of two with buckets of their own: up to 2²⁶ µs, about a minute.
@@ -77,8 +77,7 @@ fn bucket_of(us: u64) -> usize {
     bucket.min(BUCKETS - 1)
 }
 
-/// Returns the greatest value of a bucket, so that a quantile errs on the high side: a late hedge costs less than an
-/// early one.
+/// Returns the greatest latency in a bucket. Rounding the quantile up avoids sending reads to a second node too early.
 fn upper_end_us(bucket: usize) -> u64 {
     let (power, within) = (bucket / SUB_BUCKETS, (bucket % SUB_BUCKETS) as u64);
     if power == 0 {

@@ -84,7 +84,7 @@ impl Client {
     /// Subscribes to all channels that match one of the patterns.
     ///
     /// # Errors
-    /// Returns the errors of [`subscribe`](Self::subscribe_command).
+    /// Returns the errors of [`subscribe`](Self::subscribe).
     pub async fn psubscribe(&self, patterns: impl ToArgs) -> Result<Subscription, ClientError> {
         self.begin_subscription(SubscriptionKind::Patterns, patterns, None).await
     }
@@ -93,8 +93,8 @@ impl Client {
     /// channels must be in the same slot. If the slot moves, the subscription follows it.
     ///
     /// # Errors
-    /// Returns the errors of [`subscribe`](Self::subscribe_command), and [`RequestError::CrossSlot`] if the channels
-    /// are in several slots.
+    /// Returns the errors of [`subscribe`](Self::subscribe), and [`RequestError::CrossSlot`] if the channels are in
+    /// several slots.
     pub async fn ssubscribe(&self, channels: impl ToArgs) -> Result<Subscription, ClientError> {
         let channels: Vec<Bytes> = channel_names(channels);
         let mut slots = channels.iter().map(|channel| slot_of(channel));

@@ -127,7 +127,7 @@ impl Session {
         let Some(link) = link else {
             return DisconnectReason::Lost(LinkError::ShutDown);
         };
-        // Observers follow only the shared connections.
+        // Drop the observers: their setup commands and events are meant for the shared command connections.
         let config = LinkConfig { observers: Vec::new(), ..inner.config.link.clone() };
         // The session must not keep the client alive.
         drop(inner);
@@ -152,7 +152,8 @@ impl Session {
         let EstablishedStream { mut stream, mut decoder, mut rest } = greeted;
         let mut chunk = vec![0; READ_LEN];
         let mut quiet_for = 0u32;
-        // The first subscription fails as a whole. Later, one channel that is refused must not silence the others.
+        // At first, subscribe to all channels in one command, so that any refusal reaches the caller. After a
+        // reconnect, subscribe one by one, so that a refused channel does not affect the others.
         let groups = if self.ready.is_some() { vec![&self.channels[..]] } else { self.channels.chunks(1).collect() };
         for channels in groups {
             write(&mut stream, &Cmd::new(self.kind.subscribe_command()).args(channels)).await?;
@@ -178,7 +179,7 @@ impl Session {
                         quiet_for = 0;
                         rest.extend_from_slice(chunk.get(..read?).unwrap_or_default());
                     }
-                    // Subscriptions are often silent, but a PING must get a reply.
+                    // After one silent interval, send a PING. After a second one, treat the connection as lost.
                     Err(_) if quiet_for > 0 => return Err(DisconnectReason::Lost(LinkError::Silent(config.keepalive))),
                     Err(_) => {
                         quiet_for += 1;
@@ -234,7 +235,7 @@ impl Session {
                 }
                 SubscriptionEvent::Resubscribed
             }
-            // The client did not unsubscribe, so the slot has another owner.
+            // The node ended a subscription that we still want. That means its slot has moved, so reconnect.
             Push::Unsubscribed(channel) if self.channels.contains(&channel) => return Err(DisconnectReason::Moved),
             Push::Unsubscribed(_) | Push::Other => return Ok(()),
         };

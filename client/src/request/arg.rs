@@ -213,7 +213,7 @@ impl<'a> Arguments<'a> {
 impl<'a> Iterator for Arguments<'a> {
     type Item = &'a [u8];
 
-    /// `Cmd::push` wrote these bytes, so they are valid.
+    /// Parses the next bulk string without validating it, because `Cmd::push` wrote these bytes.
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let mut at = 1;

@@ -37,15 +37,15 @@ pub struct Cmd {
 #[cfg_attr(not(feature = "cache"), allow(dead_code))]
 pub(crate) enum Purpose {
     Application,
-    /// A command of a cache table. The owner must execute the command. If it runs late or twice, that costs a miss at
+    /// A command of a `cache::Table`. It never goes to a replica. It is always safe to resend: that costs a miss at
     /// most.
     Table,
-    /// A cache table's invalidation, which is retried like `Table`. Its reply waits for a replica, so reads must not
-    /// queue behind it.
+    /// A `cache::Table`'s invalidation. It uses a separate connection, because its reply waits for a replica and would
+    /// delay reads. It is always safe to resend.
     Invalidation,
 }
 
-/// When a command that may have been sent can be sent again. The strictest case comes first.
+/// Whether a command may be resent after an attempt with an unknown outcome. Ordered from strictest to most lenient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ResendRule {
     Never,
@@ -215,7 +215,7 @@ impl Cmd {
         (self.index != UNKNOWN_COMMAND).then_some(self.index)
     }
 
-    /// Returns the entry of the command's name, even if there is a subcommand.
+    /// Returns the command table's entry for the top-level command: that of OBJECT for `OBJECT ENCODING`.
     pub(crate) fn parent_spec(&self) -> Option<&'static CommandSpec> {
         self.table_index().map(command::spec)
     }

@@ -53,7 +53,7 @@ impl Cmd {
 
     fn route_by_all_keys(&self, db: Database, spec: &'static CommandSpec) -> Result<Routing, RequestError> {
         let args: Vec<&[u8]> = self.iter().collect();
-        // The key indexes of a subcommand count from the command's name.
+        // Use the subcommand's spec if there is one. Its key indexes refer to the full argument list.
         let spec = args.get(1).and_then(|name| spec.subcommand(name)).map_or(spec, |(_, sub)| sub);
         let (mut slot, mut differ) = (None, false);
         let arg = |index: usize| args.get(index).copied().unwrap_or_default();
@@ -86,7 +86,7 @@ impl Cmd {
         for (position, entry) in args.chunks(step).enumerate() {
             order.push((entry.first().map_or(0, |key| slot_of(key)), position));
         }
-        // Keeps the order within each slot, so that the last value wins if a key occurs twice.
+        // Sort by slot, then by original position, so that the last value still wins if a key occurs twice.
         order.sort_unstable();
         let name = String::from_utf8_lossy(self.name());
         let mut parts: Vec<(Cmd, Vec<usize>)> = Vec::new();
@@ -106,7 +106,8 @@ impl Cmd {
 
     /// Returns an error for commands that would change the state of a shared connection.
     pub(crate) fn check_safe_on_shared_connection(&self) -> Result<(), RequestError> {
-        // Of the commands with keys only WATCH changes the connection, and it takes several keys.
+        // Accept unknown and single-key commands at once. No single-key command changes the connection; WATCH takes
+        // several.
         if self.parent_spec().is_none_or(|spec| spec.single_key) {
             return Ok(());
         }

@@ -40,7 +40,7 @@ pub(crate) struct NodeLink {
     /// Whether a slot table has ever named this address.
     was_listed: AtomicBool,
     pub(crate) metrics: NodeMetrics,
-    /// Only updated if replicas may serve reads.
+    /// The node's latency and reads in flight, for choosing among replicas. Not updated with `ReadPolicy::OwnerOnly`.
     pub(crate) load: Arc<NodeLoad>,
     /// Opens if the node does not reply. Failed attempts to connect are handled by the back-off of the connections.
     pub(crate) breaker: CircuitBreaker,
@@ -138,7 +138,8 @@ pub(crate) struct Topology {
     next_entry: AtomicUsize,
     /// Whether the nodes form a cluster.
     pub(crate) is_cluster: bool,
-    /// Whether the entries serve every key, as the main ports of Rondache do.
+    /// Whether the nodes in `entries` forward commands to the owner, as Rondache's main ports do, instead of replying
+    /// MOVED.
     pub(crate) entries_forward: bool,
 }
 
@@ -168,8 +169,8 @@ impl Topology {
     ) -> Self {
         let mut nodes: Vec<Arc<NodeLink>> = Vec::new();
         let mut traits: Vec<ListedNode> = Vec::new();
-        // A Rondache node is listed with different ports as an owner and as a replica. The client uses only the owner's
-        // port, because the other one does not accept writes.
+        // Returns a node's index in `nodes`, adding it if new. CLUSTER SLOTS lists a Rondache node with one port as
+        // owner and a read-only one as replica. Owners are added first, so that the writable port is kept.
         let mut place = |listed: &ListedNode| {
             let is_same = |known: &ListedNode| {
                 known.addr == listed.addr || known.main_port.is_some() && known.main_addr() == listed.main_addr()
@@ -229,14 +230,13 @@ impl Topology {
         })
     }
 
-    /// Returns the address of a listed node's main port.
+    /// Maps a node's address in CLUSTER SLOTS to that of its main port, which serves every key.
     pub(crate) fn main_addr_of(&self, listed: &HostPort) -> Option<HostPort> {
         let place = self.nodes.iter().position(|node| node.addr == *listed)?;
         self.traits.get(place)?.main_addr()
     }
 
-    /// Changes the owner of a slot after a redirection. Does nothing if the new owner is not in this snapshot. The next
-    /// one will contain it.
+    /// Changes a slot's owner after MOVED. Does nothing if the new owner is unknown; the next refresh will add it.
     pub(crate) fn set_owner(&self, slot: u16, owner: &HostPort) {
         let found = self.nodes.iter().position(|node| node.addr == *owner);
         let place = found.and_then(|place| u16::try_from(place).ok());
@@ -245,8 +245,8 @@ impl Topology {
         }
     }
 
-    /// Returns the next entry in turn. Prefers connected entries, then those without a recent failure. Returns `avoid`
-    /// only if there is no other.
+    /// Picks an entry node by round robin. Prefers connected nodes, then those without a recent failure. Returns
+    /// `avoid` only if there is no other.
     pub(crate) fn next_entry_node(&self, avoid: Option<&HostPort>) -> Option<&Arc<NodeLink>> {
         let candidates = if self.entries.is_empty() { &self.nodes } else { &self.entries };
         let start = self.next_entry.fetch_add(1, Ordering::Relaxed);

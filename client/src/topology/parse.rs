@@ -39,9 +39,8 @@ const RANGES_MAX: usize = SLOTS as usize;
 const REPLICAS_MAX: usize = 16;
 const NODES_MAX: usize = 4096;
 
-/// Parses the reply of CLUSTER SLOTS. `asked` is the node that sent it. Its host replaces missing hosts. Invalid
-/// entries are skipped, so their slots have no owner, and requests for them go through an entry. Returns `None` if the
-/// reply is not a list, or all its entries are invalid.
+/// Parses the reply of CLUSTER SLOTS from the node `asked`, whose host replaces missing hosts. Invalid ranges are
+/// skipped, so their slots have no known owner. Returns `None` if the reply is not a list, or all ranges are invalid.
 pub(crate) fn parse_slot_ranges(reply: &Value, asked: &HostPort) -> Option<Vec<SlotRange>> {
     let Value::Array(entries) = reply else {
         return None;

@@ -10,15 +10,15 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::config::observer::ConnectionObserver;
 
-/// The push message for changed owners. Connections request it with `CLIENT CAPA`.
+/// The kind of push message that a node sends when slots move. Connections request it with `CLIENT CAPA`.
 const TOPOLOGY_PUSH_KIND: &[u8] = b"topology";
 
-/// Triggers refreshes. A single task executes them.
+/// Wakes the background task that reads the slot table again.
 #[derive(Default)]
 pub(crate) struct RefreshTrigger {
     wanted: Notify,
     is_wanted: AtomicBool,
-    /// Whether the task is running.
+    /// Whether the task that refreshes the slot table has been started and has not ended.
     pub(crate) runs: AtomicBool,
 }
 
@@ -38,7 +38,7 @@ impl ConnectionObserver for RefreshTrigger {
 impl RefreshTrigger {
     /// Requests a refresh.
     pub(crate) fn request(&self) {
-        // If a refresh is already requested, this only reads one cache line.
+        // Load before swapping, so that repeated requests do not write to the shared cache line.
         if !self.is_wanted.load(Ordering::Relaxed) && !self.is_wanted.swap(true, Ordering::Relaxed) {
             self.wanted.notify_one();
         }

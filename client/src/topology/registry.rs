@@ -19,7 +19,8 @@ const LINKS_MAX: usize = 1024;
 pub(crate) struct NodeRegistry {
     links: Mutex<HashMap<HostPort, Arc<NodeLink>>>,
     link_config: Arc<LinkConfig>,
-    /// The settings of side connections. They have no observers, because observers follow only the shared connections.
+    /// The settings of each node's extra connection for large requests and invalidations: `link_config` without
+    /// observers.
     side_link_config: Arc<LinkConfig>,
     connections: usize,
     hedge_quantile: f64,

@@ -81,7 +81,7 @@ async fn a_watch_does_not_survive_its_connection() {
     client.cmd(Cmd::new("CLIENT").arg("KILL").arg("SKIPME").arg("yes")).await.expect("CLIENT KILL");
     // Use a new client: the first client's shared connection was killed, too, and a write on it would not be retried.
     node.client().await.set("k", 5).await.expect("SET");
-    // On a new connection the transaction would be executed, although the key has changed.
+    // The transaction must not run. If the client reconnected, it would run without the WATCH and miss the change.
     assert!(!matches!(watch.transaction(cmd::incr("k")).await, Ok(Some(_))));
     assert_eq!(client.get::<i64>("k").await.expect("GET"), 5);
 }

@@ -69,7 +69,7 @@ async fn nonsense_on_the_wire_ends_the_connection_and_nothing_else() {
         let _ = client.cmd(Cmd::new("INCR").arg("k")).await;
         let mut reply = client.query::<i64>(Cmd::new("STRLEN").arg("k")).await;
         if reply.is_err() {
-            // This call may have received the rest of the malformed data.
+            // Try once more: the rest of the malformed data may have made the previous call fail.
             reply = client.query(Cmd::new("STRLEN").arg("k")).await;
         }
         assert_eq!(reply.expect("a new connection"), 7, "{nonsense:?}");

@@ -48,8 +48,8 @@ pub(crate) struct MockNode {
 type CommandHandler = Arc<dyn Fn(&[String]) -> MockAction + Send + Sync>;
 
 impl MockNode {
-    /// Starts a node that accepts the handshake. `script` decides on the other commands. If it ignores CLUSTER SLOTS,
-    /// the node replies that it is not part of a cluster.
+    /// Starts a node that accepts the handshake. `script` chooses the reaction to all other commands. If it returns
+    /// `Ignore` for CLUSTER SLOTS, the node replies that it is not part of a cluster.
     pub(crate) async fn start(script: impl Fn(&[String]) -> MockAction + Send + Sync + 'static) -> Self {
         Self::serve(listen().await, script)
     }
@@ -139,7 +139,7 @@ async fn serve_connection(
                 MockAction::Reply(text) => (text, false),
                 MockAction::ReplyAndClose(text) => (text, true),
                 MockAction::Delayed(delay, text) => {
-                    // This delay is a part of the script. The test does not wait for it.
+                    // This sleep simulates a slow node. It is not there to synchronise the test.
                     tokio::time::sleep_until(tokio::time::Instant::now() + delay).await;
                     (text, false)
                 }

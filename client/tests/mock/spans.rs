@@ -69,7 +69,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanCollector {
 }
 
 impl SpanCollector {
-    /// Subscribes in this thread, in which the calls of the test run.
+    /// Installs the collector as the `tracing` subscriber of this thread, in which the test's calls run.
     fn install(level: Level) -> (Self, DefaultGuard) {
         let spans = Self::default();
         let filtered = spans.clone().with_filter(LevelFilter::from_level(level));

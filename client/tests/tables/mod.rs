@@ -1,4 +1,5 @@
-//! Tables on a real node, and the faults between the two. A process is a `Cache` with its own `Client`.
+//! Tests of `cache::Table` against a real node, with network faults. A `Cache` with its own `Client` simulates a
+//! process.
 
 mod connections;
 mod proxy;
@@ -22,7 +23,7 @@ use proxy::{Proxy, ProxyAction};
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const TTL: Duration = Duration::from_secs(600);
 
-/// Starts a node with the user of [`Proxy::builder`]. Returns a client with all permissions, too.
+/// Starts a node behind a proxy, and creates the ACL user for [`Proxy::builder`]. Also returns an admin client.
 async fn start_node_with_proxy() -> (TestNode, Client, Proxy) {
     let node = TestNode::start();
     let (admin, proxy) = (node.client().await, Proxy::start(node.address()).await);
@@ -44,7 +45,7 @@ async fn cache_with_own_client(client: ClientBuilder) -> Cache {
         .build(client.deadline(TEST_TIMEOUT).build().await.expect("the node replies"))
 }
 
-/// The value of each load is its number, beginning with 1.
+/// Builds a table whose loader returns 1 for its first load, 2 for the second, and so on.
 pub(crate) fn with_counting_loader(table: TableBuilder<u64>) -> Table<u64, u64> {
     let loads = AtomicU64::new(1);
     table.loader(move |_| std::future::ready(Ok(loads.fetch_add(1, SeqCst))))
@@ -210,7 +211,7 @@ async fn local_memory_follows_the_node() {
 async fn user_who_may_only_read_and_write_has_a_cache() {
     let (_node, admin, proxy) = start_node_with_proxy().await;
     run_command(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
-    // Another client has a lease. A GET that waited for it would stall the shared connection.
+    // Let `admin` take the key's lease. The table's GET must not wait for it, which would stall the shared connection.
     run_command(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
     run_command(&admin, "GET app:user:7").await;
     for client in [proxy.builder().build().await.unwrap(), proxy.builder().build_lazy().unwrap()] {

@@ -11,7 +11,7 @@ use tokio::{
     time::sleep,
 };
 
-/// The proxy's treatment of a piece of a request or a reply.
+/// What the proxy does with the bytes of one read, in either direction.
 #[derive(Clone, Copy)]
 pub(super) enum ProxyAction {
     Pass,

@@ -44,7 +44,8 @@ impl SharedTestState {
     }
 
     fn random_proxy_action(&self, bytes: &str) -> ProxyAction {
-        // Never disturb a login: its failure would count as an outage, in which each process serves its own values.
+        // Never disturb a login. Tables would take its failure for an outage, in which they are allowed to serve stale
+        // values.
         let is_login = ["HELLO", "proto", "NOPERM"].iter().any(|word| bytes.contains(word));
         let fate = match self.random_below(200) {
             _ if is_login => return ProxyAction::Pass,
@@ -174,8 +175,8 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         let (loads, reads) =
             (counts().map(|c| c.loads).sum::<u64>(), counts().map(|c| c.local_hits + c.hits + c.misses).sum::<u64>());
         eprintln!("{reads} reads, {changes} changes, {cuts} lost connections, {loads} loads");
-        // Each version loads a key once after each deletion. A lost connection may repeat a deletion, and a rule loads
-        // a value again that is in doubt.
+        // Bound the loads: each table version reloads a key once per deletion, and a lost connection may repeat a
+        // deletion. Keys count twice, because the shield may reload a value that it suspects to be stale.
         assert!(loads <= u64::from(VERSIONS) * (2 * KEYS as u64 + changes + cuts));
     }
 }

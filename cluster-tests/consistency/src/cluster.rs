@@ -1,4 +1,4 @@
-//! One cluster in one mode, and its rounds. A round has one fault and its own keys:
+//! Runs one cluster with one set of consistency settings through several rounds. Each has one fault and its own keys:
 //!
 //! ```text
 //! clients start    fault begins    repair    nodes agree    updates end    last reads
@@ -92,10 +92,10 @@ pub(crate) struct FaultTimeline {
     pub(crate) fault: Fault,
     /// The machine that a kill, freeze, partition, step of the clock or leave concerns.
     pub(crate) victim: usize,
-    /// The interval in which the fault began.
+    /// The times just before and just after the fault was injected.
     pub(crate) onset: Range<Duration>,
     pub(crate) repair: Duration,
-    /// When all nodes agreed again.
+    /// When the nodes agreed on the slot table again after the repair.
     pub(crate) calm: Duration,
 }
 
@@ -164,7 +164,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Causes a fault at one of the nodes, repairs it, and leads the clients through the phases.
+    /// Injects a fault at node `at` and repairs it. Meanwhile it advances the `Phase` that controls the clients.
     fn inject_and_repair_fault(&mut self, stage: &RoundContext, fault: Fault, at: usize) -> io::Result<FaultTimeline> {
         let victim = self.machine_of(&self.nodes[at]);
         thread::sleep(SECOND);
@@ -242,7 +242,7 @@ impl<'a> Cluster<'a> {
 
     /// Sets the offset of a node's clock, and waits until `TIME` shows it.
     fn step_clock(&mut self, at: usize, offset_s: u64) -> io::Result<()> {
-        // The node must never read a file that is half written.
+        // Write a temporary file and rename it, so that the node never reads a half-written offset.
         let next = self.clocks.path().join("next");
         fs::write(&next, format!("+{offset_s}"))?;
         fs::rename(next, self.clock_offset_file(self.machine_of(&self.nodes[at])))?;

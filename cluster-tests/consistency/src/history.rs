@@ -17,7 +17,7 @@ pub(crate) enum Command {
     Push(u64),
     Pop,
     Lock(u64),
-    /// Deletes the key if it has this token.
+    /// Releases the lock: deletes the key if its value is this token.
     Unlock(u64),
 }
 
@@ -63,7 +63,8 @@ impl Request {
     }
 }
 
-/// One key of a single server. A string is a list of one element.
+/// The reference model for the linearizability check: one key on one server. A string is modelled as a one-element
+/// list.
 #[derive(Clone, Debug)]
 struct SingleServerModel;
 
@@ -104,7 +105,7 @@ pub(crate) fn check_linearizable(history: &[Request]) -> CheckResult {
     let operation = |request: &Request| Operation::<SingleServerModel> {
         client_id: None,
         call_time: request.sent.as_nanos() as i64,
-        // A request that never ends can be put after all others, which is the same as not executing it.
+        // Give unanswered requests no end. The checker can then order them last, which equals not executing them.
         return_time: if request.is_acknowledged() { request.ended.as_nanos() as i64 } else { i64::MAX },
         op: (request.command, request.outcome),
         metadata: None,

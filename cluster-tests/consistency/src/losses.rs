@@ -1,4 +1,4 @@
-//! Counts what a history has lost. Only certain losses count, so each number is a lower bound.
+//! Counts lost writes and stale reads in a key's history. Only provable cases count, so each number is a lower bound.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -42,7 +42,7 @@ impl Loss {
     }
 }
 
-/// Each loss of a key, with the time of the request that shows it.
+/// Returns each anomaly in a key's history, such as a lost write, with the time of the request that reveals it.
 pub(crate) fn find_in(record: &KeyHistory) -> Vec<(Loss, Duration)> {
     let history = &record.history[..];
     let last = history.last().expect("each key is read at the end");

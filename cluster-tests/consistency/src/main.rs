@@ -38,7 +38,7 @@ use crate::{
 
 /// The number of clusters that run at the same time.
 const CONCURRENT_CLUSTERS: usize = 3;
-/// The page's results begin after this line.
+/// The line of docs/consistency.md after which this program writes its results.
 const RESULTS_MARKER: &str = "<!-- The program writes the rest of this page. -->\n";
 
 /// Checks what each mode loses in each fault. Needs root, `ip` and libfaketime.
@@ -118,7 +118,7 @@ fn canonical_path(path: PathBuf) -> io::Result<PathBuf> {
     path.canonicalize().map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }
 
-/// Runs all rounds of the mode with this number.
+/// Runs a cluster with the settings `ConsistencyMode::ALL[number]` through all faults.
 fn run_mode(site: &TestEnvironment, number: usize, seed: u64, evidence: &Path) -> io::Result<Vec<RoundResult>> {
     let (mode, mut rng) = (ConsistencyMode::ALL[number], Rng::with_seed(seed));
     let folder = evidence.join(mode.title().replace(", ", "-").replace(' ', "-"));

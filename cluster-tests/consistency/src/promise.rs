@@ -11,17 +11,17 @@ use crate::{
     workload::{KeyHistory, LEASE, Workload},
 };
 
-/// With `write-acks 0`, writes acknowledged within this time before the owner fails may be lost (row 1).
+/// With `write-acks 0`, writes acknowledged within this time before the owner fails may be lost.
 const REPLICATION_LAG_MAX: Duration = Duration::from_millis(200);
-/// A node without a quorum must refuse writes after this time: the documented 2 s (row 5), plus a second for a busy
+/// A node without a quorum must refuse writes after this time: the 2 s of docs/guarantees.md, plus 1 s for a busy
 /// machine.
 const MINORITY_WRITE_WINDOW_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Promise {
-    /// No acknowledged write is lost: rows 1, 2 and 5.
+    /// No acknowledged write is lost (rows 1, 2 and 5 of "What can be lost" in docs/guarantees.md).
     NothingLost,
-    /// Only the writes of the last moment may be lost: row 1 with `write-acks 0`.
+    /// Only writes from just before the owner failed may be lost (row 1 of that table, with `write-acks 0`).
     LastMoment,
     /// Writes may be lost, but no outdated value remains: row 4, and row 5 with `write-acks 0`.
     NoLie,
@@ -45,7 +45,7 @@ impl Promise {
     }
 }
 
-/// Returns how a key breaks the promise of its mode, if it does.
+/// Returns which guarantee a key's history violates under these settings and this fault, if any.
 pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: &KeyHistory) -> Option<&'static str> {
     let promise = Promise::of(mode, event.fault);
     let is_write_of_minority = |request: &Request| {
@@ -72,7 +72,7 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
             _ => {}
         }
     }
-    // A lock has a deadline, and a clock that jumps ahead expires keys early.
+    // Skip locks in the clock fault: the jump ahead legitimately expires their TTL early.
     let may_expire = record.workload == Workload::Lock && event.fault == Fault::Clock;
     if record.workload.is_cache() || promise == Promise::NoLie || may_expire {
         return None;
@@ -109,7 +109,8 @@ fn history_without_allowed_anomalies(
                 && request.sent < event.onset.end
         };
         history.iter_mut().filter(is_recent).for_each(|request| request.outcome = Outcome::Unknown);
-        // If a frozen node continues, the strings that its lost writes replaced are deleted.
+        // Allow for an extra DEL: when a frozen node continues, the cluster deletes the strings that its lost writes
+        // had replaced.
         if event.fault == Fault::Freeze && matches!(record.workload, Workload::Register | Workload::Lock) {
             let (machine, sent) = (event.victim, event.repair);
             history.push(Request { machine, command: Command::Del, outcome: Outcome::Unknown, sent, ended: sent });
@@ -121,9 +122,9 @@ fn history_without_allowed_anomalies(
 
 fn is_read_exempt(mode: ConsistencyMode, event: &FaultTimeline, history: &[Request], read: &Request) -> bool {
     let is_during_fault = read.ended > event.onset.start && read.sent < event.calm;
-    // Until a partition heals, each side serves its own values.
+    // Excuse reads at the isolated node: until a partition heals, each side serves its own values.
     let is_cut_off = event.fault == Fault::Partition && read.machine == event.victim && is_during_fault;
-    // A read may show a write that is not confirmed yet, and that a failover undoes.
+    // Excuse a read that saw a write which was not acknowledged yet, because a failover may undo that write.
     let is_unconfirmed = |write: &Request| {
         write.could_be_source_of(read) && (!write.is_acknowledged() || write.ended > read.sent.max(event.onset.start))
     };

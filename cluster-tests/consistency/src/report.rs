@@ -27,12 +27,12 @@ const PLOT_HEIGHT_PX: u32 = 100;
 /// The width of the time span that one point of a line stands for.
 const PIXELS_PER_POINT: u32 = 4;
 
-/// A round with its judgement.
+/// The recorded histories of one fault, and the results of checking them.
 pub(crate) struct RoundResult {
     mode: ConsistencyMode,
     event: FaultTimeline,
     pub(crate) records: Vec<KeyHistory>,
-    /// Porcupine's verdicts on the histories as they were recorded.
+    /// The linearizability checker's verdicts on the raw histories, without excusing allowed anomalies.
     verdicts: Vec<CheckResult>,
     losses: Vec<(Loss, Duration)>,
     /// Each key that breaks the promise, and how.
@@ -132,7 +132,7 @@ pub(crate) fn plot(modes: &[Vec<RoundResult>]) -> String {
 }
 
 fn panel_svg(rounds: &[RoundResult], x: impl Fn(Duration) -> u32) -> String {
-    // Five decades, from 0.1 ms to 10 s.
+    // The y axis is logarithmic, from 0.1 ms to 10 s.
     let y =
         |time: Duration| ((1.0 - time.as_secs_f64().log10()).clamp(0.0, 5.0) * f64::from(PLOT_HEIGHT_PX / 5)) as u32;
     let column = |time| x(time) / PIXELS_PER_POINT * PIXELS_PER_POINT;

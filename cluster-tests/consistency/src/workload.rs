@@ -53,7 +53,7 @@ pub(crate) enum Phase {
     /// The fault ends. Half of the keys get no more updates, because updates would hide stale values that the fault has
     /// left.
     Repair,
-    /// No register or cache gets updates.
+    /// Updates of plain values and cached rows have stopped, so that any stale value stays visible.
     Quiet,
     Over,
 }

@@ -93,8 +93,8 @@ impl Network {
         Ok(())
     }
 
-    /// Makes a host name resolve to addresses on one machine. Running processes notice the change if a name was set
-    /// before.
+    /// Makes a host name resolve to `addrs` on one machine. A running process sees the change only if this was also
+    /// called before it started.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -109,7 +109,7 @@ impl Network {
     pub fn write_etc_file(&self, machine: usize, name: &str, text: &str) -> io::Result<()> {
         let etc = self.etc_dir(machine);
         fs::create_dir_all(&etc)?;
-        // Write to the existing file, because the namespace is bound to it.
+        // Overwrite in place: the file is bind-mounted into the namespace, which would not see a replacement.
         fs::write(etc.join(name), text)
     }
 
@@ -166,7 +166,7 @@ impl Network {
     /// `ip` fails.
     pub fn cut_link(&self, left: usize, right: usize) -> io::Result<()> {
         self.run_ip_on_both_ends(left, right, |machine, plug, other| {
-            // An Ethernet address that no machine has.
+            // Map the other machine's IP to a MAC address that nobody has, so that packets to it vanish.
             format!("-n {machine} neigh replace {other} lladdr 02:00:00:00:00:01 dev {plug} nud permanent")
         })
     }

@@ -55,7 +55,7 @@ pub fn binary() -> PathBuf {
 impl NodeProcess {
     /// Starts a node that no other one will join, and waits until it accepts connections.
     ///
-    /// The system chooses its ports, so they have no fixed distances. `CONFIG GET` returns the others.
+    /// The OS chooses all its ports, so the usual port offsets do not apply. Use `configured_addr` to find them.
     #[must_use]
     pub fn start_standalone(arguments: &[&str]) -> Self {
         let mut node = Self::start_on(0, &arguments.iter().map(ToString::to_string).collect::<Vec<_>>());
@@ -133,7 +133,7 @@ impl NodeProcess {
         self.child = spawn(command, self.addr, arguments, self.dir.path());
     }
 
-    /// The file in which the node saves its cluster.
+    /// The file in which the node remembers its cluster across restarts.
     #[must_use]
     pub fn cluster_file(&self) -> PathBuf {
         self.dir.path().join(format!("rondache-{}.cluster", self.port() + BUS_OFFSET))
@@ -289,7 +289,7 @@ impl NodeProcess {
         self.wait_until("has settled", |node| node.settled_slots(live).is_some());
     }
 
-    /// The holders of all slots as this node knows them, if it has settled. See [`NodeProcess::wait_settled`].
+    /// The node's slot table, or `None` until it has settled as in [`NodeProcess::wait_settled`].
     fn settled_slots(&self, live: usize) -> Option<serde_json::Value> {
         let Ok((200, body)) = self.admin_get("/cluster") else { return None };
         let mut status: serde_json::Value = serde_json::from_str(&body).ok()?;
@@ -336,7 +336,7 @@ impl Drop for NodeProcess {
     }
 }
 
-/// Waits until all nodes have settled and agree on the holders of all slots.
+/// Waits until no slots are moving, and all nodes agree on each slot's owner and replicas.
 ///
 /// # Panics
 /// If the nodes do not agree in time, or if a node has ended.
@@ -380,7 +380,7 @@ pub fn cpu_time_of(pid: u32) -> Duration {
     /// `_SC_CLK_TCK` on every Linux system.
     const TICKS_PER_SECOND: u64 = 100;
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat")).unwrap_or_default();
-    // The process's name in parentheses may contain spaces.
+    // Count fields from the last `)`, because the process name before it may contain spaces.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let ticks: u64 = fields.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND)
@@ -436,7 +436,7 @@ impl ClusterProcess {
         &mut self.nodes[at]
     }
 
-    /// Starts one more node, waits until it has its share, and makes it leave.
+    /// Starts one more node, waits until it owns its share of the slots, and makes it leave.
     ///
     /// # Panics
     /// If the join or the leave fails, or if the other nodes do not settle afterwards.
@@ -459,8 +459,8 @@ impl ClusterProcess {
         self.nodes[at].start_again(&arguments);
     }
 
-    /// The arguments of the node at this position, which joins the first eight others. Each seed costs some handshakes,
-    /// and dozens of nodes on one machine would starve each other with them.
+    /// The arguments for node `at`, with up to eight other nodes as seeds. More seeds would overload one machine with
+    /// handshakes when there are dozens of nodes.
     fn join_arguments(&self, at: usize) -> Vec<String> {
         let mut arguments = self.arguments.clone();
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != at);

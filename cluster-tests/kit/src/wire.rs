@@ -69,7 +69,8 @@ impl<S: Read + Write> Wire<S> {
         let _ = self.transport().write_all(bytes);
     }
 
-    /// Sends commands in one write. A line with double quotes is sent inline, so that the node finds its words.
+    /// Sends commands in one write. A line with double quotes is sent as an inline command, so that the node parses the
+    /// quotes.
     pub fn send_all(&mut self, lines: &[&str]) {
         let encode = |line: &&str| match line.contains('"') {
             true => format!("{line}\r\n").into_bytes(),

@@ -60,14 +60,15 @@ pub struct Operation {
     pub returned: Option<Duration>,
 }
 
-/// The largest number of open operations on one key. An operation without a reply stays open.
+/// The most operations on one key that may be in flight at once. One that never got a reply counts for ever.
 pub const PENDING_OPERATIONS_MAX: usize = u64::BITS as usize;
 
 /// The first operation that is impossible in every order.
 #[derive(Clone, Copy, Debug)]
 pub struct Violation(pub Operation);
 
-/// A possible state: one bit for each open operation that has taken effect, and the key's value.
+/// One candidate state of the search: a bit for each in-flight operation that has already taken effect, and the key's
+/// value.
 type SearchState = (u64, Option<i64>);
 
 /// An operation that was called and has not returned yet.
@@ -92,7 +93,7 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
         events.push((operation.called, false, index, operation));
         events.extend(operation.returned.map(|returned| (returned, true, index, operation)));
     }
-    // An operation that is called at the same moment at which another returns overlaps with it.
+    // At equal times, sort calls before returns, so that such operations count as concurrent.
     events.sort_by_key(|(at, is_return, index, _)| (*at, *is_return, *index));
     let mut states: HashSet<SearchState> = HashSet::from([(0, None)]);
     let mut open: BTreeMap<usize, PendingOperation<'_>> = BTreeMap::new();
@@ -137,7 +138,7 @@ impl<'h> PendingOperation<'h> {
     }
 }
 
-/// Lets all open reads of the current value take effect. Delaying such a read never allows more orders.
+/// Marks all in-flight reads that returned the current value as done. Doing so at once loses no valid order.
 fn apply_matching_reads((mut done, value): SearchState, open: &BTreeMap<usize, PendingOperation<'_>>) -> SearchState {
     let sees = |open: &PendingOperation<'_>| open.operation.action == Action::Read(value);
     while let Some(read) = open.values().find(|open| open.may_take_effect(done) && sees(open)) {
@@ -146,7 +147,7 @@ fn apply_matching_reads((mut done, value): SearchState, open: &BTreeMap<usize, P
     (done, value)
 }
 
-/// All states that can result from these states through open operations, in any order.
+/// All states that result from `states` if any of the in-flight operations take effect, in any order.
 fn reachable_states(
     states: HashSet<SearchState>,
     open: &BTreeMap<usize, PendingOperation<'_>>,

@@ -33,7 +33,7 @@ pub struct Plan {
     pub nodes: usize,
     /// The load during the change. Its keys are written before.
     pub schedule: Schedule,
-    /// The number of replies before the change, for comparison. Half as many follow after it.
+    /// How many replies to measure before the change, as a baseline. Half as many are measured after it.
     pub before: u64,
     /// Additional arguments of every node.
     pub arguments: Vec<String>,

@@ -30,7 +30,7 @@ pub struct Plan {
     pub keys: u64,
     /// The number of clients per surviving node.
     pub clients: usize,
-    /// The number of replies before the failure, and again after the failover.
+    /// How many replies the scenario waits for before the failure, and again after the failover.
     pub answers: u64,
 }
 
@@ -69,7 +69,7 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &["--write-acks", &acks]));
     let survivors = cluster.addrs(&[0, 1]);
     load::fill(survivors[0], "old", plan.keys, 64).await?;
-    // Writes of the last second may be lost by design. Older ones must not be.
+    // Wait over a second, so that these keys must survive. Only writes of the last second may be lost.
     let_time_pass(Duration::from_millis(1100)).await;
     let clients = Load::start(&survivors, plan.clients);
     clients.wait_for_replies(plan.answers).await;

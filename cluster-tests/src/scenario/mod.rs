@@ -20,8 +20,7 @@ use rondache_test_kit::process::NodeProcess;
 
 use crate::wire::{Conn, WireError};
 
-/// Waits for a duration, where the duration itself matters: the age of a write, or the length of a cut. To wait for an
-/// event, use that event.
+/// Sleeps. Use it only where the duration itself matters, such as the length of a partition, not to wait for an event.
 async fn let_time_pass(time: Duration) {
     tokio::time::sleep(time).await;
 }

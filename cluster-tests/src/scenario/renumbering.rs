@@ -45,7 +45,7 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     let mut nodes = tokio::task::block_in_place(|| start(&network, 3, &further));
     let addrs: Vec<SocketAddr> = nodes.iter().map(NodeProcess::addr).collect();
     load::fill(addrs[0], "old", KEYS, 64).await?;
-    // Writes of the last second may be lost by design. Older ones must not be.
+    // Wait over a second, so that these keys must survive. Only writes of the last second may be lost.
     let_time_pass(Duration::from_millis(1100)).await;
     let clients = Load::start(&addrs[..READDRESSED_MACHINE], clients);
     clients.wait_for_replies(REPLIES_PER_PHASE).await;
@@ -53,7 +53,7 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     network.change_address(READDRESSED_MACHINE)?;
     let moved = SocketAddr::new(network.addr(READDRESSED_MACHINE), PORT);
     tokio::task::block_in_place(|| {
-        // The other nodes must detect the death themselves, because connections to the old address are not refused.
+        // Wait until gossip declares the node dead. Its old address is silent, so no refused connection speeds that up.
         nodes[..READDRESSED_MACHINE].iter_mut().for_each(|node| node.wait_settled(2));
         nodes[READDRESSED_MACHINE] = start_one(&network, READDRESSED_MACHINE, Some(&addrs[0].to_string()), &further);
         wait_until_slot_tables_agree(&mut nodes);

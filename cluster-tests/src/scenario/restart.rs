@@ -22,7 +22,7 @@ pub struct Plan {
     pub keys: u64,
     /// The number of clients at each of the two other nodes.
     pub clients: usize,
-    /// The number of replies before a node is stopped, and again after it has returned.
+    /// How many replies the scenario waits for before a node is stopped, and again after it has returned.
     pub answers: u64,
 }
 

@@ -66,7 +66,7 @@ pub struct Report {
     pub busy_percent: f64,
     /// The clients' results.
     pub clients: FloodStats,
-    /// The increase of the counters.
+    /// How many suspicions and failovers the load has caused.
     pub doubts: SuspicionCounters,
 }
 

@@ -12,7 +12,7 @@ const SEED_HOST_NAME: &str = "cache.test";
 pub struct Report {
     /// The log line in which the joining node reports that it is not in a cluster yet.
     pub told: String,
-    /// How long after the change of the name both nodes had their shares.
+    /// The time from the DNS change until both nodes owned their shares of the slots.
     pub joined_after: Duration,
 }
 

@@ -16,7 +16,7 @@ use crate::{
 const NODES: usize = 3;
 const KEYS: u64 = 300;
 const VALUE_LEN: usize = 16;
-/// The duration of the command in seconds. To a client, this is a hang.
+/// How many seconds the stalling command holds its locks.
 const SLEEP_S: &str = "25";
 
 /// The result of the scenario.
@@ -67,7 +67,7 @@ pub async fn run() -> Result<Report, WireError> {
 async fn count_lost_once_readable(addr: std::net::SocketAddr) -> Result<u64, WireError> {
     loop {
         match load::count_missing_or_changed(addr, "k", KEYS, VALUE_LEN).await {
-            // Until the failover, requests fail at their deadline.
+            // Retry: until the failover, requests for the stalled node's keys time out with an error.
             Err(WireError::Refused(_)) => {}
             counted => return counted,
         }

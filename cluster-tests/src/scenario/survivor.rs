@@ -15,8 +15,8 @@ const REQUEST_DEADLINE: &str = "60s";
 /// The result.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The replies to reads that were sent before the deaths of the owners were certainly known. If one death was
-    /// noticed before the other, its slots may have been taken over, because the two others formed a quorum.
+    /// The replies to reads that were sent before the survivor knew of both deaths. Some may succeed: if one death was
+    /// noticed first, the survivor still counted a quorum and may have taken over that node's slots.
     pub waiting_reads: Vec<String>,
     /// Commands that write, or that use keys of the dead nodes, with the replies at the main port and at the redirect
     /// port.
@@ -79,7 +79,8 @@ pub async fn run() -> Result<Report, WireError> {
     }
     tokio::task::block_in_place(|| {
         cluster.restart(1);
-        // The slots that only the two dead nodes held wait for the second one.
+        // Forget the node that stays dead. Otherwise the slots that only the two killed nodes held would keep waiting
+        // for it.
         let forget = format!("RONDACHE FORGET {}", cluster.nodes[2].addr());
         cluster.nodes[0].wait_until("forgets the other", |node| node.connect_raw().query_text(&forget) == "1");
         cluster.wait_settled(2);

@@ -22,7 +22,7 @@ const FAILING_NODE: usize = 2;
 /// The pause between two elements that are pushed while slots move.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The event during the wait.
+/// What happens to the cluster while the clients are blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A fourth node joins.
@@ -148,7 +148,7 @@ async fn block_clients_during(cluster: &mut ClusterProcess, change: Change) -> R
     tokio::task::block_in_place(|| change.apply_to(cluster));
     let mut conns = pushing.await.map_err(std::io::Error::other)??;
     let owners_after = owners(cluster).await?;
-    // A frozen node may have its slots back by now.
+    // Count the frozen node's keys as moved even if it has got their slots back by now.
     let was_taken_over = |before| change == Change::Freeze && before == Some(FAILING_NODE);
     let pairs = owners_before.into_iter().zip(owners_after);
     let moved = pairs.filter(|&(before, after)| before != after || was_taken_over(before)).count();
@@ -256,7 +256,7 @@ async fn collect_waiter_results(mut waiters: JoinSet<Waiter>, living: &[usize], 
         match got {
             Ok(element) => {
                 report.served += 1;
-                // If there was a second element, it would be read instead of this reply.
+                // Check with a PING that the client got no second element, which would arrive before the PONG.
                 match conn.call(&[b"PING"]).await {
                     Ok(reply) if reply.as_bytes() == Some(b"PONG") => {}
                     other => report.errors.push(format!("behind {element}: {other:?}")),

@@ -160,7 +160,7 @@ fn random_write(rng: &mut fastrand::Rng) -> String {
     writes[rng.usize(..writes.len())].clone()
 }
 
-/// Gives a server keys of every type, a library, and no deadline that is near.
+/// Fills a server with keys of every type and a function library. Nothing expires during the test.
 fn fill_with_every_type(wire: &mut Wire) {
     let mut rng = fastrand::Rng::with_seed(1);
     for write in

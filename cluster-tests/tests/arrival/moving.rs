@@ -20,7 +20,7 @@ use super::{
     reference_servers, run_cli, wait_until,
 };
 
-/// A tool that runs with `--follow`.
+/// A running `rondache import` or `export` with `--follow`, and the file with its output.
 struct FollowProcess(Child, NamedTempFile);
 
 impl FollowProcess {
@@ -221,7 +221,7 @@ fn import_fails_if_the_destination_has_evicted_what_it_got() {
         NodeProcess::start_standalone(&["--maxmemory", "14mb"]),
     );
     let import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
-    // Such a value cannot be compressed to less than two thirds.
+    // Use random text, so that compression saves at most a third.
     let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
     let mut wire = old.connect_raw();
     for key in 0..600 {

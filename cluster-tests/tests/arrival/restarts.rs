@@ -75,7 +75,7 @@ fn single_node_uses_the_snapshot_of_its_stop_once_and_only_while_it_is_fresh() {
 fn dump_from_before_a_refused_snapshot_is_not_loaded() {
     let mut cluster = start_filled_cluster(1, &[]);
     cluster.nodes[0].connect_raw().assert_reply("SAVE", "+OK|");
-    // File systems keep times only to some milliseconds.
+    // Backdate dump.rdb, so that it is older than later files despite the file system's coarse timestamps.
     let dump = std::fs::File::open(cluster.nodes[0].cluster_file().with_file_name("dump.rdb")).unwrap();
     dump.set_modified(std::time::UNIX_EPOCH).unwrap();
     stop(&mut cluster, &[0]);
@@ -264,7 +264,8 @@ fn node_leaves_the_files_of_one_that_waits_in_the_same_dir() {
 
 #[test]
 fn single_node_and_a_copy_of_its_dir_start_together() {
-    // Repeat, because the test needs a race: the copy must join before the original loads.
+    // Repeat to hit the race in which the node with the copied directory joins before the original has loaded its
+    // snapshot.
     for _ in 0..8 {
         let mut cluster = start_filled_cluster(1, &[]);
         stop(&mut cluster, &[0]);
@@ -281,7 +282,7 @@ fn single_node_and_a_copy_of_its_dir_start_together() {
     }
 }
 
-/// Stops two nodes, lets node 0 alone delete a key, and kills it.
+/// Makes node 1's snapshot outdated: stops both nodes, restarts only node 0, deletes a key there, and kills it.
 fn cluster_with_outdated_snapshot() -> ClusterProcess {
     let mut cluster = start_filled_cluster(2, &[]);
     stop(&mut cluster, &[0, 1]);

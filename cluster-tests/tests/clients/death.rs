@@ -57,7 +57,7 @@ impl RedisPyClients {
 
 #[test]
 fn clients_of_survivors_see_no_error_and_no_missing_key() {
-    // Exclusive, so that no other test runs at the same time.
+    // Take the shared cluster's lock only to keep its tests from running at the same time.
     let _turn = shared::lock_empty_cluster();
     let mut cluster = shared::start_new_cluster();
     let runtime = runtime();

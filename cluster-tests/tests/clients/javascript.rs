@@ -46,7 +46,7 @@ impl ReaderProcess {
         Some(Self { child, lines })
     }
 
-    /// Waits until all values are right.
+    /// Waits until the script prints "ready", which means that it has read the expected value of every key.
     fn wait_ready(&mut self) {
         let line = self.lines.next().and_then(Result::ok);
         assert_eq!(line.as_deref(), Some("ready"), "the script's errors are above");
@@ -64,7 +64,7 @@ impl ReaderProcess {
     }
 }
 
-/// Reads from replicas, first with the initial owners and replicas, then with others.
+/// Checks that a client library reads from replicas correctly, before and after slots move.
 fn check_replica_reads(package: &str, script: &str) {
     let mut cluster = shared::start_new_cluster();
     let Some(mut reader) = ReaderProcess::start(package, script, &cluster) else { return };

@@ -1,4 +1,4 @@
-//! One cluster for all tests that restore its initial state.
+//! One cluster that is shared by all tests which leave its members and settings unchanged.
 
 use std::{
     ops::Deref,

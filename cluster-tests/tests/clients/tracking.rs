@@ -30,13 +30,13 @@ impl TrackingClient {
         cmd(words[0]).arg(&words[1..]).query(&mut self.connection).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
-    /// Waits for an invalidation of each of `keys`. A null invalidates all keys: the client gets it when its node has
-    /// just started to follow the others.
+    /// Waits for an invalidation of each of `keys`. A null counts for all keys: the client gets one when its node has
+    /// just subscribed to the other nodes' invalidations.
     pub(crate) fn wait_for_invalidations(&mut self, mut keys: Vec<String>) {
         let began = Instant::now();
         while !keys.is_empty() {
             assert!(began.elapsed() < SETTLE_TIMEOUT, "not told of {keys:?}");
-            // Messages are read together with the reply.
+            // Send a PING, because redis-rs reads push messages only while it waits for a reply.
             self.query::<Value>(&["PING"]);
             for info in self.told.try_iter().filter(|info| info.kind == PushKind::Invalidate) {
                 match info.data.first() {

@@ -13,7 +13,7 @@ const ACCEPTED_LUA_DIFFERENCES: &[(&str, &str, &str)] = &[
     // Valkey's `struct.size` skips letters that `pack` refuses. With an empty format its `unpack` checks no offset.
     ("struct.size(", "returns", "invalid format option"),
     ("struct.unpack(''", "returns", "raises"),
-    // Valkey rounds a fraction that gives the length for `c0`.
+    // For the `struct` format `c0`, Valkey rounds a length that is not an integer.
     ("c0", "returns", "data string too short"),
     // Rondache also reads MessagePack's type for binary strings.
     ("\\196", "raises", ""),
@@ -25,7 +25,8 @@ const ACCEPTED_LUA_DIFFERENCES: &[(&str, &str, &str)] = &[
     ("0/0", "-nan", "nan"),
     // Rondache's error messages quote bytes that are not UTF-8 as U+FFFD.
     ("\\255", "raises", "\\xef\\xbf\\xbd"),
-    // Rondache marks an error that it has counted, and `error` with a high level finds the caller of the script.
+    // Rondache adds `ignore_error_stats_update` to errors that it has already counted. And `error` with a high level
+    // names Rondache's own Lua prelude as the position.
     ("redis.pcall(", "{\"err\"=", "ignore_error_stats_update"),
     ("error(", "", "prelude:"),
 ];
@@ -42,8 +43,8 @@ pub(crate) fn without_script_name(error: &str) -> String {
     parts.map_or_else(|| error.to_owned(), |(text, place)| format!("{text} script: on {place}"))
 }
 
-/// A transaction's `PUBLISH` runs with its keys at their owner, and counts the subscribers there. This removes the
-/// counts from the reply to `EXEC`.
+/// Sets the subscriber counts of `PUBLISH` to 0 in the reply to `EXEC`. They cannot be compared: in a transaction,
+/// `PUBLISH` runs at the keys' owner, and counts only that node's subscribers.
 pub(crate) fn zero_publish_counts(commands: &[String], replies: &mut [Value]) {
     if let ([multi, queued @ ..], Some(Value::Array(executed))) = (commands, replies.last_mut())
         && multi == "MULTI"

@@ -26,11 +26,12 @@ fn number_from_env(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// One seed for each case, until the time is over. So a run that begins with a case's seed repeats that case first.
+/// Yields consecutive seeds from `TEST_SEED` for `TEST_SECONDS`. Each case has its own seed, so it can be repeated
+/// alone.
 fn seeds_until_deadline(test: &str) -> impl Iterator<Item = u64> {
     let first = number_from_env("TEST_SEED").unwrap_or(1);
     let end = Instant::now() + Duration::from_secs(number_from_env("TEST_SECONDS").unwrap_or(5));
-    // The test harness would hide `eprintln!` unless the test fails.
+    // Write to stderr directly: the test harness would hide `eprintln!` unless the test fails.
     let _ = writeln!(io::stderr(), "{test}: TEST_SEED={first}");
     (first..).take_while(move |seed| *seed == first || Instant::now() < end)
 }

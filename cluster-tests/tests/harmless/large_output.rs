@@ -22,7 +22,7 @@ fn assert_peak_rss_below(mib: u64, node: &NodeProcess, after: &str) {
     assert!(peak < mib, "{peak} MiB after {after}");
 }
 
-/// A string, a hash, a set and a sorted set with one element of 1 MiB each, and a list of 2,000 ones.
+/// Creates a string, a hash, a set and a sorted set with one element of 1 MiB each, and a list of 2,000 times "1".
 fn fill_with_large_values(wire: &mut Wire, tag: &str) {
     let large = "x".repeat(1 << 20);
     let ones = " 1".repeat(2000);

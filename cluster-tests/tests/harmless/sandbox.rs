@@ -89,7 +89,8 @@ fn script_leaves_no_values_and_no_options_behind() {
     assert_ne!(after_seed(), after_seed());
 }
 
-/// The reader of `load` collects garbage while only the parser knows the chunk's name.
+/// The callback of Lua's `load` runs the garbage collector while only the parser holds the chunk's name, which must
+/// survive.
 #[test]
 fn cve_2025_49844_name_of_a_chunk_outlasts_a_collection() {
     let (_node, mut wire) = start_single_interpreter_node();
@@ -136,8 +137,8 @@ fn numbers_may_be_given_as_strings() {
     assert_eq!(eval(&mut wire, "return (('aaa'):gsub('a', 'b', '2'))", "k"), "bba");
 }
 
-/// Lua 5.1 hashes at most 32 bytes of a string. Rows that differ only in the remaining bytes would share one hash
-/// chain.
+/// Unpatched Lua 5.1 hashes at most 32 bytes of a string. Strings that differ only elsewhere would collide, and be
+/// slow.
 #[test]
 fn similar_rows_take_no_longer_than_different_ones() {
     let (node, mut wire) = start_single_interpreter_node();

@@ -1,4 +1,4 @@
-//! Addresses that have changed their owner, and addresses that others cannot use.
+//! Addresses that now belong to another node, and addresses that other nodes cannot reach.
 
 use std::{
     net::{IpAddr, Ipv6Addr, SocketAddr},
@@ -88,7 +88,7 @@ fn advertised_ports_may_differ_from_the_inner_ones() {
     network
         .drop_incoming_packets(1, "meta l4proto { tcp, udp } ct direction original ct original proto-dst 16379")
         .expect("a rule");
-    // This node cannot reach its own outer port.
+    // The node is behind port forwarding, and cannot itself reach the address that it advertises.
     let outer = format!("{}:7001@30000", network.addr(1));
     let behind = start_on(&network, 1, &format!("--join {outer} --advertise {outer}"));
     let mut nodes = [start_on(&network, 0, &format!("--join {outer}")), behind];

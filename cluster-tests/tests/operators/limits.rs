@@ -104,7 +104,7 @@ fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container(
     };
     fill(&mut wire, 0..140_000, 900);
     for first in (1_000_000..1_020_000).step_by(100) {
-        // Every fourth small value is in use, so evictions leave no page empty.
+        // Keep touching every fourth small value, so that evicting the others frees no whole memory page.
         if first % 500 == 0 {
             touch((0..140_000).step_by(4).collect());
         }

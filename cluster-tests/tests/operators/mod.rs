@@ -27,7 +27,7 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Machines without nodes. `None`: the test has to be skipped.
+/// Creates a network namespace for each machine. `None`: that is not possible here, so skip the test.
 fn network_or_skip(machines: usize) -> Option<Network> {
     programs::find("nft")?;
     Network::new(machines).inspect_err(|error| print_skip_reason(format_args!("needs root and `ip`: {error}"))).ok()

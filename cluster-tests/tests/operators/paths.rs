@@ -65,7 +65,7 @@ fn slow_link_costs_the_replicas_and_no_key() {
     let Some(network) = network_or_skip(2) else { return };
     let mut nodes = start_cluster_on(&network, 2, "--maxmemory 100mb");
     let mut wire = nodes[0].connect_raw();
-    // All keys of a whole database have one owner, so nothing but their effects uses the link.
+    // Use a whole database: its keys have one owner, so only that owner's replication stream uses the link.
     assert_eq!(wire.query_text("SELECT 8"), "OK");
     fill(&mut wire, 0..1000, 10_000);
     let owner = nodes.iter().position(|node| {

@@ -99,7 +99,7 @@ fn planned_stops_refuse_no_write_to_a_large_whole_database() {
         Duration::from_millis(5),
         || wire.query_line("SET other value"),
         || {
-            // Of any two of the three, one owns or replicates the database.
+            // Restart two of the three nodes: at least one of them owns or replicates the database.
             for at in 0..2 {
                 cluster.nodes[at].terminate();
                 assert!(cluster.nodes[at].wait().success());

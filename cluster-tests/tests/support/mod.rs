@@ -14,7 +14,7 @@ use rondache_test_kit::process::SETTLE_TIMEOUT;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 const TASKS: u32 = 16;
-/// The interval between two calls of a task. Without it, waiting for a processor would hide all other delays.
+/// The pause between two calls of a task. It keeps the CPUs from saturating, which would dominate the measured latency.
 const CALL_INTERVAL: Duration = Duration::from_millis(8);
 const KEYS: u32 = 500;
 /// The least number of calls before and after an event.

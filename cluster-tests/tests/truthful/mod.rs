@@ -244,7 +244,8 @@ fn slots_that_the_members_have_shown_unchanged_outlive_them() {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
     run_on_keys(&cluster.nodes[0], "MSET", 0..3_000, Some("old"));
-    // Freeze for longer than `suspicion-timeout`, so that each node must prove that its keys are current.
+    // Freeze for longer than `suspicion-timeout`, so that each node must check with the others that it has missed no
+    // writes.
     cluster.freeze_for(std::time::Duration::from_secs(2));
     cluster.nodes[1].wait_until("has its answer", |node| node.log().contains("has checked its slots"));
     cluster.nodes[0].kill();
@@ -260,7 +261,8 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
     run_on_keys(stayed, "MSET", 0..1_000, Some("old"));
     frozen.iter().for_each(NodeProcess::freeze);
     wait_for_live_members(stayed, 1);
-    // Skip the slots of whole databases, which would wait for their holders.
+    // Avoid keys that share a slot with a whole database: such a slot stays unavailable until its owner or a replica
+    // returns.
     let is_spread = |key: &u32| {
         (8..16).all(|db| {
             WholeDatabases::ALL_BUT_DB_0.database(db).whole_slot() != Some(slot_of(format!("key:{key}").as_bytes()))

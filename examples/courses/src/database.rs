@@ -118,7 +118,7 @@ impl Database {
     }
 
     async fn query(self: Arc<Self>, statement: String, numbers: Vec<i32>) -> Result<Vec<Row>> {
-        // A task of its own returns the connection even if the caller gives up.
+        // Spawn a task, so that the connection returns to the pool even if the caller is cancelled.
         let task = tokio::spawn(async move {
             self.longest_queue.fetch_max(self.queue.fetch_add(1, Relaxed) + 1, Relaxed);
             let _permit = self.permits.acquire().await?;

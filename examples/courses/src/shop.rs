@@ -12,7 +12,7 @@ use crate::{
     database::{Course, Database, Page},
 };
 
-/// The rule that the nodes start with. It leaves some of the database's connections for purchases.
+/// The nodes' shield rule. It allows 15 concurrent loads, which leaves 5 of the database's connections for purchases.
 pub(crate) const SHIELD_RULE: &str = "shop: LOADS 15 WAIT 800ms";
 const TTL: Duration = Duration::from_secs(300);
 
@@ -43,7 +43,8 @@ impl Shop {
         Ok(self.pages.invalidate_many(&[Page::Library(customer), Page::Course(course)]).await?)
     }
 
-    /// For comparison: GET and SET of keys without a rule. If the cache fails, the database is asked.
+    /// Plain cache-aside with GET and SET, for comparison with the shield. Falls back on the database if the cache
+    /// fails.
     pub(crate) async fn page_without_shield(&self, page: Page) -> Result<Vec<Course>> {
         if let Ok(Some(json)) = self.client.get::<Option<String>>(page.to_string()).await {
             return Ok(serde_json::from_str(&json)?);

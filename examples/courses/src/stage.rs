@@ -126,7 +126,8 @@ impl Stage {
         self.record.lock().since_incident = TrafficStats::default();
         match incident {
             Incident::ShieldOn | Incident::ShieldOff => {
-                // Purchases have not invalidated the keys of the other mode.
+                // Flush first: the two modes use different keys, and purchases have invalidated only those of the
+                // active mode.
                 self.client.flushall().await?;
                 self.is_shielded.store(matches!(incident, Incident::ShieldOn), Relaxed);
             }
@@ -149,7 +150,7 @@ impl Stage {
         Ok(self.record.lock().since_incident)
     }
 
-    /// Each purchase changes the page that all visitors are looking at.
+    /// Buys the course on sale ten times. Each purchase invalidates the page that all visitors are reading.
     async fn run_flash_sale(&self) -> Result<()> {
         for _ in 0..10 {
             self.buy(fastrand::i32(1000..), COURSE_ON_SALE).await?;

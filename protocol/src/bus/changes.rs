@@ -18,19 +18,21 @@ use super::replicate::SlotPosition;
 /// The number of epochs that a [`EpochHistory`] keeps.
 pub const HISTORY_LEN_MAX: usize = 6;
 
-/// The largest number of a slot's changes that are sent to another node. A [`Kind::Flush`] stands for the rest.
+/// The most changes of a slot that are sent to another node. One [`Kind::Flush`] ("any key may differ") replaces the
+/// rest.
 pub const SENT_CHANGES_MAX: usize = 16 * 1024;
 
 /// Stands for all databases in a [`Kind::Flush`].
 pub const ALL_DATABASES: u8 = u8::MAX;
 
-/// The `hash` of a [`Kind::Flush`] that has deleted every key. A `Flush` with any other hash stands for unknown
-/// changes. Those do not outdate lists, sets, sorted sets and streams, which may be queues.
+/// The `hash` of a [`Kind::Flush`] that really deleted every key. Any other hash only means "unknown keys changed".
+/// That does not delete the other node's lists, sets, sorted sets and streams, which may be queues.
 pub const FULL_FLUSH_HASH: u64 = 1;
 
 /// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
 ///
-/// No two owners use the same epoch. So data with an epoch in common was the same up to the end of that epoch.
+/// No two owners use the same epoch. So two nodes that share an epoch had the same data until the first of them left
+/// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EpochHistory(pub Vec<SlotPosition>);
 
@@ -53,10 +55,10 @@ impl EpochHistory {
 pub enum Kind {
     /// The key expired or was evicted.
     Lapse,
-    /// A client changed the key in a way that makes no other value wrong: an increment, a push, a longer TTL.
+    /// A client changed the key without invalidating the old value on other nodes: an increment, a push, a longer TTL.
     Touch,
-    /// A client wanted the key's value gone, and stored no other: it shortened the TTL, or deleted or changed a missing
-    /// key. This entry alone does not mean that the data has changed.
+    /// A client invalidated the key without storing a value: it shortened the TTL, or tried to delete or change a
+    /// missing key. Another node's value is stale then, although this node's data may be unchanged.
     Absent,
     /// A client replaced or deleted a part of the key, such as a field.
     Edit,
@@ -67,7 +69,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Whether an earlier value of the key is wrong after such a change.
+    /// Whether such a change makes an older value of the key on another node stale.
     #[must_use]
     pub fn outdates_earlier_value(self) -> bool {
         self >= Self::Absent
@@ -79,7 +81,7 @@ impl Kind {
 pub struct Change {
     /// The key's hash, which is the same on all nodes of a cluster.
     pub hash: u64,
-    /// The number of the change's first effect.
+    /// The sequence number, within the slot, of the change's first effect.
     pub seq: u64,
     /// How long ago the change was made. Ages need no synchronised clocks. Network delay makes the sender's changes
     /// seem more recent, which at worst deletes a key that could have stayed.
@@ -93,7 +95,7 @@ pub struct Change {
 /// A node's recent changes of a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChangeList {
-    /// The epochs of the data.
+    /// The slot's latest epochs on this node, to find where its data diverged from another node's.
     pub history: EpochHistory,
     /// The slot's current epoch and effect count on this node.
     pub at: SlotPosition,
@@ -119,7 +121,8 @@ impl ChangeList {
         self.changes.iter().filter(move |change| fork.is_none_or(|fork| change.seq > fork))
     }
 
-    /// The databases and hashes of all keys in which the two nodes may differ. `None`: the lists do not show that.
+    /// The databases and hashes of all keys in which the two nodes may differ. `None` if a list does not reach back to
+    /// a common state, or contains a flush since then.
     #[must_use]
     pub fn differing_keys<'a>(&'a self, other: &'a Self) -> Option<impl Iterator<Item = (u8, u64)>> {
         let fork = self.fork_seq(other)?;
@@ -129,7 +132,7 @@ impl ChangeList {
             .then(|| changes().filter(|change| change.kind != Kind::Absent).map(|change| (change.db, change.hash)))
     }
 
-    /// The keys of this node that are wrong because of the changes of `loser`.
+    /// The keys that this node must delete, because `loser`, a rival owner that gave up the slot, has changed them.
     #[must_use]
     pub fn outdated_by(&self, loser: &Self) -> OutdatedKeys {
         let mut outdated = OutdatedKeys::default();
@@ -155,19 +158,20 @@ impl ChangeList {
     }
 }
 
-/// The winner's keys that the loser's changes have made stale. Built by [`ChangeList::outdated_by`].
+/// When two owners of a slot reunite: the winner's keys that the loser has made stale. See [`ChangeList::outdated_by`].
 #[derive(Debug, Default)]
 pub struct OutdatedKeys {
-    /// The age of the loser's latest change, by database and hash. No hash: a flush.
+    /// The age in ms of the losing owner's latest change, by database and key hash. The hash is `None` for a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
-    /// As `theirs`, but only the changes that outdate a key of any type.
+    /// As `theirs`, without partial edits and unknown changes. Only these make lists, sets, sorted sets and streams
+    /// stale.
     of_any_type: HashMap<(u8, Option<u64>), u32>,
-    /// The age of the winner's latest replacement.
+    /// How many ms ago the winning owner last replaced or deleted each key.
     mine: HashMap<(u8, Option<u64>), u32>,
 }
 
 impl OutdatedKeys {
-    /// Whether the loser has replaced or deleted the key, and the winner has not replaced it later.
+    /// Whether the owner that lost the slot has invalidated the key, and the winning owner has not replaced it since.
     #[must_use]
     pub fn contains(&self, db: u8, hash: u64) -> bool {
         self.is_loser_change_latest(&self.theirs, db, hash)
@@ -196,7 +200,7 @@ impl OutdatedKeys {
 mod tests {
     use super::*;
 
-    /// Builds a change list. `starts` has each epoch with its first sequence number; a change is (hash, effect, age,
+    /// Builds a change list. `starts` has each epoch with its first sequence number. A change is (hash, seq, age_ms,
     /// kind).
     fn change_list(starts: &[(u64, u64)], seq: u64, changes: &[(u64, u64, u32, Kind)]) -> ChangeList {
         let mut history = EpochHistory::default();

@@ -10,8 +10,8 @@ pub struct NodeId(pub u128);
 
 /// A node and its generation: one run of the node's process.
 ///
-/// Slot table, claims and sessions name both. A restarted node has lost its data, and is therefore never mistaken for
-/// its earlier run.
+/// The slot table, claims and sessions use this instead of the node's id alone. So a restarted node, which has lost its
+/// data, is never mistaken for its earlier run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Identity {
     /// When this run began (Unix time in ms). Always larger than that of the node's earlier runs. The first field, so
@@ -44,10 +44,10 @@ impl fmt::Debug for Identity {
 /// Names one remote write, so that a retry returns the first reply and does not execute the write twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WriteId {
-    /// The source of the numbers: a random value that each worker of an entry node draws at its start.
+    /// Identifies the sender: a random value that each worker of an entry node draws at its start.
     pub origin: u64,
-    /// The origin's count of remote requests, from 1. The highest byte is the window: see
-    /// [`WriteId::number_with_window`].
+    /// The low 56 bits count that worker's remote requests, from 1. The top byte says how far back retries can still
+    /// come: see [`WriteId::number_with_window`].
     pub number: u64,
 }
 
@@ -56,15 +56,15 @@ impl WriteId {
 
     /// Returns the `number` of the first request in `counts`. The following requests have consecutive numbers.
     ///
-    /// Requests with a count below `settled` are never retried. The number's highest byte, the window `w`, encodes
-    /// this: every request that is at least 2^w counts older is settled. So owners and replicas learn without an extra
-    /// message which replies they may forget. A number without a window settles no request, and is never settled.
+    /// `settled` is the oldest count that may still be retried. The number's top byte `w` passes this on: requests that
+    /// are at least 2^w counts older will never be retried, so owners and replicas may forget their replies. An id with
+    /// `w` = 0 makes no such promise, and later ids make none about it.
     pub fn number_with_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start
     }
 
-    /// The origin's count, without the window.
+    /// The sending worker's request count: `number` without its top byte.
     pub fn request_counter(self) -> u64 {
         self.number & ((1 << Self::COUNT_BITS) - 1)
     }
@@ -73,7 +73,7 @@ impl WriteId {
         (self.number >> Self::COUNT_BITS) as u32
     }
 
-    /// Whether this id proves that no client waits for the write `earlier` any more.
+    /// Whether this id shows that its sender will never retry the write `earlier`, so that its reply may be forgotten.
     #[inline]
     pub fn rules_out_retry_of(self, earlier: Self) -> bool {
         self.origin == earlier.origin

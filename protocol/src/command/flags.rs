@@ -46,9 +46,9 @@ bitflags! {
         const NO_MANDATORY_KEYS = 1 << 18;
         /// Not allowed while data is loaded in the background.
         const NO_ASYNC_LOADING = 1 << 19;
-        /// A read to which the shield can give a lease.
+        /// A read that the shield protects: on a miss, its client may get the lease to load the value.
         const SHIELDED = 1 << 22;
-        /// A write of one key whose reply may wait for a replica, even without `write-acks` or a rule of the shield.
+        /// Invalidates one cached key. The reply may wait for a replica, even without `write-acks` or a shield rule.
         const INVALIDATES = 1 << 23;
         /// Safe to execute twice: the data ends up the same, and the second reply does not mislead the client (unlike
         /// the second reply of SETNX, SADD or ZREM). Options may change this: see

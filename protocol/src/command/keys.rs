@@ -103,14 +103,14 @@ pub enum FindKeys {
         last: i16,
         /// Distance between keys.
         step: i16,
-        /// If above 1, only the first 1/`limit` of the range are keys.
+        /// If above 1, only the first 1/`limit` of the range are keys. XREAD has 2: the keys, then as many ids.
         limit: i16,
     },
     /// One of the arguments contains the number of keys.
     Count {
-        /// The position of that argument, relative to the beginning.
+        /// The position of that argument, relative to where `BeginSearch` points.
         count_at: i16,
-        /// The first key, relative to the beginning.
+        /// The position of the first key, relative to where `BeginSearch` points.
         first: i16,
         /// Distance between keys.
         step: i16,
@@ -132,7 +132,7 @@ pub enum KeyFinder {
     Sort,
     /// GEORADIUS: of several STORE or STOREDIST options, the last one counts.
     GeoRadius,
-    /// XREAD and XREADGROUP: a group or a consumer may be named like an option.
+    /// XREAD and XREADGROUP: their options must be parsed, because a group or a consumer may be named "STREAMS".
     Streams,
 }
 

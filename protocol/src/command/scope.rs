@@ -52,7 +52,8 @@ impl DatabaseArgs {
         match self {
             Self::Selected | Self::All => {}
             Self::At(indexes) => indexes.iter().filter(|index| **index < argc).for_each(|index| visit(*index)),
-            // The options follow the two keys of COPY. The last one counts, but all must be permitted.
+            // Visit every DB option after COPY's two keys. Only the last takes effect, but the ACL must permit all of
+            // them.
             Self::Option => {
                 let named = |index: &usize| arg(index - 1).eq_ignore_ascii_case(b"db");
                 (4..argc).filter(named).for_each(visit);

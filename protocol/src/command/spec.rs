@@ -18,8 +18,8 @@ pub struct CommandSpec {
     pub keys: &'static [KeySpec],
     /// Which function finds the command's keys if `keys` is not sufficient.
     pub finder: KeyFinder,
-    /// Index of the argument that is the command's first key, or 0 if there is no key to route by. The argument may be
-    /// missing if a count of zero keys was given.
+    /// The index of the first key argument, or 0 if there is no key to route by. A call with `numkeys` 0 has no key
+    /// there.
     pub first_key: i16,
     /// Whether [`first_key`](Self::first_key) is always the command's only key.
     pub single_key: bool,
@@ -90,7 +90,7 @@ pub enum SecretArgs {
     From(u8),
     /// The two arguments after the option AUTH.
     AfterAuth,
-    /// The values of those settings that are secret.
+    /// The values of secret settings, such as passwords, in CONFIG SET.
     Settings,
 }
 
@@ -117,7 +117,7 @@ pub struct Deprecation {
     pub replaced_by: &'static str,
 }
 
-/// Options that make the result depend on the previous value, or the reply on whether it is the first call.
+/// Options that make a write unsafe to repeat, because its result or its reply depends on the key's previous state.
 const NON_IDEMPOTENT_OPTIONS: [&[u8]; 12] =
     [b"nx", b"xx", b"gt", b"lt", b"get", b"incr", b"ch", b"fnx", b"fxx", b"ifeq", b"ifne", b"keepttl"];
 
@@ -229,7 +229,7 @@ impl CommandSpec {
     /// Sets the databases, if they are not just the selected one. Call it after [`keys`](Self::keys).
     pub(crate) const fn databases(mut self, databases: DatabaseArgs) -> Self {
         self.databases = databases;
-        // The same key name may have another slot in the other database.
+        // Do not treat it as a single-key command: in the other database the same key name may have another slot.
         self.single_key = false;
         self
     }
@@ -297,14 +297,15 @@ impl CommandSpec {
         self.subcommands.iter().enumerate().find(named)
     }
 
-    /// Whether the command empties all slots.
+    /// Whether the command deletes keys in all slots, like FLUSHALL and INVALIDATE.
     #[must_use]
     pub const fn is_flush(&self) -> bool {
         matches!(self.spread, Spread::AllSlots(Merge::Flushed))
     }
 
-    /// Whether the command covers the whole cluster at the redirect port, too. A cluster client does not send Rondache's
-    /// own commands to all nodes, and its flush of one node after another would miss the slots that move meanwhile.
+    /// Whether the node runs the command on the whole cluster even for cluster clients, which usually fan out
+    /// themselves. They do not fan out Rondache's own commands, and flushing node by node would miss slots that move
+    /// meanwhile.
     #[must_use]
     pub const fn spans_cluster_at_any_port(&self) -> bool {
         matches!(self.spread, Spread::AllSlots(Merge::Flushed) | Spread::AllNodes(Merge::Replicas | Merge::Report))
@@ -359,9 +360,8 @@ impl CommandSpec {
             && !self.flags.contains(Flags::WHOLE_KEYSPACE)
     }
 
-    /// Whether this call may be executed twice: the command is [`Flags::IDEMPOTENT`], and no argument looks like a
-    /// condition (NX, XX, GET …). If a value happens to look like a condition, the result is false, which is the safe
-    /// side.
+    /// Whether this call is safe to execute twice: the command is [`Flags::IDEMPOTENT`], and has no option such as NX,
+    /// XX or GET. A value that is spelled like such an option also gives `false`, which is safe.
     pub fn is_idempotent_call<'a>(&self, argc: usize, arg: impl Fn(usize) -> &'a [u8]) -> bool {
         let is_condition = |index| NON_IDEMPOTENT_OPTIONS.iter().any(|word| arg(index).eq_ignore_ascii_case(word));
         self.flags.contains(Flags::IDEMPOTENT) && (self.flags.contains(Flags::READONLY) || !(2..argc).any(is_condition))

@@ -9,18 +9,18 @@ pub enum Spread {
     /// The command handles each key independently, so it runs as one part per slot. All of its arguments are keys, or
     /// keys with their values.
     Split(Merge),
-    /// As `Split`, but the command's arguments are a count, that many keys with their values, and options that every
-    /// part gets. With a condition among the options, its keys must be in one slot.
+    /// As `Split`, for MSETEX: a count, that many key-value pairs, and options that every part gets. With NX or XX, all
+    /// keys must be in one slot.
     SplitCounted(Merge),
-    /// The command waits until one of its keys has an element, and pops the element. Its last argument is the timeout.
+    /// Like BLPOP: pops from the first key that has an element, in whichever slot. The last argument is the timeout.
     FirstReady,
     /// The command concerns the nodes themselves, so it runs on the entry node and on every owner.
     AllNodes(Merge),
-    /// The command concerns all keys, so it runs once for each slot, at the slot's owner.
+    /// The command concerns all keys, so it runs on all owners, and covers each slot once.
     AllSlots(Merge),
     /// The command runs at the owner of the slot in its cursor, the first argument.
     Cursor,
-    /// The command runs only on a node that is alone.
+    /// The command is refused in a cluster of more than one node.
     Never,
 }
 
@@ -41,8 +41,8 @@ pub enum Merge {
     Concat,
     /// The elements of all arrays, each once (PUBSUB CHANNELS).
     Union,
-    /// The parts list names, each with a number or with another such list. Counts are added up. Of durations, whose
-    /// names end in `_ms`, the longest is taken (SHIELD STATS).
+    /// Each reply is a nested list of names and numbers (SHIELD STATS). Numbers with the same name are added up, except
+    /// for names that end in `_ms`, which take the maximum.
     Report,
     /// All parts list the same names, each with a number. The numbers are added up (PUBSUB NUMSUB).
     Counts,
@@ -54,7 +54,7 @@ pub enum Merge {
     Replicas,
     /// The entry node's report, with the key counts of all nodes that replied (INFO).
     Keyspace,
-    /// The keys with the highest sums of their rates (HOTKEYS GET).
+    /// Each key's access rates are added up over the nodes, and the hottest keys are returned (HOTKEYS GET).
     HotKeys,
 }
 

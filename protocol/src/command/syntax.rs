@@ -12,7 +12,7 @@
 
 use super::CommandSpec;
 
-/// The names of values that are not plain strings, by type.
+/// For each argument type of COMMAND DOCS, the argument names that have it. All other names are strings.
 const ARGUMENT_NAMES_BY_TYPE: [(&str, &str); 5] = [
     ("key", "key key1 key2 newkey source destination"),
     (
@@ -176,7 +176,8 @@ mod tests {
                 let mut parser = Parser(spec.syntax);
                 let words = names + parser.parse_sequence().iter().map(words_min).sum::<usize>();
                 assert_eq!(parser.0, "", "{} {}", command.name, spec.name);
-                // A search needs a centre unless it has a polygon, which the syntax cannot say.
+                // Add two arguments for GEOSEARCH's centre. The syntax shows it as optional, but only BYPOLYGON may
+                // omit it.
                 let centre = if spec.syntax.contains("BYPOLYGON") { 2 } else { 0 };
                 assert!(!spec.has_keys() || spec.accepts_arg_count(words + centre), "{} {}", command.name, spec.name);
             }

@@ -34,7 +34,7 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Pro
     loop {
         match rest {
             [] => return Ok(rest),
-            // Vertical tab and form feed separate words but do not end one, as in Redis.
+            // As in Redis, vertical tab and form feed are skipped before a word, but are ordinary bytes inside one.
             [b' ' | b'\n' | b'\r' | b'\t', tail @ ..] => return Ok(tail),
             [b'"', tail @ ..] => rest = take_double_quoted(tail, word)?,
             [b'\'', tail @ ..] => rest = take_single_quoted(tail, word)?,

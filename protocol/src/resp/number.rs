@@ -18,7 +18,7 @@ pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
         if digit > 9 {
             return None;
         }
-        // 19 digits stay below 10^19, which a u64 holds.
+        // This cannot overflow: there are at most 19 digits, and a u64 holds 10^19.
         magnitude = magnitude * 10 + u64::from(digit);
     }
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }

@@ -160,7 +160,7 @@ pub fn split_first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
         match kind {
             b'$' | b'=' | b'!' => at = at.checked_add(len)?.checked_add(2)?,
             b'%' => missing = missing.checked_add(len.checked_mul(2)?)?,
-            // The value that the attributes belong to follows them.
+            // Skip the attribute pairs, plus the value that they describe.
             b'|' => missing = missing.checked_add(len.checked_mul(2)?)?.checked_add(1)?,
             _ => missing = missing.checked_add(len)?,
         }

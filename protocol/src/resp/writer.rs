@@ -45,7 +45,7 @@ pub struct ReplyWriter<'a> {
     buf: &'a mut Vec<u8>,
     version: RespVersion,
     len_max: usize,
-    /// A higher limit, which is computed once, when the buffer reaches `len_max`.
+    /// Computes a higher limit that replaces `len_max`. It is expensive, so it is called only if `len_max` is exceeded.
     higher: Option<&'a dyn ReplyLimit>,
     is_cut: bool,
 }
@@ -70,9 +70,9 @@ impl<'a> ReplyWriter<'a> {
         Self { buf, version, len_max: usize::MAX, higher: None, is_cut: false }
     }
 
-    /// Limits the buffer to `len_max` bytes, or to the `higher` limit. The string that crosses the limit is still
-    /// written. Later strings and arrays are left out, and the caller must discard the reply: see
-    /// [`is_cut`](Self::is_truncated).
+    /// Limits the buffer to `len_max` bytes. If that is exceeded, `higher` may raise the limit once. The string that
+    /// crosses the limit is still written. Later strings and arrays are left out, and the caller must discard the
+    /// reply: see [`is_truncated`](Self::is_truncated).
     #[inline]
     #[must_use]
     pub fn with_len_limit(self, len_max: usize, higher: Option<&'a dyn ReplyLimit>) -> Self {

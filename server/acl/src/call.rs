@@ -15,7 +15,7 @@ pub struct Call<'a> {
     index: u16,
     /// The entry of the subcommand, or of the command if it has none.
     pub(crate) spec: &'static CommandSpec,
-    /// The index of the command's or subcommand's counter, which is also its bit in a `CommandSet`. Not a hash slot.
+    /// The bit of this command or subcommand in a `CommandSet`, and the index of its statistics. Not a hash slot.
     pub(crate) slot: u16,
     pub(crate) args: &'a Args<'a>,
     /// The selected database.
@@ -38,7 +38,7 @@ impl<'a> Call<'a> {
         call
     }
 
-    /// The entry of the subcommand, or of the command if it has none.
+    /// The command table's entry for the subcommand, or for the command if it has none.
     #[must_use]
     pub fn spec(&self) -> &'static CommandSpec {
         self.spec
@@ -61,9 +61,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Why a call is denied. If several selectors deny it, the greatest variant is reported, because its selector came
-/// closest to allowing the call. The numbers are indexes of arguments; 0 stands for the selected database or for all
-/// databases.
+/// Why a call is denied. If several ACL selectors deny it, the variant that is declared last is reported, because its
+/// selector passed the most checks. The number is the denied argument's index; 0 means the selected database or all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
     /// The user may not use a database.
@@ -91,7 +90,7 @@ impl Denial {
         }
     }
 
-    /// The reason for the client, without keys and channels.
+    /// The error text for the client. It does not name the denied key or channel.
     #[must_use]
     pub fn reason(self, user: &str, call: &Call<'_>) -> Cow<'static, str> {
         match self {
@@ -102,7 +101,7 @@ impl Denial {
         }
     }
 
-    /// The reason for a transaction that was allowed when its commands were queued.
+    /// The error text for EXEC, if the user has lost a permission since the commands were queued.
     #[must_use]
     pub const fn reason_at_exec(self) -> &'static str {
         match self {

@@ -35,7 +35,7 @@ impl FailedLogins {
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {
             self.by_address.retain(|_, (_, at_ms)| is_recent(*at_ms));
             if self.by_address.len() >= ADDRESSES_MAX {
-                // The table is full of recent failures. Assume one attacker with many addresses.
+                // No room to track this address. Apply the longest delay, assuming one attacker with many addresses.
                 return DELAY_MAX_MS;
             }
         }

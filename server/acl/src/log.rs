@@ -28,7 +28,7 @@ pub enum Reason {
     Channel,
     /// A denied database.
     Database,
-    /// A certificate that names no user.
+    /// A TLS client certificate whose name matches no user.
     Certificate,
 }
 

@@ -62,7 +62,7 @@ pub(crate) enum AllowedDatabases {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
     commands: CommandSet,
-    /// Commands that are allowed only with this first argument.
+    /// Rules such as `+select|0`: a command's bit in `CommandSet`, and a first argument with which it is allowed.
     first_args: Vec<(u16, Box<str>)>,
     /// Whether the rules begin with `+@all`, and not with `-@all`.
     pub(crate) begins_with_all: bool,
@@ -119,7 +119,7 @@ impl Selector {
         Ok(())
     }
 
-    /// The fast path for a call with one key. `false`: [`Selector::check`] must decide.
+    /// Quickly allows a call with one key. `false` is not a denial: [`Selector::check`] must then decide.
     #[inline(always)]
     pub(crate) fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
@@ -128,8 +128,8 @@ impl Selector {
             && (self.all_keys || self.allows_key(args.get(usize::from(spec.first_key.unsigned_abs())), only.access))
     }
 
-    /// Whether a command is allowed although it is not in the set: commands for logging in always are, and some may be
-    /// with this first argument.
+    /// Whether a call is allowed although `commands` lacks it: it needs no login (AUTH), or matches a rule such as
+    /// `+select|0`.
     #[cold]
     fn allows_as_login_or_by_first_arg(&self, call: &Call<'_>) -> bool {
         let argument = call.args.get(1);
@@ -148,7 +148,7 @@ impl Selector {
             return if is_allowed { Ok(()) } else { Err(Denial::Key(index)) };
         }
         let mut denied = None;
-        // If the keys cannot be found, the handler returns an error before it uses any key.
+        // Ignore malformed arguments: the handler then returns an error before it uses any key.
         let _ = for_each_key(
             spec,
             args.len(),
@@ -171,7 +171,7 @@ impl Selector {
         self.keys.iter().any(|allowed| allowed.rights.contains(needed) && allowed.pattern.matches(key))
     }
 
-    /// Whether every key may be read. SORT needs that for its patterns.
+    /// Whether every key may be read. SORT needs that for BY and GET patterns, whose keys are not known in advance.
     pub(crate) fn reads_all_keys(&self) -> bool {
         self.all_keys
             || self
@@ -187,7 +187,7 @@ impl Selector {
         denied.map_or(Ok(()), |index| Err(Denial::Channel(index)))
     }
 
-    /// Whether a channel may be used. A pattern of PSUBSCRIBE must be allowed literally.
+    /// Whether a channel may be used. A PSUBSCRIBE pattern must equal an allowed pattern exactly.
     pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
             || self.channels.iter().any(|allowed| match is_pattern {
@@ -223,7 +223,7 @@ impl Selector {
         self.first_args.push(allowed);
     }
 
-    /// Remembers a rule. It replaces earlier ones about the same command or its subcommands.
+    /// Records a rule's text for ACL LIST. It replaces earlier rules about the same command or its subcommands.
     pub(crate) fn record_command_rule(&mut self, name: &str, allows: bool) {
         let name = name.to_ascii_lowercase();
         let is_replaced = |rule: &CommandRule| {
@@ -367,7 +367,7 @@ pub fn category(name: &str) -> Option<AclCategories> {
     AclCategories::from_name(&name.to_ascii_uppercase())
 }
 
-/// The commands and subcommands of a category. A command with subcommands includes all of them, as in Redis.
+/// The `CommandSet` bits of an ACL category. If a command is in the category, so are all its subcommands, as in Redis.
 pub(crate) fn command_bits_of(category: AclCategories) -> impl Iterator<Item = u16> {
     (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
         let own = spec.acl.contains(category);

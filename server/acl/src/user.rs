@@ -26,9 +26,10 @@ pub struct User {
     /// Whether any password is accepted (`nopass`).
     pub(crate) accepts_any: bool,
     pub(crate) passwords: Vec<PasswordHash>,
-    /// The permissions outside of parentheses.
+    /// The user's main permissions: the ACL rules outside of parentheses.
     pub(crate) root: Selector,
-    /// The permissions in parentheses. Each is sufficient for a call.
+    /// Further sets of permissions (ACL selectors, written in parentheses). A call is allowed if `root` or any of these
+    /// allows it.
     pub(crate) selectors: Vec<Selector>,
 }
 
@@ -107,7 +108,7 @@ impl User {
         }
     }
 
-    /// The fast path for a call with one key. `false`: [`User::check`] must decide.
+    /// Quickly allows a call with one key. `false` is not a denial: [`User::check`] must then decide.
     #[inline(always)]
     pub fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
         self.root.allows_fast_path(index, spec, args)
@@ -123,7 +124,8 @@ impl User {
         Err(greatest)
     }
 
-    /// Whether the permissions that allow a call also allow to read every key.
+    /// Whether one set of the user's permissions both allows this call and may read every key, as SORT's patterns
+    /// require.
     #[must_use]
     pub fn may_read_all_keys(&self, call: &Call<'_>) -> bool {
         let reads_all = |selector: &Selector| selector.check(call).is_ok() && selector.reads_all_keys();

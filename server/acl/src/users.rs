@@ -17,23 +17,22 @@ pub const USERS_MAX: usize = 4096;
 /// The longest name, in bytes.
 pub(crate) const NAME_LEN_MAX: usize = 128;
 
-/// The longest description of a user, in bytes. Together with the number of users it limits the messages by which nodes
-/// share them.
+/// The longest text of a user's rules, in bytes. This bounds the messages in which nodes share their users.
 pub(crate) const RULES_LEN_MAX: usize = 64 * 1024;
 
-/// The largest total length of all users' descriptions, in bytes.
+/// The largest total length of all users' rules as text, in bytes.
 pub(crate) const ALL_RULES_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Why users cannot be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsersError {
-    /// A name that cannot be written into a list of rules.
+    /// The name is empty or too long, contains blanks, or is not UTF-8.
     #[error("Usernames can't contain spaces or null characters")]
     Name,
     /// A rule is wrong.
     #[error(transparent)]
     Rules(#[from] RulesError),
-    /// The default user always exists.
+    /// An attempt to remove the default user.
     #[error("The 'default' user cannot be removed")]
     Default,
     /// A list names a user twice.
@@ -50,7 +49,7 @@ pub struct Users {
     by_name: BTreeMap<Arc<str>, Arc<User>>,
     /// The default user, which is also in `by_name`.
     default: Arc<User>,
-    /// The length of all descriptions together.
+    /// The total length of all users' rules as text, in bytes.
     rules_len: usize,
     /// Grows with every change, so that connections notice it.
     version: u64,
@@ -100,8 +99,8 @@ impl Users {
         self.by_name.values()
     }
 
-    /// Whether clients may do anything without a login. If not, and a node has no cluster secret, other nodes could
-    /// bypass the users' permissions.
+    /// Whether clients may do anything without a login. If not, the cluster needs a secret, or anyone could bypass the
+    /// permissions by posing as a node.
     #[must_use]
     pub fn allow_everything_without_login(&self) -> bool {
         self.default.allows_login_without_password() && self.default.is_unrestricted()
@@ -110,7 +109,7 @@ impl Users {
     /// The user that a client logs in as. `None`: the name or the password is wrong, or the user is off.
     #[must_use]
     pub fn log_in(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
-        // The password is hashed in any case, so that the time does not reveal which users exist.
+        // Hash the password even for an unknown user, so that the timing does not reveal which users exist.
         let hash = PasswordHash::of(password);
         self.get(std::str::from_utf8(name).ok()?).filter(|user| user.accepts(&hash))
     }
@@ -143,7 +142,8 @@ impl Users {
     /// The name or a rule is wrong, or there would be too many.
     pub fn apply_rules(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), UsersError> {
         let name = valid_name(name)?;
-        // Each rule is compared with the earlier ones, so a huge list would take minutes before it is refused.
+        // Check the length first: applying rules takes quadratic time, so a huge list would run for minutes before it
+        // is refused.
         if rules.iter().map(|rule| rule.len() + 1).sum::<usize>() > RULES_LEN_MAX {
             return Err(UsersError::TooMany);
         }
@@ -188,7 +188,7 @@ pub fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
     std::str::from_utf8(name).ok().filter(is_valid).ok_or(UsersError::Name)
 }
 
-/// The parameters `requirepass` and `user`, which describe the same users in two ways.
+/// Converts between the users and the settings `requirepass` and `user`.
 impl Users {
     /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty if the user has no password,
     /// or has rules that `requirepass` cannot express.
@@ -241,7 +241,8 @@ impl Users {
         has_plain_login && open == User::unrestricted(DEFAULT_USER)
     }
 
-    /// All users that `requirepass` does not describe, one a line: the name, then the rules.
+    /// The value of the setting `user`: a line with name and rules for each user. Omits the default user if
+    /// `requirepass` covers it.
     #[must_use]
     pub fn to_config_lines(&self) -> String {
         let described = self.iter().filter(|user| &*user.name != DEFAULT_USER || !self.default_fits_requirepass());

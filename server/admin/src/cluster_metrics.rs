@@ -105,7 +105,7 @@ fn write_slot_and_member_gauges(out: &mut MetricsWriter, status: &ClusterStatus)
     out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
     out.gauge("cluster_slots_copied", "Slots that the node replicates.", me.slots_copied)?;
     let known = |of: fn(&rondache_node::peers::status::MemberStatus) -> Option<f64>| {
-        // Members may share a name, but each time series needs unique labels.
+        // Keep one value per name: members may share a name, but each time series needs unique labels.
         status
             .members
             .iter()

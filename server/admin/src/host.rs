@@ -20,7 +20,7 @@ const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".svc", ".cluster.local", ".i
 
 /// Accepts requests that cannot come from a foreign web page.
 pub(crate) async fn check_host_header(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
-    // Browsers always send the header, so a client without it is not a browser.
+    // Accept a request without a `Host` header: browsers always send one.
     let is_known =
         request.headers().get(header::HOST).is_none_or(|host| is_allowed_host(host.as_bytes(), &node.settings.load()));
     if is_known {
@@ -41,13 +41,13 @@ fn is_allowed_host(host: &[u8], settings: &Settings) -> bool {
     let is_advertised = || name.eq_ignore_ascii_case(&settings.cluster.advertise);
     let is_listed =
         || settings.admin_hosts.iter().any(|listed| glob::matches(listed.as_bytes(), name.as_bytes(), true));
-    // With TLS the browser has checked that the node's certificate has the name.
+    // With TLS accept any name: the browser has checked it against the node's certificate.
     settings.tls.is_for_admin || is_local || is_address() || is_advertised() || is_listed()
 }
 
 fn without_port(host: &str) -> &str {
     match host.rsplit_once(':') {
-        // The colons of `[::1]` belong to the address.
+        // Strip only a numeric suffix, so that an IPv6 address such as `[::1]` stays whole.
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     }

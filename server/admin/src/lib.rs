@@ -43,8 +43,7 @@ const CONNECTIONS_MAX: usize = 32;
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The timeout for a TLS handshake, for a request's header, and for the next request on the same connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest duration of a connection, so that a client that does not read its response cannot occupy a place for
-/// ever.
+/// The longest life of a connection, so that clients that never read their response cannot use up the connection limit.
 const CONNECTION_LIFETIME_MAX: Duration = Duration::from_secs(120);
 /// How long to pause after `accept` fails, for example because the process has no free file descriptor.
 const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);

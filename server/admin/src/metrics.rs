@@ -160,8 +160,8 @@ fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     Ok(())
 }
 
-/// Writes the predictions for the whole cluster. Key families are left out, because only logged-in users may see their
-/// names.
+/// Writes the predicted hit ratios at other cluster sizes. Figures by key pattern are left out, because only logged-in
+/// users may see names of keys.
 fn write_prediction_metrics(out: &mut MetricsWriter, node: &Node, status: &ClusterStatus) -> fmt::Result {
     let pulses = status
         .recent_traffic_of_members(RecentTraffic { observed: node.collect_advice_stats(), ..RecentTraffic::default() });

@@ -170,11 +170,11 @@ impl Client {
         Ok(client)
     }
 
-    /// As [`Client::connect`]. If no node was named and none runs at the default address, connects to a demo. Also
-    /// returns the target that was reached.
+    /// Connects like [`Client::connect`]. If `--node` was not given and the default address is unreachable, tries the
+    /// ports of `rondache demo`. Also returns the target that was reached.
     ///
     /// # Errors
-    /// The error for the given target.
+    /// If no attempt succeeds, the error from connecting to `target`.
     pub fn connect_or_find_demo(target: &Target) -> Result<(Self, Target), ClientError> {
         let connect = |target: Target| Self::connect(&target).map(|client| (client, target));
         connect(target.clone()).or_else(|error| match target.is_default && error.is_unreachable() {
@@ -207,7 +207,7 @@ impl Client {
         ClientError::Unreachable { node: self.node.clone(), source }
     }
 
-    /// Repeats a call until it does not time out, or `patience` is over.
+    /// Retries `call` while it would block or is interrupted. Fails with `TimedOut` after `patience`.
     fn retry_until_timeout<T>(
         &mut self,
         patience: Duration,
@@ -243,7 +243,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads what has arrived, or arrives within a moment.
+    /// Reads from the socket into the input buffer, waiting at most `SOCKET_TIMEOUT`. Finding no data is not an error.
     pub(crate) fn read_available(&mut self) -> Result<(), ClientError> {
         match self.fill_read_buffer(Duration::ZERO) {
             Err(error) if error.kind() != io::ErrorKind::TimedOut => Err(self.unreachable_error(error)),
@@ -269,7 +269,7 @@ impl Client {
         }
     }
 
-    /// Waits for a line, and returns it without its end.
+    /// Waits for a line, and returns it without the line ending.
     pub(crate) fn read_line(&mut self) -> Result<String, ClientError> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.unread) {
@@ -290,7 +290,7 @@ impl Client {
     /// The cluster's status as the node knows it.
     ///
     /// # Errors
-    /// As [`Client::execute_call`], or the reply has an unknown format.
+    /// The request fails, or the reply has an unknown format.
     pub fn status(&mut self) -> Result<ClusterStatus, ClientError> {
         self.query_json("STATUS")
     }

@@ -89,7 +89,7 @@ fn check_member(
         )];
     };
     let ports = [("clients", addrs.main), ("cluster clients", addrs.redirect), ("reads from replicas", addrs.replica)];
-    // A dead member is asked, too, because it may only be cut off from the others, and know why.
+    // Skip the port checks for a member declared dead, but still ask for its status: it may only be cut off.
     let is_dead = member.state == MemberState::Dead;
     let ports = ports.into_iter().chain([("HTTP", member.addrs.admin)]).filter(|_| !is_dead);
     let mut problems: Vec<Problem> = ports.filter_map(check_port).collect();
@@ -98,7 +98,7 @@ fn check_member(
         return problems;
     }
     let mut target = target.clone();
-    // Verify the certificate against the first node's host name, because it may not list the member's address.
+    // Verify the member's certificate against the host name from `--node`: it may not list the member's IP address.
     let first_node = std::mem::replace(&mut target.node, addrs.main.to_string());
     if let (Some(tls), Some((host, _))) = (&mut target.tls, first_node.rsplit_once(':')) {
         tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());

@@ -26,7 +26,7 @@ pub const DEMO_PORT: u16 = 7001;
 const DEMO_NODES: u16 = 3;
 /// The largest number of nodes.
 pub const DEMO_NODES_MAX: u16 = 32;
-/// The highest port of the first node. The bus port of the last node is 10,000 above its port.
+/// The highest `--port` of a demo. It leaves room for each node's cluster bus port, 10,000 above its main port.
 const DEMO_PORT_MAX: u16 = u16::MAX - 10_000 - DEMO_NODES_MAX;
 
 /// Options of the demo.
@@ -68,7 +68,7 @@ pub enum Invocation {
 pub struct Target {
     /// `HOST:PORT` of the node's main port, or the path of its Unix socket.
     pub node: String,
-    /// Whether no node was named. Tools that change nothing then also look for a demo.
+    /// Whether `--node` was omitted. Read-only tools then also try the ports of `rondache demo`.
     pub(crate) is_default: bool,
     /// The node's password, if it has one.
     pub password: Option<String>,

@@ -24,7 +24,7 @@ pub enum AdminCommand {
     Leave(Target, Duration),
     /// Stop all members. The tool waits for this long at most.
     Stop(Target, Duration),
-    /// Stop counting these dead members.
+    /// Remove these dead members from the cluster, so that it no longer waits for them.
     Forget {
         /// The node that is asked.
         target: Target,
@@ -102,7 +102,7 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let is_running =
         |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, STATUS_POLL_INTERVAL).is_ok();
     let (count, are_visible) = (running.len(), running.iter().all(is_running));
-    // A node that is alone may end before it replies.
+    // Ignore a broken connection: the only node of a cluster may exit before it replies.
     client
         .query(&["RONDACHE", "STOP"])
         .map(drop)

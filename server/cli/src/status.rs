@@ -31,7 +31,7 @@ pub struct StatusOptions {
 /// Prints the cluster's status.
 ///
 /// # Errors
-/// The node cannot be reached or is in no cluster, or the wait was in vain.
+/// The node cannot be reached or is in no cluster, or `--wait` timed out.
 pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     if let Some(timeout) = options.wait {
         wait_until_healthy(&options.target, timeout)?;
@@ -55,7 +55,7 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     }
 }
 
-/// Also waits for a node that has just been started, and does not listen yet or is loading.
+/// Polls until the cluster is healthy. Retries transient errors, because the node may still be starting.
 fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let trouble = || match Client::connect_or_find_demo(target).and_then(|(mut client, _)| client.status()) {
         Err(error) if error.is_transient() => Ok(Some(error.to_string())),

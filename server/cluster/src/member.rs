@@ -6,7 +6,7 @@ use hashbrown::{HashMap, HashSet};
 use rondache_protocol::bus::identity::{Identity, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The share of a node with weight 1, in the unit of [`MemberInfo::weight`].
+/// The value of [`MemberInfo::weight`] for a weight of 1. Weights are stored in hundredths.
 pub const WEIGHT_ONE: u32 = 100;
 
 /// A node's addresses, as others reach them.
@@ -52,9 +52,9 @@ impl Addrs {
 /// The description that a member gossips about itself. Each change has a higher `version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// The node and its generation.
+    /// The node's id and its generation (the start time of its process).
     pub identity: Identity,
-    /// Counts the changes of the following fields in this generation.
+    /// Grows whenever the member changes this info, so that receivers can keep the newest one.
     pub version: u32,
     /// A human-readable name.
     pub name: String,
@@ -128,12 +128,12 @@ pub enum Health {
     Ended,
 }
 
-/// Whether a node that a row names can still hold the slot.
+/// Whether a node in the slot table is alive, and if not, whether it may come back with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
     /// The member is alive, or only suspected.
     Alive,
-    /// The member is dead, and may come back with its data.
+    /// The member was declared dead, but may only be cut off or frozen, and come back with its data.
     Missing,
     /// The member is dead, and its address has refused a connection. Its process has most likely ended.
     Ended,
@@ -165,18 +165,18 @@ impl Member {
 pub struct View {
     /// Counts this node's changes of its view.
     pub version: u64,
-    /// Each node in its latest known generation.
+    /// The members by id. For a node that has restarted, only its latest known run.
     pub members: BTreeMap<NodeId, Member>,
 }
 
 impl View {
-    /// The member with exactly this generation.
+    /// The member with this identity. `None` also if the view has another run (generation) of that node.
     #[must_use]
     pub fn get(&self, identity: &Identity) -> Option<&Member> {
         self.members.get(&identity.id).filter(|member| member.info.identity == *identity)
     }
 
-    /// Whether exactly this generation is alive or only suspected.
+    /// Whether this run (generation) of the node is alive or only suspected.
     #[must_use]
     pub fn is_alive(&self, identity: &Identity) -> bool {
         self.get(identity).is_some_and(Member::may_serve)
@@ -200,11 +200,12 @@ impl View {
         self.live().min_by_key(|member| member.info.identity)
     }
 
-    /// The standing of each member.
+    /// Each member, and whether it is alive, dead, or gone for good because it has left or was replaced.
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
         let taken: HashSet<ReplacementKey<'_>> =
             self.live().flat_map(|member| member.info.replacement_keys()).collect();
-        // A replaced member still counts as replaced after its successor has left.
+        // Collect the addresses, names and dirs of leaving members, too: the dead members that they replaced stay
+        // replaced.
         let mut left: HashMap<ReplacementKey<'_>, u64> = HashMap::new();
         for Member { info, .. } in self.members.values().filter(|member| member.info.is_leaving) {
             for place in info.replacement_keys() {

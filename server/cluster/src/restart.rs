@@ -68,7 +68,7 @@ pub struct SnapshotHeader {
     pub cluster: ClusterId,
     /// When the snapshot was saved (Unix time in ms).
     pub saved_ms: u64,
-    /// Whether all members had stopped serving. Otherwise clients may have changed its keys since.
+    /// Whether the snapshot was saved after all members had stopped serving. If not, its keys may have changed since.
     pub is_of_stop: bool,
     /// The members when the snapshot was saved, including this node.
     pub members: Vec<NodeRun>,
@@ -81,8 +81,8 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Whether the node of `offer` may have served clients after this snapshot. Clocks are compared only for a node
-    /// that was not a member at the time.
+    /// Whether the node that sent `offer` may have served clients after this snapshot was saved. Clocks of different
+    /// nodes are compared only if it was not a member at the time.
     pub(crate) fn is_outdated_by(&self, offer: &Offer) -> bool {
         let has_gone_on = |run| {
             self.absent.contains(&run)
@@ -122,13 +122,14 @@ pub enum RestartMessage {
     Parked(Vec<(u16, SlotPosition)>),
     /// The sender sees slots without a row, and reports its last run and its snapshot.
     Offer(Box<Offer>),
-    /// The sender no longer sees slots without a row. Its offer still shows whether snapshots were outdated.
+    /// The sender knows an owner for every slot. It still reports its last run, which may show that snapshots are
+    /// outdated.
     Opened(Box<Offer>),
     /// The snapshots that the cluster has loaded were outdated, so all strings and hashes have to be deleted.
     Outdated,
 }
 
-/// The snapshots that may be used, among the offers of all live members.
+/// The snapshots from which a restarting cluster may load its keys, among those that the live members have reported.
 pub struct RestoreSources<'a> {
     offers: &'a BTreeMap<Identity, Offer>,
     usable: Vec<(Identity, &'a SnapshotHeader)>,
@@ -157,7 +158,7 @@ impl<'a> RestoreSources<'a> {
         for (member, standing) in view.standings() {
             missing.retain(|run| match standing {
                 Standing::Alive => member.info.dir_id != Some(run.dir_id),
-                // The member was forgotten, or replaced by a node with a new `dir`.
+                // Stop waiting for a member that was forgotten, or replaced by a node with a new `dir`.
                 Standing::Gone if !is_of_former_member(member.info.addrs.bus) => {
                     NodeRun::of(&member.info) != Some(*run)
                 }
@@ -198,7 +199,8 @@ mod tests {
         NodeRun { dir_id, generation }
     }
 
-    /// Node 0, 1 or 2 after a stop of these three. It owned the slot with its number, and replicated the next.
+    /// What node `number` (0 to 2) reports after all three have stopped. It owned slot `number`, and replicated the
+    /// next.
     fn offer_after_planned_stop(number: u64) -> (Identity, Offer) {
         let header = SnapshotHeader {
             cluster: ClusterId(1),
@@ -222,7 +224,8 @@ mod tests {
 
     #[test]
     fn node_that_has_served_since_the_stop_voids_its_snapshots() {
-        // Clocks are compared only for a node that was not a member (7), not for a member (0).
+        // Member 0 voids the snapshot by a generation above 10. Non-member 7 does so by starting after the save at 500
+        // ms.
         for (served, is_used) in [(run(0, 10), true), (run(0, 11), false), (run(7, 499), true), (run(7, 501), false)] {
             let offers = BTreeMap::from([
                 (node(0), Offer { served: Some(served), ..Offer::default() }),

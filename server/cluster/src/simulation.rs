@@ -60,8 +60,8 @@ fn seeds(scenario: u64, usual: u64) -> Vec<u64> {
     (first..first + count).collect()
 }
 
-/// Runs all seeds of a scenario, also after a failure. `run` returns a digest of the trace. `RONDACHE_SIM_DIGESTS`
-/// prints them: a change that keeps the behaviour keeps the digests. Returns the number of seeds.
+/// Runs all seeds of a scenario, then panics if any failed. Returns the number of seeds. `run` returns a hash of its
+/// trace, which `RONDACHE_SIM_DIGESTS` prints, to check that a refactoring keeps the behaviour.
 pub fn run_all_seeds(scenario: u64, usual: u64, run: impl Fn(u64) -> u64 + panic::RefUnwindSafe) -> u64 {
     let shows_digests = env::var_os("RONDACHE_SIM_DIGESTS").is_some();
     let fails = |seed: &u64| match panic::catch_unwind(|| run(*seed)) {

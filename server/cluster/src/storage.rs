@@ -33,14 +33,14 @@ pub struct HeldData {
     pub at: SlotPosition,
 }
 
-/// The data with which an epoch begins.
+/// Which of its local keys a node keeps when it becomes a slot's owner in a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochStartData {
     /// The data of the previous epoch: this node was the owner, or the owner has handed the slot off.
     Continued,
     /// The data that this node had when the owner died.
     Failover,
-    /// Only the slot's whole database. The keys of spread databases may be outdated, and are dropped.
+    /// Only the slot's whole database. The slot's keys in other databases may be outdated, and are dropped.
     WholeDatabase,
     /// Nothing. Present keys are dropped.
     Empty,
@@ -83,10 +83,10 @@ pub enum Order {
         to: Identity,
         /// The node's change list. The node refuses the stream if its data has changed since it sent the list.
         theirs: Arc<ChangeList>,
-        /// The row that names the node as a learner.
+        /// The slot's row, which lists the node as a learner (catching up, not yet a replica).
         row: Row,
     },
-    /// The row names the replica from now on, so it counts for `write-acks`.
+    /// Count this replica's acknowledgements for `write-acks` from now on, because the slot table now lists it.
     List(Identity),
     /// Send the node no further effects.
     Stop(Identity),
@@ -94,7 +94,8 @@ pub enum Order {
     Park,
     /// Execute the commands of a parked slot again.
     Unpark,
-    /// Let the slot's commands wait, and acknowledge no further write: the list of changes is final.
+    /// Another node claims the slot: let its commands wait, and acknowledge no further write, so the change list is
+    /// final.
     Yield,
 }
 
@@ -126,7 +127,7 @@ pub enum Event {
     Admitted(Row),
 }
 
-/// The storage. No call waits for a shard's lock.
+/// The coordinator's interface to this node's keys and replication streams. No call waits for a shard's lock.
 pub trait Storage {
     /// Carries out an order. If another thread holds the slot's shard, that happens later, but before any further order
     /// for the slot.

@@ -57,7 +57,7 @@ pub struct ClusterSettings {
     pub admin_listen: Vec<SocketAddr>,
     /// `advertise`: host name or address by which others reach this node; empty: the first address of `listen`.
     pub advertise: String,
-    /// The main port in `advertise`. The node's other advertised ports keep their offsets from it.
+    /// The main port given in `advertise`. The other advertised ports are shifted by the same amount as the main port.
     pub advertised_port: Option<u16>,
     /// The bus port in `advertise`, which overrides the usual offset.
     pub advertised_bus_port: Option<u16>,
@@ -171,8 +171,8 @@ impl Default for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// How long owners remember writes for their retries. That is longer than an entry node retries a request,
-    /// including the requests queued behind it, plus the time it takes to detect the owner's loss.
+    /// How long owners remember write ids, so that a retry does not run twice. It exceeds the time for which an entry
+    /// node may retry a request, plus the time to detect the owner's death.
     #[must_use]
     pub fn write_id_retention(&self, now_boot_ms: u64) -> Retention {
         Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }
@@ -213,7 +213,8 @@ impl Settings {
         if !self.cluster.secret.is_empty() {
             Ok(())
         } else if !self.users.allow_everything_without_login() {
-            // A member can read every key, and would so bypass the passwords and permissions.
+            // Refuse peers if clients need a login but nodes need no secret: anyone could join as a member and read
+            // every key.
             Err(Refusal::PasswordWithoutSecret)
         } else if peer.to_canonical().is_loopback() {
             Ok(())
@@ -241,7 +242,8 @@ impl Settings {
         let listens =
             |addr: &&SocketAddr| addr.ip() == local || addr.ip().is_unspecified() && addr.is_ipv4() == local.is_ipv4();
         match addrs.iter().find(listens) {
-            // The client has just used this address, so it works for that client.
+            // Without `advertise`, return the IP address that the client has connected to, which is known to work for
+            // it.
             Some(addr) if self.cluster.advertise.is_empty() => SocketAddr::new(local, addr.port()),
             _ => self.advertised_addr(addrs.first().copied().unwrap_or_else(|| SocketAddr::new(local, 0))),
         }

@@ -44,7 +44,7 @@ pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
     environment
 }
 
-/// Whether Kubernetes has set the variable. It does so in every pod if there is a service named `rondache`.
+/// Whether Kubernetes injected this `RONDACHE_…` variable, as it does for a service named `rondache`. It is no setting.
 fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     name == "SERVICE_HOST"
         || name.starts_with("SERVICE_PORT")

@@ -136,7 +136,7 @@ impl Settings {
     }
 }
 
-/// The given addresses. If there are none, those of the main port, with the port that is `offset` above.
+/// Returns `given`, or if that is empty, the `main` addresses with `offset` added to each port.
 fn configured_or_derived_addrs(given: &[SocketAddr], main: &[SocketAddr], offset: u16) -> Vec<SocketAddr> {
     if !given.is_empty() {
         return given.to_vec();
@@ -144,7 +144,7 @@ fn configured_or_derived_addrs(given: &[SocketAddr], main: &[SocketAddr], offset
     let beside = |addr: &SocketAddr| {
         let port = match addr.port() {
             0 => 0,
-            // There is no port that far above: use any free one. The log shows it, and members learn it by gossip.
+            // If the sum exceeds 65535, use any free port. The log shows it, and members learn it by gossip.
             port => port.checked_add(offset).unwrap_or(0),
         };
         SocketAddr::new(addr.ip(), port)

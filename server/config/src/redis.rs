@@ -45,8 +45,8 @@ pub(crate) fn has_conf_extension(path: &Path) -> bool {
 }
 
 impl CommandLine {
-    /// Recognises a Redis-style command line. `None`: the program is not named `redis-server` or `valkey-server`, and
-    /// has no `.conf` file. `named` is the file in `RONDACHE_CONFIG`.
+    /// Parses the command line in Redis's style if the program is named `redis-server` or `valkey-server`, or is given
+    /// a `.conf` file. Otherwise returns `None`. `named` is the file in `RONDACHE_CONFIG`.
     pub fn parse_if_redis_style(args: &[OsString], named: Option<&Path>) -> Option<Self> {
         let mut words: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
         let program = Path::new(&words.drain(..1.min(words.len())).next()?).file_name()?.to_owned();
@@ -95,7 +95,8 @@ impl CommandLine {
     }
 }
 
-/// Adds a value. Repeated lines of `save` and `user` add up.
+/// Adds a directive to `given`. A repeat replaces the earlier one, except that `save`, `user` and
+/// `client-output-buffer-limit` accumulate.
 fn merge_directive(Directive { name, words, origin }: Directive, given: &mut Vec<RawSetting>) {
     let value = words.join(" ");
     match given.iter_mut().find(|earlier| earlier.name == name) {
@@ -219,8 +220,8 @@ fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Parses flags into directives. A flag takes all words up to the next flag. The first word is a value even if it
-/// begins with `--`, except after `--save`.
+/// Parses flags into directives. A flag takes all words up to the next flag. The word right after a flag is its value
+/// even if it begins with `--`, except after `--save`, whose value is optional.
 fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
     let mut directives: Vec<Directive> = Vec::new();
     for arg in args {
@@ -275,7 +276,7 @@ pub(crate) fn finalize_settings(settings: &mut Settings) {
 
 /// CONFIG REWRITE: replaces the lines of the parameters whose values differ from those in `started`.
 pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Settings) -> String {
-    // A secret that the file does not have is random, or comes from elsewhere.
+    // Do not write a cluster secret that did not come from this file: it was generated, or is kept elsewhere.
     let is_foreign = |it: &Parameter| {
         it.name.starts_with("cluster-")
             && (started.cluster.secret.is_empty() || crate::rewrite::is_in_secret_file(it, settings))

@@ -43,7 +43,7 @@ pub fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     });
     let replaced = replace_file_atomically(path, &beside, &rewritten, holds_secret);
     if replaced.is_err() {
-        // Remove what was written before the disk was full. The file may not exist.
+        // Remove the partly written temporary file. Ignore errors: it may never have been created.
         let _ = std::fs::remove_file(&beside);
     }
     replaced
@@ -54,7 +54,7 @@ fn replace_file_atomically(path: &Path, beside: &Path, text: &str, holds_secret:
     file.write_all(text.as_bytes())?;
     let mode = std::fs::metadata(path)?.permissions().mode();
     file.set_permissions(Permissions::from_mode(if holds_secret { mode & SECRET_FILE_MODE } else { mode }))?;
-    // Some file systems report a full disk only here.
+    // Sync before the rename: some file systems report a full disk only at this point.
     file.sync_all()?;
     std::fs::rename(beside, path)
 }

@@ -178,7 +178,7 @@ pub struct Settings {
     pub ttl_jitter_percent: u8,
     /// `ttl-jitter-min`: shorter TTLs are not changed (ms).
     pub ttl_jitter_min_ms: u64,
-    /// `ttl-jitter-min-size`: the TTLs of shorter values are not changed, unless a rule applies.
+    /// `ttl-jitter-min-size`: smaller values get no TTL jitter, unless a shield rule covers their key.
     pub ttl_jitter_min_bytes: usize,
     /// `shield-rules`: the key prefixes that are protected against stampedes, with their options.
     pub shield: Rules,
@@ -238,7 +238,7 @@ pub struct Settings {
     pub keep: EvictionExemptions,
     /// `lazyfree-lazy-expire`: whether large expired keys are freed in the background.
     pub frees_expired_lazily: bool,
-    /// `rdb-version-check`, and DEBUG SET-SKIP-CHECKSUM-VALIDATION
+    /// The checks of RESTORE payloads, set by `rdb-version-check` and DEBUG SET-SKIP-CHECKSUM-VALIDATION.
     pub payload_checks: rdb::RestoreChecks,
     /// `hll-sparse-max-bytes`
     pub hll_sparse_bytes_max: usize,
@@ -248,7 +248,7 @@ pub struct Settings {
     pub cluster: ClusterSettings,
     /// The settings of snapshots.
     pub snapshots: SnapshotSettings,
-    /// `daemonize`, `pidfile` and `logfile`. Only the program uses them.
+    /// `daemonize`, `pidfile` and `logfile`. Only the `rondache` program uses them, not an embedded node.
     pub process: ProcessSettings,
     /// Set if the node was started as `redis-server`, as `valkey-server`, or with a redis.conf.
     pub as_redis: Option<RedisCompat>,
@@ -269,8 +269,8 @@ pub struct SnapshotSettings {
     pub restore_wait_ms: u64,
     /// `restore-max-age`: the snapshot of a planned stop is not loaded if it is older (ms). 0: none is written.
     pub restore_age_ms_max: u64,
-    /// `restore-prefixes`: the prefixes of keys that are loaded even from a snapshot that may be outdated. Keys of
-    /// whole databases need no prefix for that.
+    /// `restore-prefixes`: keys with these prefixes are loaded even from a snapshot that may be outdated. So are all
+    /// keys of whole databases.
     pub restore_prefixes: Vec<String>,
 }
 
@@ -333,7 +333,7 @@ impl Settings {
     /// The memory limit of all clients' buffers, in bytes. 0: no limit.
     #[must_use]
     pub fn client_buffers_bytes_max(&self) -> u64 {
-        /// Below this no client could connect to raise the limit.
+        /// The floor of `maxmemory-clients`. With less, no client could even connect to raise the limit again.
         const CLIENT_BUFFERS_BYTES_MIN: u64 = 128 * 1024;
         let bytes = match u64::try_from(self.maxmemory_clients) {
             Ok(bytes) => bytes,

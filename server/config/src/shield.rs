@@ -237,7 +237,7 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
     Ok(prefix.into())
 }
 
-/// Prints a prefix without ambiguous bytes.
+/// Formats a rule's prefix so that it parses back: `*` if it is empty, and `\xNN` for bytes that could be misread.
 #[must_use]
 pub fn show_prefix(prefix: &[u8]) -> String {
     if prefix.is_empty() {

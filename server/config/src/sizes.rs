@@ -15,7 +15,7 @@ const SIZE_UNITS: [(&str, u64); 8] = [
 /// Units of durations in ms, from the shortest.
 const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// A size in bytes, such as `1048576`, `100mb` or `1g`; units are in any case.
+/// Parses a size in bytes, such as `1048576`, `100mb` or `1g`. Units are case-insensitive.
 #[must_use]
 pub(crate) fn parse_size(text: &str) -> Option<u64> {
     parse_with_unit(text, &SIZE_UNITS)

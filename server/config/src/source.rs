@@ -174,7 +174,8 @@ impl Settings {
         given.sort_by_key(|given| parameters::all().position(|parameter| has_name_or_alias(parameter, &given.name)));
         for RawSetting { name, mut value, origin } in given {
             let Some(parameter) = parameters::lookup(&name) else { return Err(ConfigError::Unknown { name, origin }) };
-            // CONFIG REWRITE of version 0.1 writes durations as numbers of ms.
+            // In a file, read a duration without a unit as ms and warn, because CONFIG REWRITE of release 0.1 wrote
+            // them so.
             if let (SettingSource::File { .. }, Some(duration)) = (&origin, parameter.add_missing_duration_unit(&value))
             {
                 let at = ParameterInSource(&origin, &name);
@@ -202,7 +203,7 @@ fn has_name_or_alias(parameter: &Parameter, name: &str) -> bool {
 /// A third of the letters may differ. Two swapped letters are always accepted.
 #[must_use]
 pub(crate) fn most_similar_name<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    /// Longer inputs are not typing mistakes, and the cost grows with the product of the lengths.
+    /// Longer names get no suggestion: they are unlikely to be typos, and their edit distance is expensive to compute.
     const NAME_LEN_MAX: usize = 64;
     let length = name.chars().count();
     if length > NAME_LEN_MAX {
@@ -210,8 +211,8 @@ pub(crate) fn most_similar_name<'a>(name: &str, candidates: impl IntoIterator<It
     }
     let name = name.to_ascii_lowercase();
     let distance_max = (length / 3).clamp(1, 4);
-    // A cheap filter before the edit distance, because this runs for every unknown command. Each edit adds at most one
-    // letter to a word's set of letters, and removes at most one.
+    // Skip candidates whose set of letters differs too much, before computing the costly edit distance. One edit
+    // changes that set by at most two letters.
     let letters_of = |word: &str| word.chars().fold(0_u64, |set, letter| set | 1 << (u32::from(letter) % 64));
     let letters = letters_of(&name);
     candidates

@@ -23,7 +23,7 @@ pub enum CertUserField {
     Off,
     /// The subject's CN.
     CommonName,
-    /// The alternative names that are URIs, as SPIFFE has them.
+    /// The subject alternative names of type URI, such as SPIFFE ids.
     Uri,
 }
 

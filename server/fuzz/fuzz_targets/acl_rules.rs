@@ -1,10 +1,10 @@
-//! Rules are rejected, or give a user that is the same after it was described and read again.
+//! Checks that ACL rules are either rejected, or give a user that is unchanged after formatting and parsing it.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use rondache_acl::{rules, user::User};
 
-/// A byte from 128 on stands for one of these words, which random changes would rarely find.
+/// An input byte of 128 or more selects one of these ACL keywords, which random mutation would rarely produce.
 const WORDS: &str = "on off nopass resetpass reset clearselectors allkeys resetkeys allchannels resetchannels alldbs \
                      resetdbs db= %R~ %W~ %RW~ @all @read @admin @connection get set select config config|get client|";
 
@@ -21,7 +21,7 @@ fuzz_target!(|input: &[u8]| {
     let mut user = User::new("app", all_channels);
     let rules: Vec<&[u8]> = text.split(|byte| *byte == u8::MAX).collect();
     if rules::apply_rules(&mut user, &rules, all_channels).is_ok() {
-        // Other nodes and the ACL file get the user in this way.
+        // Check the round trip through text, because users reach other nodes and the ACL file as text.
         let described = rules::describe(&user);
         assert_eq!(rules::parse_user("app", &described, false), Ok(user), "{described}");
     }

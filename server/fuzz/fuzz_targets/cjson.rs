@@ -1,4 +1,4 @@
-//! Any text is refused, or gives a value that can be encoded to a text that is decoded again.
+//! Checks that `cjson.decode` either rejects the input, or gives a value whose encoding can be decoded again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Any control message is refused, or can be encoded again to the same message. A coordinator continues after it.
+//! Checks that a control message either fails to decode or survives a round trip, and never crashes the coordinator.
 #![no_main]
 
 use std::{fmt::Debug, sync::Arc};

@@ -1,11 +1,11 @@
-//! This node accepts any request or reply of another node, or closes the connection.
+//! Checks that arbitrary request and reply frames from another node are handled or rejected without a panic.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{World, pieces};
 use rondache_protocol::bus::forward::{ForwardEncoder, RequestOptions, kind};
 
-/// Requests as an entry node sends them.
+/// Wraps `requests` in a valid `FORWARD` payload. The bits of `flags` choose the request options.
 fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
     let is_set = |bit: u8| flags >> bit & 1 == 1;
     let manner = RequestOptions {
@@ -28,8 +28,8 @@ fuzz_target!(|input: &[u8]| {
     World::with(|world| {
         for piece in pieces(input) {
             let Some((head, payload)) = piece.split_first() else { continue };
-            // There are eight kinds of frames. The highest bit selects the direction. The next one selects requests in
-            // a well-formed frame.
+            // The low three bits of `head` choose the frame kind. Its top two bits choose how the payload is delivered:
+            // 0 as a raw request frame, 1 wrapped in a valid request frame, otherwise as a reply frame.
             let frame_kind = 0x10 | (head & 0x07);
             let is_taken = match head >> 6 {
                 0 => world.wire.handle_request_frame(frame_kind, payload).is_ok(),

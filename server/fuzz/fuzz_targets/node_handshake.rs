@@ -10,7 +10,12 @@ use rondache_protocol::bus::{
 };
 
 fn local(id: u128) -> LocalCredentials {
-    LocalCredentials { identity: member(id).identity, cluster: None, versions: VERSIONS, key: ClusterKey::new("shop", "secret") }
+    LocalCredentials {
+        identity: member(id).identity,
+        cluster: None,
+        versions: VERSIONS,
+        key: ClusterKey::new("shop", "secret"),
+    }
 }
 
 fn dialer() -> Dialer {
@@ -23,7 +28,7 @@ fn frame_of(message: &[u8]) -> Frame<'_> {
     Frame { kind, flags: 0, payload }
 }
 
-/// Runs a handshake in which one of the three messages is changed. Returns whether it arrived as it was sent.
+/// Runs a handshake, applying `changes` to message number `victim` (0 to 2). Returns whether all arrived unchanged.
 fn shake(victim: u8, changes: &[u8]) -> Result<bool, HelloError> {
     let mut is_intact = true;
     let mut carry = |number, bytes: Vec<u8>| {

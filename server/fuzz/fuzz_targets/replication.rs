@@ -6,29 +6,32 @@ use rondache_fuzz::{KEY_OF_PEER, World, pieces};
 use rondache_protocol::{
     bus::changes::EpochHistory,
     bus::replicate::{
-        EffectHead, SlotCopyStart, KeyRecord, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end,
+        EffectHead, KeyRecord, SlotCopyStart, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end,
     },
     slot::slot_of,
 };
 use rondache_server::testing::Applier;
 use rondache_store::util::crc64;
 
-/// The version in a value's footer that allows every type.
+/// The RDB version for the footer of DUMP payloads, chosen so that every value type is accepted.
 const VERSION: u16 = 80;
 
 fuzz_target!(|input: &[u8]| {
     World::with(|world| {
         let mut applier = Applier::new(&world.replication, world.peer, 0, world.number());
         let (slot, mut acks) = (slot_of(KEY_OF_PEER), Vec::new());
-        // The replica starts again for each input.
+        // Use a higher epoch for each input, so that the replica starts the slot afresh.
         let mut at = SlotPosition { epoch: world.number(), seq: 0 };
         for (position, piece) in (1_u64..).zip(std::iter::once(&[0_u8][..]).chain(pieces(input))) {
             let Some((kind, rest)) = piece.split_first() else { continue };
             let mut frame = position.to_le_bytes().to_vec();
             match kind {
-                0 => put_fill_begin(&mut frame, &SlotCopyStart { slot, at, history: EpochHistory(vec![at]), rejoin: None }),
+                0 => put_fill_begin(
+                    &mut frame,
+                    &SlotCopyStart { slot, at, history: EpochHistory(vec![at]), rejoin: None },
+                ),
                 1 => put_fill_end(&mut frame, slot, at),
-                // A value of a replica that is being filled.
+                // A key of the slot's initial copy, with `rest` as its DUMP payload.
                 2 => {
                     let mut payload = [rest, &VERSION.to_le_bytes()].concat();
                     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());

@@ -19,7 +19,7 @@ fn dump_of(restored: &RestoredValue<'_>) -> Option<Vec<u8>> {
 
 fuzz_target!(|input: &[u8]| {
     let mut payload = input.to_vec();
-    // A valid footer. Otherwise the checksum would refuse nearly every input.
+    // Append a valid footer. Otherwise the checksum test would reject nearly every input.
     payload.extend_from_slice(&VERSION.to_le_bytes());
     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());
     let limits = EncodingLimits::default();

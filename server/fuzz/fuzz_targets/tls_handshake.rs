@@ -22,7 +22,7 @@ static CONFIG: LazyLock<Arc<ServerConfig>> = LazyLock::new(|| {
 /// A real ClientHello for TLS 1.2, and one for TLS 1.3.
 static HELLOS: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
     [&TLS12, &TLS13].map(|version| {
-        // With P-384, the key exchange would take most of the time.
+        // Offer only X25519, because a P-384 key exchange would dominate the fuzzer's time.
         let provider = CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..ring::default_provider() };
         let builder = ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&[version]).unwrap();
         let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();

@@ -16,7 +16,7 @@ use rondache_protocol::{
 };
 use rondache_server::{
     Settings,
-    testing::{NodeStorage, ReplicationReceivers, Replication, SocketlessLink},
+    testing::{NodeStorage, Replication, ReplicationReceivers, SocketlessLink},
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -123,7 +123,7 @@ pub fn member(id: u128) -> MemberInfo {
     }
 }
 
-/// The messages of an input. Each has a byte with its length in front.
+/// Splits a fuzz input into messages, each prefixed by a one-byte length.
 pub fn pieces(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (len, rest) = input.split_first()?;

@@ -210,8 +210,7 @@ impl DemoCluster {
         for key in (0..VALUES_PER_SCENE).map(|number| format!("page:{number}")) {
             client.query(&["SET", &key, &page, "EX", &ttl])?;
             if let Value::Integer(ttl_ms) = client.query(&["PTTL", &key])? {
-                // Clamp to the shortest TTL that jitter can give, so that a delayed PTTL does not add an extra bar to
-                // the chart.
+                // Jitter takes off at most 10 %. Clamp to that, so that a delayed PTTL adds no extra bar to the chart.
                 let ttl_s = ((ttl_ms - 1) / 1000).max(PAGE_TTL_S / 10 * 9);
                 *bars.entry(ttl_s / TTL_BUCKET_WIDTH_S * TTL_BUCKET_WIDTH_S).or_default() += 1;
             }

@@ -21,7 +21,7 @@ pub struct LongArg {
 }
 
 impl LongArg {
-    /// The range that represents the long argument in the list of ranges. No buffer contains it.
+    /// Stands in for a long argument among a request's argument ranges, because its bytes are not in the read buffer.
     pub const PLACEHOLDER_RANGE: ArgRange = ArgRange { start: u32::MAX, end: u32::MAX };
 
     /// `index` is the argument's position in its request.

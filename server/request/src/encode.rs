@@ -25,7 +25,7 @@ fn write_bulk_string(word: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Encodes the part of a command for one slot, whose keys are `of_slot`: see `keys_by_slot`.
+/// Encodes a multi-key command with only the keys of one slot. `of_slot` has the slot and the index of each such key.
 pub fn write_subrequest_for_slot(args: &Args<'_>, split: Split, of_slot: &[(u16, u32)], out: &mut Vec<u8>) {
     let keys = split.key_args(args);
     write_header(b'*', args.len() - keys.len() + of_slot.len() * split.step, out);

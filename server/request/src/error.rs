@@ -37,7 +37,7 @@ pub enum CommandError {
     /// A request or a value is larger than this many bytes, so no eviction could make room for it.
     #[error("OOM command not allowed: this node has no room for a request or value of more than {0} bytes")]
     NoRoom(usize),
-    /// The write would add to the kept keys, which have used up their half of `maxmemory`.
+    /// The write would add to the keys that `keep` protects from eviction, which already use half of `maxmemory`.
     #[error("OOM command not allowed when the keys of 'keep' use more than half of 'maxmemory'.")]
     KeptKeysFull,
     /// The client must authenticate first.

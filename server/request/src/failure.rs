@@ -46,10 +46,10 @@ pub enum ForwardFailure {
         "BUSY The node that owns this slot is busy running a script. SCRIPT KILL or FUNCTION KILL at any node ends it"
     )]
     Busy,
-    /// Two owners have died while they had this read. It may be the cause, so it is not sent to a third.
+    /// Two owners in a row have died while this read was at them. It may crash nodes, so it is not sent to a third.
     #[error("ERR two nodes have died while they had this request, so it is not sent to a third")]
     TwoDeaths,
-    /// The replies to the other parts of the command have reached the limit.
+    /// The command was split over slots, and the replies to its other parts already fill the size limit.
     #[error("ERR the reply exceeds the maximum allowed size")]
     ReplyTooLarge,
     /// The request is longer than a frame between nodes may be.

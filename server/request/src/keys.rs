@@ -19,7 +19,7 @@ pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, 
     let mut last = None;
     let arg = |index| args.get(index);
     let _ = for_each_key(spec, args.len(), arg, |key| visit(db.slot_of(last.insert(arg(key.index)))));
-    // MOVE and COPY write their last key to another database.
+    // MOVE and COPY write their last key to another database, so visit its slot there too: it may differ.
     spec.databases.for_each_index(args.len(), arg, |index| {
         if let (Some(key), Ok(other)) = (last, parse_db_index(args, index)) {
             visit(db.sibling_database(other).slot_of(key));
@@ -27,7 +27,7 @@ pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, 
     });
 }
 
-/// The slot of a whole database, if the command may use any of its keys.
+/// The database's only slot, if it is a whole database and the command may use keys that it does not name.
 pub fn whole_database_slot_for(db: Database, spec: &CommandSpec) -> Option<u16> {
     db.whole_slot().filter(|_| spec.may_use_unnamed_keys())
 }
@@ -75,7 +75,7 @@ pub struct Split {
     pub merge: Merge,
     /// The number of arguments per key.
     pub(crate) step: usize,
-    /// The number of keys, if it is the first argument.
+    /// The command's `numkeys` argument, if it begins with one.
     pub(crate) count: Option<u32>,
 }
 
@@ -87,7 +87,7 @@ pub fn split_of(spec: &CommandSpec, args: &Args<'_>) -> Option<Split> {
         }
         Spread::SplitCounted(merge) => {
             let split = Split { merge, step: 2, count: Some(args.integer(1).ok()?.try_into().ok()?) };
-            // Every part repeats the options, so allow at most one short option with its value, such as `EX 10`.
+            // Split only if at most two short option words, such as `EX 10`, follow the keys: every part repeats them.
             let options = split.key_args(args).end..args.len();
             let is_repeatable = |at| args.get(at).len() <= 20 && !args.is(at, "nx") && !args.is(at, "xx");
             (options.start <= options.end && options.len() <= 2 && options.clone().all(is_repeatable)).then_some(split)

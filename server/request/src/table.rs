@@ -6,7 +6,7 @@ use rondache_protocol::command::{self, CommandSpec};
 
 use crate::args::Args;
 
-/// The index of the first counter of each command's subcommands. The last entry is the end.
+/// For each command, the index at which the statistics counters of its subcommands begin. A last entry marks the end.
 static SUBCOMMAND_COUNTER_OFFSETS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
     let mut next = command::all().count() as u16;
     let firsts = command::all().map(|spec| {

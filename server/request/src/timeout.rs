@@ -34,7 +34,7 @@ pub fn parse_seconds_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> R
     checked_timeout_ms(timeout_ms as u64, now_ms)
 }
 
-/// As [`timeout_ms`], for an argument in milliseconds.
+/// Parses a blocking command's timeout that is given in whole milliseconds. `None`: wait for ever.
 ///
 /// # Errors
 /// It is not an integer, negative, or too large for a deadline.
@@ -68,7 +68,7 @@ pub fn timeout(spec: &CommandSpec, args: &Args<'_>) -> Option<Duration> {
 
 /// The text of a timeout in the command's unit. `None`: for ever.
 pub(crate) fn timeout_text(spec: &CommandSpec, timeout_ms: Option<u64>) -> String {
-    // Never 0, because that would mean for ever.
+    // Round a finite timeout up to 1 ms, because 0 would mean for ever.
     match (timeout_ms.map(|timeout_ms| timeout_ms.max(1)), spec.timeout) {
         (None, _) => "0".to_owned(),
         (Some(timeout_ms), TimeoutArg::Seconds(_)) => format!("{:.3}", timeout_ms as f64 / 1000.0),
@@ -83,7 +83,7 @@ pub enum TimeoutReply {
     NullArray,
     /// RESP2 `$-1`, RESP3 `_`.
     Null,
-    /// FETCH: no value, no token, and no time.
+    /// FETCH's reply with neither a value nor a lease token: `[nil, nil, 0]`.
     NotFetched,
     /// The delayed error of a failed login.
     WrongPassword,

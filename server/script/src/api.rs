@@ -18,7 +18,7 @@ use crate::{
     texts::{ScriptCache, hex},
 };
 
-/// Larger buffers are freed after a call.
+/// The buffers for a script's commands are freed after a call if one has grown beyond this many bytes.
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
 /// A line that a script logs is cut after this many bytes, as in Redis.
@@ -175,7 +175,7 @@ fn error_reply(lua: &Lua, args: &MultiValue) -> mlua::Result<Table> {
     while let [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }
-    // A single word is the message, not a code.
+    // A text without a space has no error code of its own, so prefix it with `ERR`.
     let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
     table.raw_set("err", lua.create_string([code, text].concat())?)?;
     Ok(table)
@@ -191,7 +191,7 @@ fn status_reply(lua: &Lua, args: &MultiValue) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// The options that a script can set. They last until its end.
+/// The `cjson` options and the random seed that a script has set. They are reset before the next script.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
     json: json::SharedOptions,

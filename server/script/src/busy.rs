@@ -20,7 +20,8 @@ use rondache_protocol::command::Flags;
 use rondache_request::{args::OwnedArgs, error::CommandError};
 use serde::{Deserialize, Serialize};
 
-/// How long after the cluster layer has killed a script the matching KILL command still reports success.
+/// A kill from another node arrives twice: as a control message, and as a forwarded KILL command. The command still
+/// replies OK if the message has killed the script at most this long before.
 const KILL_COMMAND_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// A script or a function.
@@ -77,7 +78,8 @@ pub struct BusyScripts {
     /// The length of `list`, which every command can check without taking the lock.
     len: AtomicUsize,
     list: Mutex<Vec<Arc<OverdueScript>>>,
-    /// The last kill by the cluster layer whose matching KILL command has not arrived yet. Lock order: after `list`.
+    /// The kind and time of the last kill by a control message. It lets the forwarded KILL command that follows reply
+    /// OK. Lock order: after `list`.
     killed_ahead: Mutex<Option<(Kind, Instant)>>,
 }
 
@@ -88,8 +90,8 @@ impl BusyScripts {
         self.len.load(Relaxed) > 0
     }
 
-    /// The error for a command with these flags. If no script holds all shards, a command with keys can run if its own
-    /// shards are free. Further scripts are refused, or they could occupy one thread after the other.
+    /// The `BUSY` error for a command with these flags, or `None` if it may run. Refuses commands on all keys, further
+    /// scripts (which could occupy every thread), and any command while a script holds all shards.
     #[cold]
     pub fn busy_error_for(&self, flags: Flags) -> Option<CommandError> {
         if !self.is_busy() || flags.contains(Flags::ALLOW_BUSY) {
@@ -124,8 +126,8 @@ impl BusyScripts {
         self.list.lock().first().cloned()
     }
 
-    /// As [`BusyScripts::kill`], for a message of the cluster layer. The KILL command that follows it reports the
-    /// success.
+    /// As [`BusyScripts::kill`], for a control message from another node. Remembers the kill, so that the forwarded
+    /// KILL command, which arrives later, replies OK.
     pub fn kill_on_cluster_message(&self, kind: Kind) {
         for overdue in self.list.lock().iter() {
             if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {

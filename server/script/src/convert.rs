@@ -68,7 +68,7 @@ impl ReplyFieldNames {
         self.single_field_table(lua, &self.err, lua.create_string(text)?)
     }
 
-    /// The text of an error that a script returns or raises, and whether the error was counted already.
+    /// The text of an `{err = …}` table, and whether the error statistics have already counted this error.
     pub fn read_error_table(&self, table: &Table) -> Option<(Vec<u8>, bool)> {
         let text: LuaString = match table.raw_get(&self.err) {
             Ok(Value::String(text)) => text,
@@ -167,7 +167,7 @@ impl<'r> ReplyReader<'r> {
                 names.single_field_table(lua, &names.set, set)?
             }
             b'|' => {
-                // Scripts do not get attributes. The value itself follows them.
+                // Skip the RESP3 attributes, and give the script only the value that follows them.
                 for _ in 0..len().unwrap_or(0) * 2 {
                     self.read(depth + 1)?;
                 }
@@ -255,7 +255,7 @@ impl ResultWriter<'_, '_> {
             len += 1;
         }
         if len != expected {
-            // Like Redis, ends the array at the first nil.
+            // The array ends at its first nil, as in Redis. Correct the length in the header that is already written.
             let mut right = Vec::new();
             ReplyWriter::new(&mut right, self.reply.version()).array(len);
             self.reply.buf().splice(header, right);

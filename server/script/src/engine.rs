@@ -120,7 +120,8 @@ impl Engine {
         let sandbox: Table = prelude.call(api::create_host_api_table(&lua, &names, &options)?)?;
         // Code that a script compiles at run time gets the same globals.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
-        // If the script catches this error, its next instruction raises it again.
+        // Check regularly whether the script was killed. `pcall` cannot save it: the next instruction raises the error
+        // again.
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK), |_, _| {
             match host::check_interrupt() {
                 ScriptControl::GoOn => Ok(VmState::Continue),

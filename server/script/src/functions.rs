@@ -151,7 +151,7 @@ pub struct FunctionInfo {
     pub description: Option<Box<str>>,
     /// The flags that the function was registered with.
     pub flags: ScriptFlags,
-    /// Whether the function's runs have used undeclared keys.
+    /// Whether the function has ever accessed keys that FCALL did not list.
     pub reach: SharedKeyUsage,
 }
 

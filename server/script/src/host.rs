@@ -98,11 +98,11 @@ pub(crate) type CallbackResult = Result<MultiValue, Failure>;
 /// The maximum number of return values. Lua limits a call's stack to 8,000 values.
 pub(crate) const RESULTS_MAX: usize = 7990;
 
-/// The name of `sandbox.raising` in the interpreter's registry.
+/// The Lua registry key of `sandbox.raising`, the wrapper that turns a Rust function's failure into a Lua error.
 pub(crate) const RAISING_WRAPPER_KEY: &str = "raising";
 
-/// Wraps `run` as a Lua function that raises errors as Lua's own functions do. `call_host` in `server/lua/c/sandbox.c`
-/// describes the results that stand for a failure.
+/// Wraps `run` as a Lua function that raises errors as Lua's own functions do. A failure is returned as special values,
+/// which `call_host` in `server/lua/c/sandbox.c` describes and raises.
 pub(crate) fn create_raising_function(
     lua: &Lua,
     run: impl Fn(&Lua, MultiValue) -> CallbackResult + 'static,
@@ -184,7 +184,7 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(crate) fn memory_max() -> usize {
     const SCRIPT_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
-    /// A script may use `1 / CONTAINER_SHARE` of the container's memory, a little less than a full node leaves free.
+    /// A script may use the container's memory divided by this, a little less than a full node leaves free.
     const CONTAINER_MEMORY_DIVISOR: u64 = 6;
     rondache_system::os::container_memory_limit_bytes()
         .map_or(SCRIPT_MEMORY_BYTES_MAX, |bytes| SCRIPT_MEMORY_BYTES_MAX.min(bytes / CONTAINER_MEMORY_DIVISOR))
@@ -196,8 +196,8 @@ pub(crate) fn available_memory(lua: &Lua) -> usize {
     memory_max().saturating_sub(lua.used_memory())
 }
 
-/// Runs `work` without the memory limit. Without a limit, the interpreter also skips checks that would cost more than
-/// creating most values. `work` must keep to the limit with a [`Budget`].
+/// Runs `work` with the interpreter's memory limit off, because its checks cost more than creating most values. `work`
+/// must enforce the limit itself, with a [`Budget`].
 pub(crate) fn without_memory_limit<R, E: From<mlua::Error>>(
     lua: &Lua,
     work: impl FnOnce() -> Result<R, E>,
@@ -223,8 +223,8 @@ impl<'l> Budget<'l> {
         Self { lua, room: available_memory(lua), steps: 0 }
     }
 
-    /// Counts one value that is read or written. `buffered` is the length of the function's output including this
-    /// value. It counts twice, because it is copied into the interpreter at the end.
+    /// Call this for each converted value. Fails if the script was killed, or has no memory for twice `buffered`, the
+    /// output's length with this value. Twice, because the output is copied into the interpreter at the end.
     pub(crate) fn check_limits(&mut self, buffered: usize) -> Result<(), Failure> {
         self.steps = self.steps.wrapping_add(1);
         if self.steps.is_multiple_of(STEPS_PER_CHECK) {

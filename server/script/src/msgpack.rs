@@ -244,7 +244,7 @@ impl Reader<'_> {
             0xd0 => integer(i8::from_be_bytes(self.read_bytes()?).into()),
             0xd1 => integer(i16::from_be_bytes(self.read_bytes()?).into()),
             0xd2 => integer(i32::from_be_bytes(self.read_bytes()?).into()),
-            // Redis reads the largest unsigned numbers as negative ones.
+            // Read uint64 (0xcf) like int64, so values from 2⁶³ on become negative, as in Redis.
             0xcf | 0xd3 => integer(i64::from_be_bytes(self.read_bytes()?)),
             0xd9..=0xdb => self.read_len(1 << (kind - 0xd9)).and_then(|len| self.read_string(len)),
             0xdc | 0xdd => self.read_len(2 << (kind - 0xdc)).and_then(|len| self.read_array(len, depth)),

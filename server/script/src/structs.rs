@@ -89,8 +89,8 @@ impl<'f> Format<'f> {
                 _ => return Err(Failure::Argument(1, format!("invalid format option '{}'", option as char))),
             };
             let alignment = if matches!(option, b'c' | b's' | b'x') { 1 } else { len.min(self.alignment) };
-            // Compute the padding with a mask, as the original library does. For a length of 3 bytes a modulo would
-            // differ.
+            // Compute the padding with a mask, as Redis's `struct` library does. A modulo would give another result for
+            // an alignment that is no power of two, such as 3.
             let mask = alignment.max(1) - 1;
             let padding = (mask + 1 - (position & mask)) & mask;
             return Ok(Some(Field { option, len, padding }));

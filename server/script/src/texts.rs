@@ -36,7 +36,7 @@ pub fn parse_digest(text: &[u8]) -> Option<Digest> {
     Some(digest)
 }
 
-/// Which keys a script has used so far.
+/// Whether a script's runs have accessed only the keys declared in KEYS, or others too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyUsage {
     /// The script has not completed a run yet.
@@ -78,17 +78,17 @@ pub struct Script {
     pub flags: ScriptFlags,
     /// The offset of the code, after a line that names the engine.
     pub(crate) code_at: usize,
-    /// Whether the script's runs have used undeclared keys.
+    /// Whether the script has ever accessed keys that were not declared in KEYS.
     pub reach: SharedKeyUsage,
     /// The id of the [`ScriptCache`] it belongs to. A process may run several nodes.
     of_texts: u64,
-    /// Cleared when the script is dropped, because threads may still have it compiled.
+    /// Cleared when the script leaves the cache, so that threads stop using their compiled copies of it.
     is_known: AtomicBool,
     /// Whether the script comes from SCRIPT LOAD.
     is_loaded: AtomicBool,
     /// Whether the script was ever called with EVALSHA.
     is_named: AtomicBool,
-    /// The value of [`ScriptCache::newest`] at the last use.
+    /// The cache's LRU clock, [`ScriptCache::newest`], at the script's last use.
     used_at: AtomicU64,
 }
 
@@ -127,7 +127,7 @@ pub struct ScriptCache {
     evicted: AtomicU64,
     /// The length of all texts.
     len: AtomicU64,
-    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many are shared: see
+    /// Counts the scripts from EVAL that EVALSHA has called, to limit how many of them are sent to the other nodes: see
     /// [`ScriptCache::should_share_after_evalsha`].
     shared: AtomicU64,
 }
@@ -157,9 +157,9 @@ impl ScriptCache {
         self.by_digest.lock().get(digest).cloned()
     }
 
-    /// Records an EVALSHA, and returns whether to share the script with the cluster. That is needed at the first
-    /// EVALSHA of a script from EVAL: its client relies on the digest, so the next owner needs the script, too. At most
-    /// `EVAL_SCRIPTS_MAX` scripts are shared, because other nodes never drop them. Each 32 KiB count as one more.
+    /// Records an EVALSHA, and returns whether to send the script to the other nodes. A script from EVAL is sent at its
+    /// first EVALSHA, so that the digest still works when a slot moves. Other nodes never drop such scripts, so at most
+    /// `EVAL_SCRIPTS_MAX` are sent. Each 32 KiB of text count as one more script.
     #[inline]
     pub fn should_share_after_evalsha(&self, script: &Script) -> bool {
         !script.is_named.load(Relaxed)

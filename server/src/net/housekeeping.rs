@@ -88,7 +88,7 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
     let mut clients = Vec::new();
     let mut sum = 0;
     for client in node.clients.all() {
-        // Clients that are already closing will free their memory soon.
+        // Skip clients that are already closing: they will free their memory soon.
         if client.mailbox.is_closing() {
             continue;
         }

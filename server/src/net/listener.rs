@@ -143,8 +143,8 @@ pub(super) fn connection_refusal(node: &Node, peer: IpAddr) -> Option<&'static s
     if settings.is_protected_mode_active() && !peer.to_canonical().is_loopback() {
         return Some(PROTECTED_MODE_ERROR);
     }
-    // The node does not know the cluster's users yet. A client that connects now would not have to authenticate, and
-    // would stay connected.
+    // Refuse clients until the cluster's users are known. A client that connected now would need no password, and would
+    // stay logged in.
     if !settings.cluster.secret.is_empty() && !node.cluster.catalog.read(Catalog::is_initialized) {
         return Some(JOINING_CLUSTER_ERROR);
     }

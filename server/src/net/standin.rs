@@ -42,7 +42,8 @@ use crate::remote::worker::Worker;
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
 
-/// The bits of [`Client::missed_multi_bits`], in the order in which `sync_transaction_state` applies them.
+/// The bits of [`Client::missed_multi_bits`]: what happened to a client's transaction while a script held up its
+/// worker. `sync_transaction_state` applies them in this order.
 mod step {
     pub(super) const TRANSACTION_ENDED: u8 = 1;
     pub(super) const TRANSACTION_OPENED: u8 = 1 << 1;
@@ -57,7 +58,7 @@ thread_local! {
     static SOCKETS: RefCell<HashMap<u64, ClientSocket>> = RefCell::default();
     /// The worker's node. [`serve_idle_clients`] takes it out while it runs, which prevents re-entry.
     static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
-    /// The worker state for commands that this module runs. Created on first use.
+    /// A second worker state, for commands that run while a script occupies the regular one. Created on first use.
     static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
@@ -100,7 +101,7 @@ fn apply_missed_transaction_steps(node: &Node, session: &mut Session) {
     }
 }
 
-/// Whether this module has replied to a request.
+/// Whether a request has got its reply while a script holds up the worker.
 enum ReplyStatus {
     /// The request has got a reply.
     Given,
@@ -108,7 +109,7 @@ enum ReplyStatus {
     None,
 }
 
-/// Serves the idle clients of this thread.
+/// While a script holds up this thread, replies to new requests of its clients that have no command in progress.
 fn serve_idle_clients() {
     let Some(node) = NODE.take() else { return };
     let idle: Vec<_> = SOCKETS.with_borrow(|sockets| {
@@ -145,7 +146,7 @@ fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Trans
         // Removes the served requests from the socket. Only this thread reads from it, so they are the bytes that were
         // peeked.
         let _ = transport.take_peeked(&mut buf[..served]);
-        // Replies that the socket does not take are lost, so no later one may follow them.
+        // Close the connection after a partial write: the rest is not buffered, so later replies would be out of step.
         if transport.write_directly(&out).ok() != Some(out.len()) {
             client.mailbox.close(CloseReason::OutputLimit);
         }
@@ -179,14 +180,15 @@ fn reply_during_busy_script(
         session.update_is_plain();
         execute_request(node, &mut session, request, out);
     } else {
-        // Leave the command to the connection's own task, because it needs the real session.
+        // Leave the command until the script has ended: it needs the connection's session, which is not accessible
+        // here.
         return ReplyStatus::None;
     }
     let before = client.missed_multi_bits.load(Relaxed);
     let steps = match (was_open, client.facts.lock().queued.is_some()) {
         (false, false) => before,
         (false, true) => before | step::TRANSACTION_OPENED,
-        // This module never queues commands, so a command inside a transaction has failed, and EXEC must abort.
+        // No command is queued while a script holds up the worker. So this one was refused, and EXEC must abort.
         (true, true) => before | step::TRANSACTION_FAILED,
         (true, false) => step::TRANSACTION_ENDED,
     };

@@ -42,8 +42,8 @@ thread_local! {
 
 /// A connection with TLS.
 ///
-/// Only its own thread uses it, so the lock is always free. [`standin`](crate::net::standin) uses it while the
-/// connection's own task does not run.
+/// The lock is never contended, because only one thread uses the stream: in the connection's task, or in
+/// [`standin`](crate::net::standin) while a script holds up that task.
 pub(crate) struct TlsStream {
     socket: TcpStream,
     state: Mutex<State>,
@@ -92,8 +92,8 @@ impl TlsStream {
         &self.socket
     }
 
-    /// Performs the handshake. `turns` has one permit, which the handshakes of a thread share: before each of their
-    /// computations, the thread's other tasks run. So a flood of handshakes does not delay connected clients.
+    /// Performs the handshake. Before each costly step it takes the thread's only permit from `turns`, and yields to
+    /// other tasks. So a flood of handshakes does not delay connected clients.
     pub(crate) async fn handshake(&self, turns: &Semaphore) -> io::Result<()> {
         loop {
             match self.flush() {
@@ -301,14 +301,14 @@ impl State {
                 Ok(ConnectionState::EncodeTlsData(mut message)) => {
                     append_handshake_message(&mut self.unsent, |room| message.encode(room))?;
                 }
-                // The message is already in `unsent`, which is sent before anything else.
+                // Report the message as sent: it is already in `unsent`, which goes out before anything else.
                 Ok(ConnectionState::TransmitTlsData(sent)) => sent.done(),
                 Ok(ConnectionState::PeerClosed | ConnectionState::Closed) => {
                     self.has_ended = true;
                     return Ok(done + discard);
                 }
                 Ok(ConnectionState::BlockedHandshake | ConnectionState::WriteTraffic(_)) => return Ok(done + discard),
-                // Only configurations that accept early data have further states.
+                // The remaining states belong to TLS early data, which is not enabled.
                 Ok(_) => return Err(io::ErrorKind::InvalidData.into()),
                 Err(error) => {
                     self.encode_alert();
@@ -337,7 +337,7 @@ impl State {
         if self.is_broken {
             return None;
         }
-        // There is no complete record in `received`, so nothing is processed.
+        // This call only fetches the handle. It consumes no input, because `received` holds no complete record.
         match self.connection.process_tls_records(&mut self.received).state {
             Ok(ConnectionState::WriteTraffic(traffic)) => Some(traffic),
             _ => None,

@@ -31,8 +31,8 @@ pub(crate) enum Transport {
     Tls(Box<TlsStream>),
 }
 
-/// Marks the socket as drained (or full), because it returned (or accepted) less than possible. This saves a system
-/// call that would only return `WouldBlock`.
+/// Clears tokio's readiness flag after a short read or write, which shows that the socket is drained or full. This
+/// saves a system call that would only return `WouldBlock`.
 pub(super) fn clear_readiness(stream: &TcpStream, interest: Interest) {
     let _ = stream.try_io(interest, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
 }

@@ -24,7 +24,7 @@ pub(super) struct Unsent {
     bytes: Vec<u8>,
     /// How many of `bytes` were sent.
     sent: usize,
-    /// The strings, each with its offset in `bytes`.
+    /// The long strings, each with the offset in `bytes` at which it is inserted when sending.
     strings: VecDeque<(usize, SharedString)>,
     /// How much of the first string was sent.
     string_sent: usize,

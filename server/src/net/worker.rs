@@ -43,7 +43,7 @@ const BUSY_AFTER_MS: u64 = 10;
 /// A worker is held up if its runtime has run no timer for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
 
-/// The largest number of reserve workers. They stay until the node ends, and are used again.
+/// The most extra workers that are started while scripts hold up all others. They are reused until the node ends.
 const RESERVE_WORKERS_MAX: usize = 8;
 
 /// An item in a worker's queue.
@@ -119,7 +119,7 @@ impl Queue {
     }
 }
 
-/// A reserve worker.
+/// The queue and thread of an extra worker, which serves new clients while scripts hold up all others.
 type ReserveWorker = (Arc<Queue>, thread::JoinHandle<()>);
 
 /// Distributes sockets to the workers.
@@ -187,7 +187,8 @@ impl Workers {
         while node.shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
             let reserve: Vec<_> = self.reserve.lock().iter().map(|(queue, _)| queue.clone()).collect();
             for queue in self.queues.iter().chain(&reserve) {
-                // A worker without a recent heartbeat is running a long command, so the node must not be idle.
+                // Keep the node awake if a worker misses its heartbeats, because an idle node does not detect stuck
+                // workers.
                 if queue.ms_since_heartbeat(clock::boot_ms()) > 2 * IDLE_ROUND_MS {
                     node.stay_awake();
                 }
@@ -245,7 +246,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
         tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, on_beat));
         let tracker = tokio_util::task::TaskTracker::new();
         if index == 0 {
-            // One worker sends all published messages, so that the messages of a client keep their order.
+            // Only worker 0 forwards pub/sub messages to other nodes, so that a client's messages keep their order.
             tokio::spawn(broadcast::run(node.clone()));
             tokio::spawn(sharing::apply_catalog_code_forever(node.clone()));
         }
@@ -258,7 +259,8 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
                         Some(Incoming::Client(accepted)) => {
                             Connection::new(accepted, &node).map(|connection| drop(tracker.spawn(connection.run())))
                         }
-                        // This connection may outlive the clients, because other nodes wait for its replies.
+                        // Spawn it outside `tracker`, so that it keeps serving the other node while clients close at
+                        // shutdown.
                         Some(Incoming::Peer(socket)) => {
                             PeerConnection::new(socket, &node).map(|connection| drop(tokio::spawn(connection.run())))
                         }
@@ -274,7 +276,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
                 }
             }
         }
-        // From here on this thread accepts no connection, so that none misses the order to close.
+        // Stop accepting connections before closing the clients, so that no new client misses the order to close.
         queue.receiver.lock().close();
         for client in node.clients.all() {
             client.mailbox.close(CloseReason::Shutdown);

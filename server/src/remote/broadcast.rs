@@ -43,7 +43,7 @@ const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// opens only occasionally.
 const SEND_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size of the socket's send buffer. It is small, because the messages of all clients wait in it.
+/// The size of the socket's send buffer. It is small, because a backlog there would delay every client's messages.
 const SEND_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A batch of published messages, shared by the queues of all peers.

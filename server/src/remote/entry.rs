@@ -75,7 +75,7 @@ pub(crate) enum Progress {
     Waiting,
     /// This node's own writes must first be acknowledged by replicas.
     Written(Vec<UnackedWrite>),
-    /// Large replies must be sent first: see [`RemoteBatch::take_ready`].
+    /// Many reply bytes are buffered. Send the complete replies to the client first: see [`RemoteBatch::take_ready`].
     Partial,
     /// Every request of the batch has a reply or has failed.
     Complete,
@@ -95,8 +95,8 @@ impl<'e> EntryNode<'e> {
         Self { node, session, worker, blocked_locally: None }
     }
 
-    /// Executes a batch. Returns why it ended, and the key of the requests that still need replies or
-    /// acknowledgements.
+    /// Executes a batch. Returns why it ended, and a handle for its requests that still await remote replies or
+    /// replicas' acknowledgements, if any.
     pub(crate) fn execute_and_collect_remote(
         &mut self,
         parser: &mut RequestParser,
@@ -146,8 +146,8 @@ impl<'e> EntryNode<'e> {
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
-            // Drop requests for dead nodes only after the retry pause and before the deadline. The next round may pick
-            // the same dead owner, and must not spin.
+            // Drop a split command's requests for dead nodes, but only after the backoff and before the deadline. They
+            // may be created again for the same dead owner, and this loop would spin.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
             if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
@@ -207,8 +207,8 @@ impl<'e> EntryNode<'e> {
         }
     }
 
-    /// Starts the next round of a multi-round batch, once all replies have arrived. Returns whether there are new
-    /// requests.
+    /// Once all replies have arrived, adds the next requests of a command that needs several round trips, such as WAIT.
+    /// Returns whether there are any.
     fn begin_next_round(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) -> bool {
         let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
         let Some(remote) = links.batch_mut(key) else { return false };
@@ -287,7 +287,8 @@ impl<'e> EntryNode<'e> {
         };
         // Use a separate session, because the client's own may already have another database or an open transaction.
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
-        // Scripts need the client's permissions for their nested commands. The requests themselves are already checked.
+        // Pass on the user, for the ACL checks of commands that scripts call. The requests themselves are already
+        // checked.
         session.login.user.clone_from(&self.session.login.user);
         session.adopt_request_options(&manner, worker.links.origin());
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
@@ -295,8 +296,8 @@ impl<'e> EntryNode<'e> {
         session.pushes.tracking = self.session.pushes.tracking.take();
         let watch = self.session.watch.take_if(|_| manner.is_watched);
         let is_unwatched = manner.is_watched && watch.is_none();
-        // The watched keys belong to another node now, so the transaction must abort, unless an earlier owner has
-        // already executed it.
+        // If another node held the client's WATCH, changes may have been missed, so use a watch that aborts EXEC. A
+        // retry of a transaction that has already run still gets its stored reply.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
         session.update_is_plain();
         let mut parser = RequestParser::new(RequestLimits::default());
@@ -316,7 +317,7 @@ impl<'e> EntryNode<'e> {
             self.session.modes.closes |= session.modes.closes;
         }
         if manner.is_watched && !is_unwatched {
-            // If the transaction was not executed yet, the client keeps watching.
+            // Give the WATCH back to the client's session. It is still set if the transaction has not run yet.
             self.session.watch = session.watch.take();
         } else if matches!(remote.kind, Kind::Plain(PlainBatchState { begins_watch: true, .. }))
             && remote.items.len() == 1
@@ -346,7 +347,7 @@ impl<'e> EntryNode<'e> {
                 Status::Unknown => remote.set_request_state(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
                 Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
-                // `Unconfirmed` and `Lost` only concern writes that have waited for replicas.
+                // `Later` leaves the request waiting. The other two arise only after a wait for replicas, so not here.
                 Status::Later | Status::Unconfirmed | Status::Lost => {}
             }
             from = *end;
@@ -371,8 +372,8 @@ fn can_share_batch(remote: &RemoteBatch, before: usize, after: usize) -> bool {
 /// The error for a request that was not executed before its deadline.
 fn timeout_failure(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
     match item.target {
-        // Without a quorum, `partition-policy majority` allows no failover. The slot is then unreachable, not between
-        // owners.
+        // Report `BetweenOwners` only if a failover is possible. Under `partition-policy majority` without a quorum it
+        // is not, so the slot counts as unreachable.
         Target::Owner if cluster.may_write() && !matches!(cluster.routing.route(item.slot), Route::Peer(_)) => {
             ForwardFailure::BetweenOwners
         }
@@ -416,7 +417,8 @@ impl RemoteRequestCollector for RemoteBatch {
                     | ExecutionTarget::Units
                     | ExecutionTarget::FirstReady
             );
-        // The replies of earlier requests must not wait for a blocked one.
+        // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
+        // blocking.
         if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
@@ -461,7 +463,8 @@ impl RemoteRequestCollector for RemoteBatch {
             ExecutionTarget::Here => {}
             ExecutionTarget::Owner(slot) => {
                 let mut new_request = NewRequest { slot, ..new_request };
-                // The owner must know of an earlier WATCH. If it has lost that one, the new one must not stand for it.
+                // Tell the owner if the client already watches keys. If that earlier WATCH was lost, EXEC must abort
+                // despite this new one.
                 new_request.manner.is_watched =
                     is_watch && (session.watch.is_some() || session.remote.watched != Slots::None);
                 let new_request =
@@ -532,7 +535,7 @@ impl RemoteRequestCollector for RemoteBatch {
     }
 }
 
-/// Whether a read may share its reply with equal ones: see `links/merging.rs`.
+/// Whether a read may share one reply with identical queued reads: see `links/merging.rs`.
 fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &RequestOptions) -> bool {
     spec.can_share_reply()
         && manner.client == 0
@@ -556,7 +559,7 @@ fn with_shield_reader(
     let patience = match reader.patience {
         LoadWaitMode::None => LoadWaitMode::None,
         _ if !keys.any(|key| executor.settings.shield.protecting_rule(key).is_some()) => LoadWaitMode::None,
-        // A blocked request must be the only one of its batch.
+        // Let the read block at the owner only if it is alone in its batch. Otherwise this node polls by retrying it.
         LoadWaitMode::Blocks if new_request.at == 0 && remote.is_empty() => LoadWaitMode::Blocks,
         _ => LoadWaitMode::Retries,
     };
@@ -629,7 +632,7 @@ fn push_cross_slot_transaction(
     });
     units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
     units.start_stage(remote);
-    // If the WATCH is held on this node, keep it: the transaction's first unit has yet to check it.
+    // If the WATCH is held on this node, keep it: the request for the watched slot has yet to check it.
     let keeps_watch = session.watch.is_some();
     remote.kind =
         Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db(), keeps_watch });
@@ -655,7 +658,7 @@ fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOpti
         no_touch: session.modes.no_touch,
         ..RequestOptions::default()
     };
-    // The owner must be able to recognise the client's own writes.
+    // With CLIENT TRACKING NOLOOP, send the client's id, so that its own writes cause no invalidations for it.
     manner.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
     if needs_client || manner.is_noloop {
         manner.client = session.client.id;
@@ -664,7 +667,7 @@ fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOpti
     manner
 }
 
-/// Adds one part per slot: the same command with the slot's keys.
+/// Splits a multi-key command into one request per slot, each with that slot's keys.
 fn push_split(
     executor: &mut Executor<'_, '_>,
     args: &Args<'_>,
@@ -689,7 +692,8 @@ fn push_split(
     remote.gathers.push(SplitCommand { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
 }
 
-/// Adds one part for this node, and one per peer that owns slots. Pub/sub and scripting commands go to all live peers.
+/// Adds a copy of the request for this node, and for each peer that owns slots. Pub/sub and scripting commands go to
+/// all live peers.
 fn push_for_all_nodes(
     routing: &Routing,
     args: &Args<'_>,
@@ -768,7 +772,7 @@ fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
 /// Moves a WATCH into the client's session, if it waited for an owner and then ran on this node. Otherwise the
 /// transaction would abort although no key has changed.
 fn adopt_local_watch(session: &mut Session, watch: Watch) {
-    // Later commands of the batch may have ended the watch, or begun another.
+    // Adopt the WATCH only if later commands of the batch have neither ended it nor begun a local one.
     if session.remote.watched != Slots::None && session.watch.is_none() {
         (session.watch, session.remote.watched) = (Some(watch), Slots::None);
     }

@@ -72,8 +72,8 @@ pub(super) async fn reply_after_replica_acks(
         let _ = frame::encode(frames, kind::REPLY, 0, &payload, FRAME_LEN_MAX);
     });
     if writes.len() < count && node.hub.interest().is_tracking() {
-        // Keys that the same frame read may have changed since, and their invalidations may have been sent before this
-        // reply.
+        // The frame also has reads, and invalidations of their keys may have overtaken this delayed reply. So
+        // invalidate everything that the entry node's clients have cached.
         late.push_invalidation(Invalidation::All);
     }
 }

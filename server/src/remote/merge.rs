@@ -14,13 +14,13 @@ use rondache_request::{encode::parse_reply_header, failure::ForwardFailure};
 
 use super::batch::RemoteBatch;
 
-/// A split command. Its parts are consecutive requests of a [`RemoteBatch`].
+/// A command that was split over slots or nodes. Its parts are consecutive requests of a [`RemoteBatch`].
 #[derive(Clone, Debug)]
 pub(crate) struct SplitCommand {
     pub(crate) merge: Merge,
     /// The number of parts.
     pub(crate) parts: usize,
-    /// For each element of the parts' arrays in turn, its position in the combined array.
+    /// Restores the order of keys, as for MGET: the n-th element of the concatenated replies belongs at `places[n]`.
     pub(crate) places: Vec<u32>,
     pub(crate) is_resp3: bool,
 }
@@ -43,7 +43,7 @@ impl SplitCommand {
     pub(crate) fn write_parts(&self, replies: &[Result<&[u8], ForwardFailure>], is_write: bool, out: &mut Vec<u8>) {
         let version = if self.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         if self.merge == Merge::Keyspace {
-            // INFO must not fail because another node sent no reply.
+            // Treat a failed node's report as empty, so that INFO still succeeds.
             let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", string_reply_text)).collect();
             return ReplyWriter::new(out, version)
                 .verbatim(*b"txt", info::merge_keyspace_sections(&reports).as_bytes());
@@ -57,7 +57,8 @@ impl SplitCommand {
                 let replies: Vec<&[u8]> = replies.iter().copied().flatten().collect();
                 self.merge(&replies, &mut ReplyWriter::new(out, version));
             }
-            // If one part ran, or may have run, an error that says "nothing was executed" would be wrong.
+            // Reply `UNKNOWN` if another part of the write may have run. This part's error would claim that nothing
+            // has.
             Some(failed) if is_write && !may_have_run(failed) && replies.iter().any(|reply| may_have_run(*reply)) => {
                 ReplyWriter::new(out, version).error(ForwardFailure::OutcomeUnknown.to_string());
             }

@@ -106,7 +106,7 @@ impl Owner {
                 let (status, len) = reply.statuses_and_lens().next().unwrap();
                 return (status, show_reply(&reply.bytes()[..len]));
             }
-            // The slots' positions come before the reply.
+            // Skip the frame with replication positions, which precedes the reply frame.
             out.drain(..len);
         }
     }

@@ -51,8 +51,7 @@ use super::{
     worker::{Worker, with_worker},
 };
 
-/// After this silence TCP checks whether the peer is still there: the peer may have closed the link while the network
-/// was down.
+/// The idle time before TCP keepalive probes start. They detect a peer that closed the link while the network was down.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Once the replies to one socket read reach this size, the remaining frames are rejected, and the entry node sends
@@ -69,7 +68,8 @@ pub(crate) struct PeerConnection {
     serving: LinkServer,
     /// Replies that the socket has not taken yet. While there are any, nothing more is read.
     unsent: Vec<u8>,
-    /// The published messages of the last read. While there are any, nothing more is read.
+    /// Pub/sub messages from the last socket read that are not delivered yet. While there are any, nothing more is
+    /// read.
     published: Vec<Box<[u8]>>,
     charge: InFlightCharge,
 }
@@ -85,7 +85,7 @@ pub(crate) struct LinkServer {
     clients: HashMap<u64, Box<Session>>,
     /// Set by a request that blocks.
     blocked: Option<BlockedHandle>,
-    /// Blocked clients: the guard that ends the wait, and their ids at this node.
+    /// For each blocked client, by its id at the entry node: a guard that ends the wait when dropped, and its id here.
     waiting: HashMap<u64, (DropGuard, u64)>,
     /// The queue for invalidations and delayed replies.
     pub(crate) late: Arc<DeferredFrameQueue>,
@@ -259,7 +259,8 @@ impl LinkServer {
                 let tracking = &self.node.hub.tracking;
                 if forward::decode_track(frame.payload).map_err(io::Error::other)? {
                     tracking.add_follower(&self.late);
-                    // Sent after the registration, so that every later change is reported.
+                    // Confirm the start of change reports only after registering, so that no later change goes
+                    // unreported.
                     write_invalidation(Invalidation::Begun, out);
                 } else {
                     tracking.remove_follower(&self.late);
@@ -275,7 +276,7 @@ impl LinkServer {
                 self.node.blocked.unblock(&self.node.stats, id, with_error);
                 Ok(())
             }
-            // A newer peer may send frames that this version does not know.
+            // Ignore unknown frames, which a newer peer may send.
             _ => Ok(()),
         }
     }
@@ -301,7 +302,7 @@ impl LinkServer {
                         self.reply_later(forward.id, &group.manner, blocked);
                         return Ok(());
                     }
-                    // Entry nodes send a blocking request alone in its frame, so this one is invalid.
+                    // Cancel the blocked request: it is invalid, because a blocking request must be alone in its frame.
                     blocked.abandon(&self.node);
                 }
                 break;
@@ -342,11 +343,12 @@ impl LinkServer {
     /// Replies to a frame once its only request is no longer blocked.
     fn reply_later(&mut self, id: u64, manner: &RequestOptions, blocked: BlockedHandle) {
         let ended = CancellationToken::new();
-        // A read that waits for a load needs no entry: it has no client state here, and waits only briefly.
+        // Register the wait so that it can be cancelled. A read that waits for a load has no client id, and ends soon
+        // anyway.
         if manner.client != 0 {
             let before = self.waiting.insert(manner.client, (ended.clone().drop_guard(), blocked.client_id()));
-            // A client with watched keys keeps its local id. Do not cancel its earlier wait then: that wait is over,
-            // and the id now belongs to the new one.
+            // Clean up the client's previous wait, unless it had the same local id, as happens while the client watches
+            // keys. Cancelling by that id would end the new wait.
             self.cancel_blocked_client(before.filter(|(_, id)| *id != blocked.client_id()));
         }
         tokio::spawn(late::reply_when_unblocked(self.node.clone(), id, blocked, ended, self.late.clone()));
@@ -385,8 +387,8 @@ impl LinkServer {
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
         session.adopt_request_options(manner, group.first.origin);
         session.login.user = user;
-        // The link on which the client watched its keys is gone, or the slot belonged to another node meanwhile. So the
-        // transaction is aborted, unless it is a retry of one that was executed before.
+        // The client's WATCH is unknown here if its link broke or the slot has moved. Then make EXEC abort. A retry of
+        // a transaction that has already run still gets its stored reply.
         let is_unwatched = manner.is_watched && session.watch.is_none();
         if is_unwatched {
             session.watch = Some(Watch::broken());
@@ -426,7 +428,7 @@ impl LinkServer {
         {
             self.clients.insert(manner.client, own);
         }
-        // Sets the index of each write's request in the frame.
+        // Convert each unacknowledged write's request index from within this group to within the whole frame.
         for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {
             let nth = if group.manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.reply_count() + nth);

@@ -61,7 +61,8 @@ async fn run_peer_link(node: Arc<Node>, peer: PeerIndex) {
         tracing::debug!(%error, peer = peer.0, "a link to another node ended");
     }
     if with_worker(|worker| worker.links.on_link_lost(peer, Instant::now())) {
-        // Invalidations of the peer's keys may have been missed, whichever node owns these keys now.
+        // The link carried invalidations for client-side caching, and some may be lost. So invalidate the clients'
+        // caches.
         node.hub.tracking.invalidate_after_missed_changes();
     }
 }
@@ -165,12 +166,12 @@ pub(crate) fn handle_owner_frame(
                 Invalidation::KeyBy(writer, key) => tracking.invalidate_remote_change(Some(writer), key),
                 Invalidation::ReadBy(reader, key) => _ = tracking.record_read_if_local_client(reader, key),
                 Invalidation::All => tracking.invalidate_all_on_remote_change(),
-                // The peer reports changes only from now on, so values that were read earlier may be outdated.
+                // The peer reports changes only from now on, so invalidate the values that clients have cached before.
                 Invalidation::Begun => tracking.invalidate_after_missed_changes(),
             }
             Ok(())
         }
-        // A newer peer may send frames that this version does not know.
+        // Ignore unknown frames, which a newer peer may send.
         _ => Ok(()),
     }
 }
@@ -179,7 +180,8 @@ pub(crate) fn handle_owner_frame(
 const FRAME_BUFFER_RETAINED_MAX: usize = 256 * 1024;
 
 thread_local! {
-    /// A spare buffer for incomplete frames. All links of a thread share it, because there may be thousands.
+    /// A spare buffer for incomplete frames, shared by the thread's links. There may be too many links to keep one
+    /// each.
     static SPARE_FRAME_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 

@@ -13,10 +13,10 @@ use rondache_request::{
 };
 use rondache_store::{SHARDS, Store};
 
-/// How many records are prepared before the first of them is applied.
+/// How many replication records are parsed, and have their keys prefetched, before the first of them is applied.
 const PREFETCHED_RECORDS_MAX: usize = 64;
 
-/// A prepared record.
+/// A record of the replication stream that is ready to be applied.
 pub(super) enum PreparedRecord<'f> {
     /// An effect whose command was parsed.
     Effect(ParsedEffect<'f>),
@@ -35,15 +35,15 @@ pub(super) struct ParsedEffect<'f> {
     pub(super) key: Option<HashedKey>,
 }
 
-/// The next records, and their words.
+/// The next replication records to apply, and the byte ranges of their commands' arguments.
 pub(super) struct PrefetchWindow<'f> {
     pub(super) records: Vec<PreparedRecord<'f>>,
     pub(super) words: Vec<ArgRange>,
 }
 
 impl<'f> PrefetchWindow<'f> {
-    /// An empty window with room for `PREFETCHED_RECORDS_MAX` SETs, because growing would cost more than a small
-    /// frame's effects.
+    /// Preallocates room for `PREFETCHED_RECORDS_MAX` SET commands. Growing the vectors would take longer than applying
+    /// a small frame.
     pub(super) fn new() -> Self {
         Self {
             records: Vec::with_capacity(PREFETCHED_RECORDS_MAX),
@@ -51,7 +51,7 @@ impl<'f> PrefetchWindow<'f> {
         }
     }
 
-    /// Prepares the next records. Returns `false` if there are none.
+    /// Parses the next replication records, and prefetches their keys. Returns `false` if there are none.
     ///
     /// # Errors
     /// The input is no valid record.
@@ -98,7 +98,7 @@ impl<'f> PrefetchWindow<'f> {
 }
 
 impl<'f> ParsedEffect<'f> {
-    /// The effect's arguments. `words` are those of its window.
+    /// The effect's arguments. `words` must come from the `PrefetchWindow` that parsed it.
     pub(super) fn args<'w>(&self, words: &'w [ArgRange]) -> Args<'w>
     where
         'f: 'w,

@@ -52,7 +52,7 @@ use super::{
     inbound::{Inbound, SentRefusal},
 };
 
-/// The longest record that may be sent in parts.
+/// The longest replication record that may be reassembled from several `Record::Part`s.
 const RECORD_LEN_MAX: usize = 1 << 30;
 
 /// The command context for applying effects. Its time is 0, at which no key has expired.
@@ -62,7 +62,7 @@ const REPLICA_COMMAND_CONTEXT: CommandContext =
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
 const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
 
-/// Applies one stream, over one connection. Its state is kept for the next connection.
+/// Applies an owner's replication stream while one connection lasts. `inbound` survives for the next connection.
 pub struct Applier {
     replication: Arc<Replication>,
     from: Identity,
@@ -77,14 +77,14 @@ pub struct Applier {
 #[derive(Default)]
 struct Scratch {
     out: Vec<u8>,
-    /// Slots of the current frame that were refused already.
+    /// The slots for which a record of the current frame was refused. The owner is notified only once per frame.
     refused: Vec<u16>,
     /// The number of evictions among the current frame's effects.
     deleted: usize,
     /// The number of effects of the current frame that were executed.
     applied: u64,
     arriving: KeyCountEstimator,
-    /// Whether the current frame has copies of keys.
+    /// Whether the current frame has stored keys of a slot that is being copied to this node.
     has_copies: bool,
 }
 
@@ -110,7 +110,8 @@ impl KeyCountEstimator {
         }
         self.count += 1;
         self.count.is_multiple_of(KEYS_PER_ESTIMATE).then(|| {
-            // Underestimate by one standard deviation, and cap the estimate, because an oversized table would stay.
+            // Underestimate by one standard deviation, and cap the estimate, because an oversized table would keep its
+            // memory.
             let expected = (self.count - self.count.isqrt()) * ((1 << 32) - position) / (position - self.first).max(1);
             expected.min(self.count * KEYS_PER_ESTIMATE) as usize
         })
@@ -136,8 +137,8 @@ struct FrameApplier<'f, 'e, 's> {
 }
 
 impl Applier {
-    /// The applier of a stream from the node `from`. A new `session` means a new stream, of which nothing was applied
-    /// yet.
+    /// The applier of a stream from the node `from`. If `session` differs from that of the last connection, the owner
+    /// has recreated the stream, and it starts from the beginning.
     #[must_use]
     pub fn new(replication: &Arc<Replication>, from: Identity, stream: u16, session: u64) -> Self {
         let inbound = {
@@ -153,14 +154,14 @@ impl Applier {
         let clients = &replication.node.clients;
         let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let client = clients.register(nowhere, nowhere, -1, 0);
-        // This client is internal: CLIENT LIST and CLIENT KILL must not find it.
+        // Unregister this internal client at once, so that CLIENT LIST and CLIENT KILL do not find it.
         clients.remove(client.id);
         Self {
             replication: replication.clone(),
             from,
             inbound,
             session: Session::new(client, Caller::Replication),
-            // The owner has replaced random choices by their results, so the seed does not matter.
+            // Any random seed will do: effects are deterministic, such as SREM instead of SPOP.
             tools: ThreadResources::new(0),
             scratch: Scratch::default(),
             charge: replication.node.memory.charge(0),
@@ -173,8 +174,8 @@ impl Applier {
         self.inbound.lock().applied
     }
 
-    /// Appends the earlier refusals, because the connection that carried them may have broken. They are sent first on a
-    /// connection, before the position. The owner ignores refusals of replicas that it has rebuilt since.
+    /// Repeats the notices of refused records at the start of a connection, because the previous one may have lost
+    /// them. They must precede the applied position. The owner ignores those about replicas that it has rebuilt since.
     pub(crate) fn append_earlier_refusals(&self, acks: &mut Vec<u8>) {
         for (slot, SentRefusal { position, at, reason }) in &self.inbound.lock().refusals {
             put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });
@@ -252,8 +253,8 @@ impl Applier {
 }
 
 impl FrameApplier<'_, '_, '_> {
-    /// Applies records. `parts` contains the beginning of a record that is sent in parts. `None`: the records are
-    /// themselves such a record, in which parts are not allowed.
+    /// Applies records. `parts` buffers a long record that arrives in several `Record::Part`s. It is `None` while the
+    /// reassembled record is applied, because parts cannot nest.
     fn apply_all(&mut self, mut coming: Records<'_>, mut parts: Option<&mut Vec<u8>>) -> Result<(), ReplicateError> {
         let mut window = PrefetchWindow::new();
         while window.fill(&mut coming, &self.replication.node.store)? {
@@ -284,7 +285,7 @@ impl FrameApplier<'_, '_, '_> {
 
     fn apply_non_effect_record(&mut self, record: Record<'_>) {
         match record {
-            // The effect's words are malformed.
+            // An effect gets here only if its arguments could not be parsed, so refuse it.
             Record::Effect(effect) => self.refuse_record(effect.head.slot, effect.head.at.epoch, Refusal::Diverged),
             Record::Entry(entry) => {
                 let result = self.store_copied_key(&entry);
@@ -317,7 +318,8 @@ impl FrameApplier<'_, '_, '_> {
                     }
                 });
             }
-            // These records need only the frame's acknowledgement. A part within a part is ignored.
+            // Nothing to apply: acknowledging the frame is enough. A `Part` gets here only if it is wrongly nested in
+            // another.
             Record::Heartbeat { .. } | Record::CaughtUp { .. } | Record::Part { .. } => {}
         }
     }
@@ -366,8 +368,8 @@ impl FrameApplier<'_, '_, '_> {
         }
     }
 
-    /// Ends the slot's replica, and sends a refusal to the record's sender, once per frame. A record from a node that
-    /// is not the replica's source leaves the replica intact.
+    /// Refuses a record: stops replicating its slot, and notifies the sender, once per slot and frame. A stray record
+    /// from a node that this replica does not follow leaves the replica intact.
     #[cold]
     fn refuse_record(&mut self, slot: u16, epoch: u64, reason: Refusal) {
         if self.scratch.refused.contains(&slot) {

@@ -8,31 +8,31 @@ use std::collections::BTreeMap;
 
 use rondache_protocol::bus::replicate::{Refusal, SlotPosition};
 
-/// A replica that the slot table does not list is dropped after this many checks (about one per second) without a
-/// working stream. The stream was disconnected, was replaced, or overflowed. Normally the replica is listed, or its
-/// owner reconnects, much sooner.
+/// A replica that is not in the slot table is dropped after this many checks (about one per second) in which no stream
+/// has fed it. Normally it enters the table, or its owner reconnects, much sooner.
 pub(super) const CHECKS_UNTIL_ABANDONED: u8 = 10;
 
 /// The state of an incoming stream.
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
-    /// Identifies this instance of the stream. 0: the peer is gone.
+    /// An id that changes when the owner recreates the stream, but not when it reconnects. 0: the owner is gone.
     pub(super) session: u64,
     /// The position of the last applied frame.
     pub(super) applied: u64,
     /// The parts of a record that is not complete yet.
     pub(super) parts: Vec<u8>,
-    /// For each slot, the last refusal since its replica was started. It is kept because the connection that carried it
-    /// may have broken. At most one per slot.
+    /// For each slot, the last refusal that was sent to the owner since the slot's copy began. It is repeated after a
+    /// reconnect, in case it was lost.
     pub(super) refusals: BTreeMap<u16, SentRefusal>,
-    /// Replicas that were started. At most one per slot.
+    /// The slots that this stream has begun to copy here. Tracked to find replicas that their owner abandons.
     begun: BTreeMap<u16, StartedReplica>,
     connections: usize,
-    /// Whether the stream ends with its last connection.
+    /// Whether the peer was declared dead. This state is then reset when its last connection closes.
     is_closed: bool,
 }
 
-/// A refusal that was sent for a slot: the refused frame's position, the replica's position, and the reason.
+/// A notice to the owner that a record was refused: its frame's position in the stream, how far the slot's replica had
+/// got (`at`), and the reason.
 #[derive(Debug)]
 pub(super) struct SentRefusal {
     pub(super) position: u64,
@@ -45,18 +45,18 @@ struct StartedReplica {
     epoch: u64,
     /// The session of the stream that feeds the replica. `None`: no stream does.
     session: Option<u64>,
-    /// For how many checks in a row no stream has fed the replica.
+    /// For how many checks in a row (about one per second) no stream has fed the replica.
     looks: u8,
 }
 
 impl Inbound {
-    /// Returns the state of a new instance of the stream. Only the started replicas are kept.
+    /// Returns a fresh state for a stream that the owner has recreated. Only the list of copied slots carries over.
     pub(super) fn take_for_new_session(&mut self, session: u64) -> Self {
         Self { session, begun: std::mem::take(&mut self.begun), ..Self::default() }
     }
 
-    /// Records that the owner has discarded frames, and given up the replicas that this stream fed. A replica that
-    /// missed an effect notices that. The others are dropped later, unless the owner starts them again.
+    /// Handles a gap in the frames: the owner has discarded some, and given up this stream's replicas. Marks them as no
+    /// longer fed, so that they count as abandoned unless the owner copies them again.
     pub(super) fn note_skipped_frames(&mut self) {
         self.parts.clear();
         self.begun.values_mut().for_each(|begun| begun.session = None);
@@ -71,8 +71,8 @@ impl Inbound {
         self.end_if_closed();
     }
 
-    /// Records that the peer was declared dead. If it is in fact alive, it may still start replicas over an open
-    /// connection.
+    /// Marks a dead peer's replicas as no longer fed. The state is reset only once its connections have closed, because
+    /// the peer may in fact be alive and begin new copies.
     pub(super) fn on_peer_declared_dead(&mut self) {
         self.begun.values_mut().for_each(|begun| begun.session = None);
         self.is_closed = true;
@@ -91,8 +91,8 @@ impl Inbound {
         self.begun.insert(slot, StartedReplica { epoch, session: Some(self.session), looks: 0 });
     }
 
-    /// Checks the started replicas. Call it about once a second. Returns the slots and epochs of those that are
-    /// abandoned, each only once.
+    /// Returns the slot and epoch of each replica that no stream has fed for `CHECKS_UNTIL_ABANDONED` calls, and
+    /// forgets them. Call it about once a second.
     pub(super) fn take_abandoned_replicas(&mut self) -> Vec<(u16, u64)> {
         let current = (self.connections > 0).then_some(self.session);
         let mut abandoned = Vec::new();

@@ -32,25 +32,26 @@ pub(crate) const KIND_ACKS: u8 = frame::FIRST_POST_HANDSHAKE_KIND + 1;
 const MAY_DELAY_ACK: u8 = 1;
 const ACK_DELAY: Duration = Duration::from_millis(50);
 
-/// The longest payload of a frame. A frame is closed once it is full, and may exceed its limit by one record.
+/// The longest payload that a frame may have. It has slack, because the last record may overshoot a frame's target
+/// size.
 const PAYLOAD_LEN_MAX: usize = 4 * PART_LEN_MAX + FRAME_HEAD_LEN;
 /// About how many bytes are sent in one write.
 const WRITE_LEN_MAX: usize = 512 * 1024;
 /// The limits of the size of a read. A node has streams from all members, so only a busy stream has a large buffer.
 const READ_LEN_MIN: usize = 4096;
 const READ_LEN_MAX: usize = 256 * 1024;
-/// A replica that acknowledges nothing for this long counts as gone. Idle streams carry a heartbeat each second, so
-/// there is always something to acknowledge. The stream continues on the next connection.
+/// The owner reconnects if a replica acknowledges nothing for this long. Idle streams carry a heartbeat each second, so
+/// there is always something to acknowledge.
 const ACK_SILENCE_MAX: Duration = Duration::from_secs(5);
-/// A side that accepts or sends nothing for this long counts as gone. The stream continues on the next connection.
+/// A connection is dropped if a read or write takes this long. The stream resumes on the next connection.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
 const TIME_SLICE_MIN: Duration = Duration::from_millis(1);
 
-/// How long effects are batched if no client waits for them. A frame costs as much as about twenty effects, and each
-/// stream gets fewer effects as the cluster grows. A small cluster does not batch, because batched effects are lost if
-/// their owner dies.
+/// How long effects that no client waits for are collected into one frame. The delay grows with the number of slot
+/// owners, because each stream then gets fewer effects, and a frame costs as much as twenty of them. It is 0 in a small
+/// cluster, because unsent effects are lost if their owner dies.
 fn effect_batching_delay(owners: u32) -> Duration {
     const OWNERS_PER_DELAY_STEP: u32 = 5;
     const BATCHING_DELAY_STEP_MS: u32 = 2;
@@ -215,8 +216,8 @@ pub(crate) async fn receive(
             () = requests.wait_until_due() => {}
         }
         if requests.append_request_if_due(&replication.node, &mut payload) {
-            // Yield now, so that clients get a turn. Each round of evictions wakes the other streams, which would start
-            // the next round at once.
+            // After asking for evictions, end the time slice so that clients get served. Otherwise the streams would
+            // keep waking each other for further evictions.
             turn.left = Duration::ZERO;
         }
         replication.node.memory.publish_thread_usage();
@@ -228,7 +229,8 @@ thread_local! {
     static APPLY_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// An incoming stream's turn on its worker. Without one, a large slot copy would always have more to read.
+/// How long an incoming stream may still apply records before it yields. Otherwise a large slot copy would monopolise
+/// the worker.
 struct TimeSlice {
     left: Duration,
 }
@@ -239,8 +241,9 @@ impl TimeSlice {
         APPLY_TIME.set(APPLY_TIME.get() + time);
     }
 
-    /// The next turn is as long as the clients took meanwhile, so that busy clients do not make the replica fall
-    /// behind. The turns of other streams do not count: two busy streams would lengthen each other's without end.
+    /// Yields if the time slice is used up. The next slice is as long as clients ran meanwhile, so that the replica
+    /// keeps up with them. Time of other streams is left out, or two streams would lengthen each other's slices without
+    /// end.
     async fn yield_if_over(&mut self) {
         if self.left.is_zero() {
             let (yielded, applied_before) = (Instant::now(), APPLY_TIME.get());
@@ -309,7 +312,7 @@ impl FrameReader {
 const REDIAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Sends a stream, and reconnects with `dial` after each failure, until its peer is gone for good or the node stops.
-/// [`super::Outlets::opened`] provides the streams that need this.
+/// `ReplicationReceivers::opened` provides the streams that need this.
 pub(crate) async fn send_with_reconnect<
     C: AsyncRead + AsyncWrite + Unpin,
     E: std::fmt::Display,

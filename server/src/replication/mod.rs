@@ -68,7 +68,7 @@ pub struct Replication {
     fills: Mutex<VecDeque<(u16, Identity)>>,
     fills_changed: Condvar,
     reach: Mutex<AckProgressByPeer>,
-    /// Stream failures whose replicas the store has not removed yet.
+    /// Streams that were closed or have overflowed, and whose replicas are still registered in the store.
     losses: Mutex<StreamFailures>,
     /// The node's counters.
     pub stats: Arc<ReplicationStats>,
@@ -78,7 +78,7 @@ pub struct Replication {
 #[derive(Debug, Default)]
 struct StreamFailures {
     has_overflowed: bool,
-    /// The streams to peers that have died. Bound: the streams of one tick of the mover.
+    /// The streams to peers that have died. Bound: emptied at each periodic check of the mover.
     closed: Vec<Arc<Outgoing>>,
 }
 
@@ -157,7 +157,8 @@ impl Replication {
         })
     }
 
-    /// Forgets a dead peer: its replicas are lost, and the state of its own streams is dropped.
+    /// Closes the streams to a dead peer, so that the replicas on it count as lost. Also ends the streams from that
+    /// peer.
     pub(crate) fn close_peer(&self, peer: &Identity) {
         let streams = self.outgoing.write().remove(peer);
         for (_, inbound) in self.inbound.lock().iter().filter(|((from, _), _)| from == peer) {
@@ -231,14 +232,14 @@ impl Replication {
     }
 
     /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
-    /// Like the methods below, it may wait for a shard's lock.
+    /// May wait for a shard's lock.
     pub(crate) fn forget_lost_replicas(&self, slots: u16) {
         let losses = std::mem::take(&mut *self.losses.lock());
         if losses.has_overflowed || !losses.closed.is_empty() {
             self.remove_and_report_lost_replicas(slots);
         }
-        // A write that found the stream closed has already removed the replica. Forward that event here, because the
-        // stream has no connection to do it.
+        // Also report the replicas that a write has already removed when it found the stream closed. Those events are
+        // still queued in the stream, and no connection is left to forward them.
         for stream in losses.closed {
             for event in stream.take_events() {
                 if let StreamEvent::Lost { slot, epoch } = event {
@@ -253,7 +254,7 @@ impl Replication {
     pub(crate) fn drop_abandoned_replicas(&self) {
         let mut abandoned = Vec::new();
         self.inbound.lock().retain(|_, stream| {
-            // If the lock is taken, a frame is being applied, so the stream is connected.
+            // Skip a locked stream: it is applying a frame, so its owner is still connected.
             let Some(mut stream) = stream.try_lock() else { return true };
             abandoned.append(&mut stream.take_abandoned_replicas());
             !stream.can_be_dropped()
@@ -318,7 +319,7 @@ impl Replication {
                     has_resumed = true;
                 }
                 Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
-                // The replica asks again if it stays short of memory.
+                // Ignore an eviction request here. The replica repeats it if it stays short of memory.
                 Ack::Shed { .. } => {}
             }
         }
@@ -326,8 +327,8 @@ impl Replication {
         Ok(has_resumed)
     }
 
-    /// Handles a refusal. This must happen before the frame is acknowledged. Otherwise the acknowledgement would
-    /// confirm the refused write.
+    /// Gives up a replica that has refused a record. Call it before handling the acknowledgement of that frame, which
+    /// would otherwise confirm the refused write.
     fn on_refused(&self, outgoing: &Outgoing, slot: u16, position: u64, (at, reason): (SlotPosition, Refusal)) {
         outgoing.note_refused(slot, position);
         let lost = self.node.store.with_slot_control(slot, |control| {
@@ -347,8 +348,8 @@ impl Replication {
     }
 }
 
-/// A peer counts as unreachable after this many beats, about as many seconds, without an acknowledgement. Every stream
-/// carries a heartbeat each second, so there is always something to acknowledge.
+/// A peer counts as unreachable after this many heartbeats (one per second) without an acknowledgement. Idle streams
+/// carry heartbeats too, so there is always something to acknowledge.
 const HEARTBEATS_UNTIL_UNREACHABLE: u8 = 4;
 
 /// The acknowledgements of each peer that has streams. Bound: the number of peers.
@@ -357,14 +358,14 @@ struct AckProgressByPeer(BTreeMap<Identity, PeerAcks>);
 
 #[derive(Debug, Default)]
 struct PeerAcks {
-    /// The sum of the acknowledged positions of all streams to the peer, at the last beat.
+    /// The sum of the acknowledged positions of all streams to the peer, at the last check.
     acked: u64,
-    /// For how many beats `acked` has not changed although records were waiting.
+    /// For how many checks (one per second) `acked` has not changed although records were waiting.
     silent_beats: u8,
 }
 
 impl Replication {
-    /// Checks which peers have acknowledged something since the last beat.
+    /// Counts, for each peer, the consecutive calls in which it had records outstanding and acknowledged none.
     fn check_peer_acks(&self) {
         let mut reach = self.reach.lock();
         let peers = self.outgoing.read();

@@ -17,23 +17,22 @@ use rondache_system::clock;
 
 use super::{Replication, window::CongestionWindow};
 
-/// No chunk is sent while the replica's stream has more unacknowledged bytes than this, because live effects come
-/// first.
+/// A slot copy pauses while the replica's stream has more unacknowledged bytes than this, so that it does not delay
+/// clients' writes.
 const BACKLOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// After this many bytes a slot goes to the end of the queue, so that a whole database does not delay the others.
+/// After this many bytes a slot copy goes to the end of the queue, so that one huge slot does not delay the others.
 const BYTES_PER_SLOT_TURN_MAX: usize = 4 * 1024 * 1024;
 
-/// The mover works for this long at a time. Then it rests for a multiple of the time that the work took, because
-/// requests come first. If threads compete for the processors or for a shard, the work takes longer, and so does the
-/// rest.
+/// The mover works for this long at a time. Then it sleeps in proportion to the elapsed time, to leave room for
+/// requests. Contention for CPUs or shards thus makes it sleep longer.
 const WORK_TIME_SLICE: Duration = Duration::from_micros(500);
-/// At this many commands per second the mover rests as long as it has worked. The rest is proportional to the command
-/// rate.
+/// At this many client commands per second the mover sleeps as long as it has worked. The sleep grows in proportion to
+/// the command rate.
 const COMMANDS_PER_S_AT_HALF_DUTY: u32 = 20_000;
 /// The maximum ratio of resting time to working time.
 const SLEEP_TO_WORK_RATIO_MAX: u32 = 10;
-/// The longest rest. Without this limit, a frozen process or one huge value would cause a very long one.
+/// The mover's longest sleep. Sleep is proportional to working time, which a freeze or one huge value can inflate.
 const SLEEP_MAX: Duration = Duration::from_millis(50);
 
 /// How long to wait, in ms, if the only queued copy cannot be sent because its replica is behind.
@@ -41,11 +40,12 @@ const BACKLOG_SLEEP_MS: u64 = 5;
 /// The pause while slot copies wait for free memory on their target nodes.
 const FULL_PEER_SLEEP_MS: u64 = 20;
 
-/// How often existing replicas are checked, in ms.
+/// How often the mover does its periodic checks of existing replicas: see `Mover::maintain`.
 const CHECK_INTERVAL_MS: u64 = 100;
-/// Abandoned replicas are dropped once in this many checks: about once a second.
+/// Replicas that their owner no longer feeds are dropped once in this many checks: about once a second.
 const CHECKS_PER_REPLICA_CLEANUP: u64 = 10;
-/// How many shards are swept for keys of discarded slots in each check. A full pass takes about three seconds.
+/// In how many shards each check deletes the leftover keys of slots that this node has given up. A full pass takes
+/// about three seconds.
 const SHARDS_SWEPT_PER_CHECK: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour, and longer on an idle or a large node.
@@ -53,8 +53,8 @@ const SLOT_DIGESTS_PER_CHECK: u16 = 2;
 /// Comparing a slot with its replicas reads all keys of its shard. To spread that cost, the next comparison is
 /// postponed by one check for every this many keys.
 const KEYS_PER_SKIPPED_CHECK: usize = 2048;
-/// The most checks by which a comparison is postponed. A shard with a whole database can be huge, but a comparison
-/// reads only part of it.
+/// The most checks by which the next comparison with replicas is postponed. The cap is for huge shards, of which a
+/// comparison reads only a part.
 const SKIPPED_CHECKS_MAX: usize = 100;
 
 /// The result of a step of the mover.
@@ -76,14 +76,14 @@ pub(crate) struct Mover {
     current: Option<(u16, Identity)>,
     /// The bytes sent for `current` since it was taken from the queue.
     turn_bytes: usize,
-    /// A flow-control window for each stream that has carried chunks since the mover was last idle.
+    /// Limits the unacknowledged bytes of slot copies, for each stream that the mover has used since it was last idle.
     windows: Vec<(Arc<Outgoing>, CongestionWindow)>,
     /// The number of checks of existing replicas so far, and the time of the next check.
     check_count: u64,
     next_check_ms: u64,
     /// The next slot to be compared with its replicas.
     next_compared_slot: u16,
-    /// The number of checks to skip before the next comparison.
+    /// The number of periodic checks to skip before slots are next compared with their replicas.
     checks_to_skip: usize,
 }
 
@@ -153,7 +153,7 @@ impl Mover {
             if first + SLOT_DIGESTS_PER_CHECK < slots { first + SLOT_DIGESTS_PER_CHECK } else { 0 };
     }
 
-    /// Sends one chunk, unless the bandwidth limit or a backlog forbids it.
+    /// Sends the next chunk of a slot copy, unless the bandwidth limit is reached or the replica is behind.
     pub(crate) fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
         let Some((slot, to)) = self.current.take().or_else(|| self.start_next_slot_copy(now_ms)) else {
             self.windows.clear();
@@ -167,7 +167,8 @@ impl Mover {
         let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
         let outgoing = self.replication.get_or_open_stream(to, slot);
         if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_behind.load(Relaxed) {
-            // Put this replica at the end of the queue: the stream of another one may have room.
+            // The target node is behind. Put this copy at the end of the queue, so that copies to other nodes can
+            // proceed.
             let mut fills = self.replication.fills.lock();
             let others = fills.len();
             fills.push_back((slot, to));
@@ -221,8 +222,8 @@ impl Mover {
         }
     }
 
-    /// Also starts the queued copies of this shard's other slots to the same node, so that they share chunks. A slot
-    /// that writes are waiting for is copied alone, to finish sooner.
+    /// Also starts the queued copies of this shard's other slots to the same node, so that their keys are sent
+    /// together. A slot whose writes wait for a replica is copied alone, to finish sooner.
     fn start_copies_of_same_shard(&self, slot: u16, to: Identity, now_ms: u64) {
         let Replication { node, fills, stats, .. } = &*self.replication;
         if node.cluster.awaited.contains(slot) {

@@ -15,9 +15,10 @@ use super::Replication;
 /// Creates the eviction requests that a replica sends to an owner, over one replication connection.
 pub(super) struct EvictionRequester {
     demand: watch::Receiver<EvictionDemand>,
-    /// [`EvictionDemand::shares`] at the last request.
+    /// The running total of requested evictions ([`EvictionDemand::shares`]) that was last sent. The next request
+    /// carries only the increase.
     sent_shares: u64,
-    /// Whether the last request has said that compression is behind.
+    /// Whether the last request asked the owner to pause slot copies until this node's compression has freed memory.
     was_behind: bool,
 }
 
@@ -38,8 +39,8 @@ impl EvictionRequester {
         self.demand.mark_changed();
     }
 
-    /// Makes room if the node is short of memory, and appends a request if one is due.
-    /// Returns whether the request asks for evictions.
+    /// Evicts own keys if memory is short, and appends a message for the owner if this node's memory state has changed.
+    /// Returns whether that message asks for evictions.
     pub(super) fn append_request_if_due(&mut self, node: &Node, acks: &mut Vec<u8>) -> bool {
         if node.memory.is_under_pressure() {
             blocking::with_background_keyspace(node, |ks, settings, rng| {
@@ -61,8 +62,8 @@ impl EvictionRequester {
 }
 
 impl Replication {
-    /// Evicts keys at a replica's request, and records whether the replica stays full. Every stream to the replica
-    /// carries the same request, so each evicts its part of the share.
+    /// Evicts the fraction of keys that a replica has asked for, and records whether it stays full. The same request
+    /// arrives on every stream, so the fraction is divided by the number of streams.
     pub(super) fn evict_for_replica(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(EVICTION_SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_background_keyspace(&self.node, |ks, settings, rng| {

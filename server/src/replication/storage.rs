@@ -21,14 +21,15 @@ use rondache_system::clock;
 
 use super::Replication;
 
-/// How long an order waits for its slot's shard. Nearly all commands hold a shard for microseconds.
+/// How long an order of the coordinator waits for a shard's lock before it is deferred. Most commands hold one for
+/// microseconds.
 const LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 
 /// In a healthy cluster, a change stays in the change list for this long after the replicas have it. By then gossip
 /// suspects any member that has missed it.
 const CHANGE_LIST_RETENTION_MS: u64 = 1_000;
-/// Older changes are dropped once the cluster has been healthy for this long. A returning member has requested them by
-/// then.
+/// Change lists are trimmed only once the cluster has been healthy for this long. That gives a member that is back from
+/// a partition time to request them.
 const STABLE_BEFORE_TRIM_MS: u64 = 5_000;
 /// The change lists may use `maxmemory` divided by this.
 const CHANGE_LIST_MAXMEMORY_DIVISOR: u64 = 32;
@@ -51,8 +52,8 @@ pub struct NodeStorage {
     calm_since_ms: u64,
     /// Changes before this time are dropped from the change lists.
     kept_from_ms: u64,
-    /// Orders that found their slot's shard locked, by slot and in their order. Bound: a few per slot, because a node
-    /// whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
+    /// The coordinator's orders that were deferred because the slot's shard was locked, oldest first. Bound: a few per
+    /// slot, because a node whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
     late: BTreeMap<u16, VecDeque<Order>>,
     /// The number of keys that were deleted as a precaution, because a change list had overflowed.
     pub(crate) doubtful_keys: u64,
@@ -81,8 +82,8 @@ impl NodeStorage {
         }
     }
 
-    /// Wakes the requests that wait for changed routes, and invalidates the caches of clients if they may be wrong now.
-    /// Call it after each batch of orders. Both are too expensive for each single slot.
+    /// Wakes the requests that wait for changed routes, and invalidates client-side caches if they may be stale. Call
+    /// it once after a batch of orders, because doing so for every slot would cost too much.
     pub(crate) fn publish_routes(&mut self) {
         if std::mem::take(&mut self.has_new_routes) {
             self.replication.node.cluster.routing.notify_routes_changed();
@@ -183,13 +184,13 @@ impl NodeStorage {
             (must_invalidate_clients, if *order == Order::Park { control.replica_streams() } else { Vec::new() })
         });
         let Some((must_invalidate_clients, parked)) = done else { return false };
-        // Replicas that have applied all effects already are reported at once.
+        // After parking a slot, report at once which replicas have all its effects, so that the handoff can proceed.
         parked.iter().for_each(|outgoing| replication.forward_events(outgoing));
         self.doubtful_keys += doubtful_keys;
         self.must_invalidate_clients |= must_invalidate_clients;
         self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
         if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {
-            // Writes that wait for replicas check the slot again.
+            // Clear the slot's "writes wait for replicas" flag. Writes that still lack replicas set it again.
             cluster.awaited.remove(slot);
         }
         true
@@ -212,8 +213,8 @@ impl NodeStorage {
     pub(crate) fn maintain_change_lists(&mut self, is_stable: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
         let pause_ms = if node.activity.is_idle() { IDLE_ROUND_MS } else { 0 };
-        // A long gap since the last call means that the process was frozen. `is_stable` is then based on an outdated
-        // view, so do not trust it.
+        // Restart the healthy period also after a long gap between calls: the process was frozen, so `is_stable` may be
+        // outdated.
         if !is_stable || now_ms > self.last_upkeep_ms + pause_ms + CHANGE_LIST_RETENTION_MS {
             self.calm_since_ms = now_ms;
         }

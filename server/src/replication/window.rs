@@ -10,10 +10,10 @@ use std::collections::VecDeque;
 /// The queueing delay that slot copies may add, on top of a quarter of the round-trip time.
 const TARGET_QUEUE_DELAY_MS: u64 = 10;
 const WINDOW_BYTES_MIN: usize = 256 * 1024;
-/// A stream that acknowledges nothing for this long does not hold up the copies to other nodes.
+/// If a chunk stays unacknowledged this long, its window no longer blocks the mover, so copies to other nodes go on.
 const STALL_MS: u64 = 500;
 
-/// The chunks of one stream that are not acknowledged yet.
+/// Tracks and limits the unacknowledged bytes of slot copies in one replication stream.
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
     /// For each chunk: its position in the stream, its bytes, and when it was sent (ms). Bound: the mover's backlog.

@@ -58,11 +58,11 @@ fn own_addrs(is_v6: bool) -> Vec<IpAddr> {
 fn local_ip_from_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
     let seeds = seeds.iter().filter(|seed| seed.srv_name().is_none());
     let seeds = seeds.flat_map(|seed| (seed.host.as_str(), seed.bus_port).to_socket_addrs().ok()).flatten();
-    // These addresses are reserved for documentation. No packet is sent to them.
+    // Use addresses that are reserved for documentation to find the default route. No packet is sent to them.
     let beyond: [IpAddr; 2] =
         [Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(), Ipv4Addr::new(192, 0, 2, 1).into()];
     let beyond = beyond.into_iter().filter(|ip| ip.is_ipv6() == prefers_v6).map(|ip| SocketAddr::new(ip, 9));
-    // The machine's own name may be among the seeds, and resolve to loopback.
+    // Prefer an address other than loopback: a seed may be this machine's own name, and resolve to loopback.
     let own =
         seeds.filter(|seed| seed.is_ipv6() == prefers_v6).filter_map(local_ip_towards).min_by_key(IpAddr::is_loopback);
     own.or_else(|| beyond.filter_map(local_ip_towards).next())

@@ -30,8 +30,8 @@ fn run(node: &Node) {
     let (memory, state) = (&*node.memory, &node.memory.compaction);
     state.thread.get_or_init(thread::current);
     let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), CompactionPolicy::default());
-    // `calm_passes` counts passes since the data last changed. After two full scans, one to sample and one to compress,
-    // there is nothing left to gain.
+    // `calm_passes` counts the compactor's passes since the data last changed. Compression stops after two full scans
+    // (one samples, one compresses), because more would gain nothing.
     let (mut seen, mut calm_passes) = (None, 0);
     let (mut rested_at, mut purged_at, mut has_freed) = (Instant::now(), Instant::now(), false);
     let mut sample = node.memory.charge(0);
@@ -58,7 +58,7 @@ fn run(node: &Node) {
         let began = Instant::now();
         let rest = match rested_at.saturating_duration_since(began) {
             _ if !is_compressing && !task.defragments => Duration::MAX,
-            // Skip the long backoff of fruitless compression if there is defragmentation to do.
+            // A long sleep means that compression found nothing to save. Skip it if there is memory to defragment.
             rest if task.defragments && rest > IDLE_INTERVAL / 4 => Duration::ZERO,
             rest => rest,
         };

@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// An idle node measures once in this many ticks, because a measurement wakes the allocator's threads.
 const IDLE_TICKS_PER_MEASUREMENT: u64 = 10;
 
-/// The pause between two steps, in which clients are served.
+/// The pause between two steps of lowering the memory limit and evicting for it, so that clients get served.
 const EVICTION_STEP_PAUSE: Duration = Duration::from_millis(1);
 
 /// How many steps each tick spends on measuring the memory of the keys that the `keep` setting protects from eviction.
@@ -43,7 +43,7 @@ pub(super) async fn run(node: Arc<Node>) {
         node.memory.advance_kept_keys_scan(&node.store, &node.settings.load(), KEPT_KEY_SCAN_STEPS_PER_TICK);
         let began = Instant::now();
         while began.elapsed() < TICK && !node.pause.delays_writes(clock::unix_ms()) && node.memory.lower_limit() {
-            // If the policy permits no further eviction, writes are refused instead.
+            // Ignore a failure: if the policy finds nothing more to evict, clients' writes get OOM.
             with_background_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));
             tokio::time::sleep(EVICTION_STEP_PAUSE).await;
         }

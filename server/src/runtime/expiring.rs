@@ -19,11 +19,11 @@ use rondache_store::{
 };
 use rondache_system::clock;
 
-/// The interval between the starts of two rounds. A round visits all shards.
+/// The interval between the starts of two rounds of the sweep for expired keys. A round visits all shards.
 const TICK: Duration = Duration::from_millis(100);
-/// The length of a time slice at the beginning of a round.
+/// How long the sweep works between two pauses, at the beginning of a round.
 const TIME_SLICE_INITIAL: Duration = Duration::from_micros(100);
-/// A slice stops doubling once it is at least this long.
+/// The sweep's time slice, which doubles during a long round, stops growing once it is at least this long.
 const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
 /// The time slices double each time a round has run for this much longer.
 const SLICE_DOUBLING_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,7 +54,7 @@ struct ExpiryRounds {
     stats: Arc<CachePadded<WorkerStats>>,
 }
 
-/// The result of a slice.
+/// The result of one time slice of the sweep for expired keys.
 struct TimeSliceOutcome {
     visited: usize,
     expired: usize,
@@ -93,7 +93,7 @@ impl ExpiryRounds {
         }
     }
 
-    /// Deletes expired keys for about `slice_len`. Then offers free leases, and serves the clients that this unblocks.
+    /// Deletes expired keys for about `slice_len`. Then passes the shield's free leases to clients that wait for one.
     fn run_time_slice(&mut self, node: &Node, slice_len: Duration) -> TimeSliceOutcome {
         let started = Instant::now();
         let settings = node.settings.load();
@@ -114,7 +114,8 @@ impl ExpiryRounds {
             slice.visited += swept.visited;
             slice.expired += swept.expired;
             slice.ends_round = swept.ends_round;
-            // For a shard without expired keys, reading the clock would take longer than the visit.
+            // Check the time only if the step has visited keys. Otherwise reading the clock would cost more than the
+            // step.
             if slice.ends_round || (swept.visited > 0 && started.elapsed() >= slice_len) {
                 break;
             }

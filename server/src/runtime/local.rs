@@ -70,7 +70,7 @@ impl LocalNode {
         let has_panicked = outcome.is_none();
         let is_answered = outcome.unwrap_or(true) && !seat.reply.starts_with(b"-MOVED ");
         let (seat, visit) = match is_answered {
-            // The caller's buffer does not count as the node's memory.
+            // Pause metering while copying, so that the caller's buffer does not count as the node's memory.
             true => {
                 drop(visit);
                 reply.extend_from_slice(&seat.reply);

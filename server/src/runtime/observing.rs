@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// The time between two looks at the cluster's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two points of the console's charts, and between two comparisons of the sample with the real keys.
+/// The interval of the points in the console's charts. The key sample is compared with the real keys just as often.
 const CHART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the thread. It ends when the node shuts down.
@@ -57,8 +57,8 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
 }
 
 struct ConsoleStatsCollector {
-    /// The configuration that the advice statistics apply to: `maxmemory`, its policy, and the numbers of nodes and
-    /// replicas.
+    /// `maxmemory`, its policy, and the numbers of nodes and replicas. The statistics for `rondache advise` are reset
+    /// when any of them changes.
     size: Option<(u64, EvictionPolicy, rondache_node::advice::ClusterShape)>,
     counters: Counters,
     status_checked_at: Instant,
@@ -68,7 +68,7 @@ struct ConsoleStatsCollector {
 /// The node's counters at a moment.
 struct Counters {
     at: Instant,
-    /// Commands, hits, misses and saved loads.
+    /// Commands, hits, misses, and loads from the origin that the shield has prevented.
     counts: [u64; 4],
     times: Distribution,
 }

@@ -56,7 +56,8 @@ impl Sockets {
             source,
         })?;
         let (bus, bus_addr) = bind_bus(settings)?;
-        // Store the bound addresses only now, because the addresses above are derived from these settings.
+        // Write the bound addresses back only after all binds, because the default ports above are derived from these
+        // settings.
         if settings.has_plain_port {
             settings.listen = plain.main;
         }
@@ -67,9 +68,9 @@ impl Sockets {
         Ok((Self { clients, admin }, bus))
     }
 
-    /// The sockets that stay open until the final snapshot is saved. They keep a new process from starting too early,
-    /// and let tools see when this process has ended. A cluster's client ports must close at once, so a member keeps
-    /// its admin port instead, if that is fixed.
+    /// Duplicates the sockets that stay open until the final snapshot is saved, so that no new process starts too early
+    /// and tools can wait for the end: the admin port, and the main port of a standalone Redis replacement. A cluster's
+    /// client ports must close at once.
     pub(super) fn ports_held_until_saved(&self, settings: &Settings) -> Vec<OwnedFd> {
         let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_standalone_redis();
         let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());

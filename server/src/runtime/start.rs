@@ -184,12 +184,14 @@ impl RunningNode {
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         settings.cluster.is_new = false;
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
-        // Look for snapshots only after binding, because an earlier process keeps a port until its snapshot is saved.
+        // Look for snapshots only after binding. The previous process holds a port until it has saved, so its file is
+        // complete now.
         let remains = LastRunFiles::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
         let is_loading = remains.is_alone && remains.snapshot.is_some();
         let ports_held_until_saved = sockets.ports_held_until_saved(&settings);
         if settings.is_standalone_redis() {
-            // Set a random secret. Otherwise any user of the machine could join, and would get the keys.
+            // Close the bus port to others with a random secret. Otherwise any local user could join a node and copy
+            // the keys.
             settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
         }
         // Load the TLS configuration again: it stores the settings, which now contain the bound ports.
@@ -350,7 +352,7 @@ fn check_redis_config_supported(settings: &Settings) -> Result<(), String> {
             path.display()
         ));
     }
-    // Nodes send each other commands by their usual names.
+    // Refuse `rename-command` in a cluster, because nodes send each other commands by their original names.
     if settings.as_redis.as_ref().is_some_and(|redis| !redis.renamed.is_empty()) && !settings.is_standalone_redis() {
         return Err(
             "rename-command does not work in a cluster; deny the commands instead: 'user default … -keys'".into()
@@ -380,8 +382,8 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The file in which the node saves its cluster, and its content. `None`: the node has no such file, or uses any free
-/// bus port, at which other members could not find it again.
+/// The file in which the node saves its cluster, and its content. `None`: the node keeps no files, or has a random bus
+/// port (port 0), at which other members could not find it again.
 fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartError> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     if !settings.cluster.is_saved || port == 0 {
@@ -407,7 +409,7 @@ fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartEr
     Ok(Some(ClusterFile { path, before }))
 }
 
-/// Starts the thread that accepts clients. It locks no shard, so that no command can keep operators out.
+/// Starts the thread that accepts clients. It locks no shard, so that operators can connect even during a slow command.
 fn start_listener(
     node: &Arc<Node>,
     ports: Vec<listener::Port>,
@@ -432,7 +434,7 @@ fn start_control(node: &Arc<Node>, catalog: Option<CatalogFile>) -> io::Result<t
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
     memory.spawn_metered_thread("control", move || {
         runtime.block_on(run_control_tasks(node, catalog));
-        // Does not wait for a disk that hangs.
+        // End the runtime without waiting for its blocking tasks, which may hang on a disk.
         runtime.shutdown_background();
     })
 }
@@ -477,7 +479,7 @@ async fn watch_secret_file(node: Arc<Node>) {
     let mut ticks = node.activity.ticks(SECRET_CHECK_INTERVAL);
     while !seen.path().is_empty() {
         ticks.tick().await;
-        // A file that is missing or empty is probably being replaced.
+        // Ignore a file that is missing or empty: it is probably being replaced.
         let Some(file) = seen.read_again().ok().filter(|file| file.secret() != seen.secret()) else { continue };
         seen = file.clone();
         let changed = node.settings.update(|settings| {

@@ -57,7 +57,7 @@ fn run(seed: u64, scenario: Scenario) -> World {
     world
 }
 
-/// Runs the seeds of a scenario. Each of the `situations` must be reached by one of them.
+/// Runs a scenario with each random seed. Fails unless each of the `situations` has occurred in some run.
 fn run_all(scenario: Scenario, situations: &[CoveragePoint]) {
     let reached = Mutex::new(BTreeSet::new());
     let count = simulation::run_all_seeds(scenario as u64, SEEDS, |seed| {

@@ -35,7 +35,7 @@ pub(super) enum Scenario {
     Parted,
     /// As `Rough`, while replicas are short of memory and their owners evict.
     Pressure,
-    /// All nodes are killed, and are started again in any order, some of them behind a cut. They become one cluster.
+    /// All nodes are killed and started again in any order, sometimes during a partition. They must become one cluster.
     Blackout,
     /// A node is restarted while it is cut off, and starts its cluster again. The other nodes lose no write.
     FalseStart,
@@ -65,7 +65,7 @@ impl Scenario {
     pub(super) fn options(self, random: &mut fastrand::Rng) -> Options {
         let write_acks = usize::from(match self {
             Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
-            // A node that is alone executes writes only with `write-acks 0`.
+            // Mostly use `write-acks 0` in these scenarios, because otherwise an isolated node could not write.
             Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart => random.u8(..3) == 0,
             _ => random.u8(..4) > 0,
         });
@@ -430,8 +430,8 @@ fn play_restart_while_isolated(world: &mut World) {
     world.avoided.clear();
 }
 
-/// Injects into a replica the first record from a node that claims the slot. That node would have to die within a
-/// millisecond of sending it, which random faults do not achieve.
+/// Makes a replica switch to the epoch of a new owner that no other node ever learns of. It is injected directly,
+/// because random faults never kill that owner within the necessary millisecond.
 fn play_lost_ownership_claim(world: &mut World) {
     let slot = world.random.u16(..world.options.slots);
     let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());

@@ -13,7 +13,8 @@ use super::{
 
 /// The scenario id of these runs.
 const SCENARIO_ID: u64 = 20;
-/// The time for which a change of owner may delay any request. A read may also wait once at each owner.
+/// The longest delay of a request by a handoff, a crash or a partition. A read may also wait for a load once at each
+/// owner.
 const HANDOFF_DELAY_MS_MAX: u64 = 250;
 const CRASH_DELAY_MS_MAX: u64 = 1_000;
 const PARTITION_DELAY_MS_MAX: u64 = 3_500;

@@ -15,7 +15,7 @@ pub(super) enum WirePurpose {
     Forward,
 }
 
-/// An event at one end of a wire.
+/// An event at one end of a simulated TCP connection.
 #[derive(Clone, Debug)]
 pub(super) enum WireEvent {
     /// Another node connects.
@@ -47,10 +47,10 @@ pub(super) struct Wire {
     patience_ms: u64,
 }
 
-/// How long a sender tries before it gives up: see `set_tcp_timeouts` in `bus/relay.rs`.
+/// How long a connection survives a partition with undelivered bytes: see `set_tcp_timeouts` in `bus/relay.rs`.
 const SEND_TIMEOUT_MS: std::ops::Range<u64> = 1_000..2_200;
 
-/// Bytes that were held during a cut: their wire, the index of the sender's end, and the bytes.
+/// Bytes that a partition has held up: the connection's id, the sender's end (0 or 1), and the bytes.
 pub(super) type DelayedBytes = (u64, usize, Vec<u8>);
 
 #[derive(Debug, Default)]
@@ -87,18 +87,19 @@ impl Wires {
         self.wires.remove(&id)
     }
 
-    /// A random open wire.
+    /// The id of a random open connection.
     pub(super) fn random_open(&self, random: &mut fastrand::Rng) -> Option<u64> {
         random.choice(self.wires.iter().filter(|(_, wire)| wire.is_open).map(|(id, _)| *id).collect::<Vec<_>>())
     }
 
-    /// The wires of a node, including those that it relays.
+    /// The ids of a node's connections, including those that it relays.
     pub(super) fn involving_node(&self, node_identity: &Identity) -> Vec<u64> {
         let is_of = |wire: &Wire| wire.ends.iter().chain(&wire.via).any(|(_, identity)| identity == node_identity);
         self.wires.iter().filter(|(_, wire)| is_of(wire)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the wires whose senders have given up, and the bytes to deliver because a cut has ended.
+    /// Returns the connections that have timed out in a partition, and the held bytes of those whose partition has
+    /// healed.
     pub(super) fn poll_stalled_wires(&mut self, network: &Network, now_ms: u64) -> (Vec<u64>, Vec<DelayedBytes>) {
         let (mut given_up, mut goes_on) = (Vec::new(), Vec::new());
         for (id, wire) in &mut self.wires {
@@ -126,7 +127,7 @@ impl Wire {
         }
     }
 
-    /// The index of a node's end.
+    /// Which end of the connection a node is: 0 if it has dialled, 1 if it has accepted.
     pub(super) fn side_of(&self, node_identity: &Identity) -> usize {
         usize::from(self.ends[0].1 != *node_identity)
     }
@@ -142,7 +143,7 @@ impl Wire {
         now_ms: u64,
     ) -> Option<u64> {
         let hosts = (self.ends[side].0, self.ends[1 - side].0);
-        // A cut in one direction also stops the acknowledgements for the other.
+        // Hold the bytes even if only the opposite direction is cut, because TCP needs its acknowledgements.
         if self.held_since_ms.is_some() || !self.is_path_up(network) {
             self.held_since_ms.get_or_insert(now_ms);
             self.held[side].push_back(std::mem::take(bytes));

@@ -26,8 +26,8 @@ pub(crate) struct Bucket {
     /// The tags of lanes 0 to 7, one byte each. 0 marks an empty lane.
     tags: AtomicU64,
     last_tag: AtomicU8,
-    /// How many entries have this bucket as their home, or passed it while probing, but are stored further on. Stays at
-    /// 255 once it is reached.
+    /// How many entries found this bucket full on insertion, and are stored in a later one. A count that reaches 255
+    /// stays there.
     overflow: AtomicU8,
     high: [AtomicU16; LANES],
     low: [AtomicU32; LANES],

@@ -58,7 +58,8 @@ pub(crate) struct Dictionary {
 }
 
 impl Dictionary {
-    /// Keeps the tables for compressing as long as the dictionary, if its [`Encoder`] still exists.
+    /// Returns Zstandard's compression tables, and keeps them alive with this dictionary. `None`: they were already
+    /// freed with the [`Encoder`].
     pub(crate) fn retain_compression_tables(&self) -> Option<&CDict<'static>> {
         self.kept_tables.get_or_init(|| self.tables.upgrade()).as_deref()
     }

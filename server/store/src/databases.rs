@@ -18,7 +18,7 @@ use super::{
 /// [`Flushed::free`] frees this many single entries at a time.
 const ENTRIES_FREED_PER_BATCH: usize = 1024;
 
-/// Up to this many small values are freed by the thread that has removed them.
+/// Freeing more keys than this counts as slow, and is left to a background thread.
 const KEYS_FREED_INLINE_MAX: usize = 10_000;
 
 /// Flushed keys or deleted large collections that are not freed yet. Dropping this value frees them and may take long,
@@ -151,8 +151,8 @@ impl Keyspace<'_> {
         sizes
     }
 
-    /// Empties one database, or all, in these slots. Aborts transactions that watch one of the keys,
-    /// and invalidates the keys that clients have cached. Clients that wait for one of the keys are served.
+    /// Empties `db` (`None`: all databases) in the slots of `mask` that this node owns. Aborts transactions that watch
+    /// a removed key, invalidates client-side caches, and has clients that are blocked on such a key checked again.
     pub fn flush(&mut self, db: Option<usize>, mask: &mut SlotMask) -> Flushed {
         let mut dropped = DroppedKeys::default();
         let now_ms = self.now_ms();
@@ -160,8 +160,8 @@ impl Keyspace<'_> {
         let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
-        // A whole database is emptied with its shard locked, maybe in a transaction. So the flush is recorded as an
-        // ordinary effect, in order with those of the other commands.
+        // Append no special flush effect for a whole (single-slot) database. Its shard is locked, maybe by a
+        // transaction, so the flush is replicated like any command, in order with the others.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
         self.for_each_shard_of(db, |shard_index, shard| {

@@ -66,9 +66,9 @@ const KIND_MASK: u32 = 0b11;
 const KIND_EMBEDDED: u32 = 0;
 const KIND_SHARED: u32 = 1;
 const KIND_OBJECT: u32 = 2;
-/// The value is embedded up to the block's end. The payload is the rest.
+/// A value in two blocks: its start fills the entry's block, and the payload points to the rest.
 const KIND_SPLIT: u32 = 3;
-/// The flags have no room for a fifth kind. It is stored as [`KIND_SHARED`], which never has embedded bytes itself.
+/// Never stored in the two kind bits: a compressed entry is a [`KIND_SHARED`] with a non-zero embedded length.
 const KIND_COMPRESSED: u32 = 4;
 const _: () = assert!(size_of::<Arc<Dictionary>>() == size_of::<SharedString>());
 const HAS_DEADLINE: u32 = 1 << 2;
@@ -78,7 +78,7 @@ const MARKS_SHIFT: u32 = 5;
 const ACCESS_SHIFT: u32 = 8;
 
 bitflags! {
-    /// Marks of the [shield](crate::shield) that a value keeps for as long as it is stored. A SET replaces them.
+    /// Per-value flags that control how the [shield](crate::shield) refreshes and expires a key. A SET replaces them.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Marks: u8 {
         /// The key is never refreshed early and never served after its TTL, because it may be a lock.
@@ -141,7 +141,7 @@ impl EntryBox {
         }
     }
 
-    /// Builds an entry for a collection, which is flat if it is small.
+    /// Builds an entry for a collection. A small collection is serialised into the entry itself ("flat").
     pub(crate) fn of_object(key: &[u8], mut object: Object, deadline_ms: Option<u64>, access: u32) -> Self {
         let Some(mut form) = object.flatten() else {
             Buffer::replenish_thread_spare();
@@ -174,7 +174,7 @@ impl EntryBox {
         Self::new(old.key(), payload, old.deadline_ms(), old.access_clock()).with_marks(old.marks())
     }
 
-    /// Builds an entry that is like `old`, with the compressed form of its string or hash.
+    /// Builds an entry with the key and metadata of `old`, and with `compressed` as its string or hash.
     pub(crate) fn compressed(old: EntryRef<'_>, compressed: Compressed<'_>) -> Self {
         let shape = match old.value() {
             Value::Object(Object::Hash(hash)) => hash.as_packed().map(|(shape, ..)| shape),
@@ -186,7 +186,8 @@ impl EntryBox {
         Self::with_metadata_of(old, Payload::Compressed(compressed)).with_shape(shape)
     }
 
-    /// Builds an entry that is like the compressed `old`, with a changed collection. A packed hash stays compressed.
+    /// Builds the replacement for the compressed entry `old`, with `object` as its value. Compresses it with the same
+    /// dictionary if it is still a packed hash.
     #[cold]
     pub(crate) fn recompressed(old: EntryRef<'_>, object: Object) -> Self {
         if let Object::Hash(hash) = &object
@@ -200,7 +201,7 @@ impl EntryBox {
         Self::with_metadata_of(old, Payload::Object(object))
     }
 
-    /// Builds an entry that is like the compressed `old`, with a plain value.
+    /// Builds a decompressed copy of the entry `old`.
     pub(crate) fn uncompressed(old: EntryRef<'_>) -> Self {
         match old.value() {
             Value::Flat(flat) => Self::with_metadata_of(old, Payload::Object(flat.to_object())),
@@ -208,14 +209,14 @@ impl EntryBox {
         }
     }
 
-    /// Declares the bytes of a new entry to be a flat collection.
+    /// Records which kind of serialised collection the entry's bytes hold. `None`: they are no collection.
     fn with_shape(self, shape: Option<FlatEncoding>) -> Self {
         // SAFETY: the header has one byte for the shape, and `self` is owned.
         unsafe { self.0.as_ptr().add(SHAPE_OFFSET).cast::<Option<FlatEncoding>>().write(shape) };
         self
     }
 
-    /// Stores a changed flat collection. If it does not fit, returns the entry that must replace this one.
+    /// Overwrites the collection that is serialised in this entry. If `form` does not fit, returns a replacement entry.
     #[inline]
     #[must_use]
     pub(crate) fn rewrite_flat_collection(&mut self, form: &mut FlatForm) -> Option<Self> {
@@ -270,7 +271,7 @@ impl EntryBox {
             .with_marks(view.marks())
     }
 
-    /// Sets the marks of a new entry.
+    /// Sets the shield's per-value flags on a new entry.
     pub(crate) fn with_marks(self, marks: Marks) -> Self {
         self.as_ref().set_marks(marks);
         self
@@ -532,8 +533,8 @@ impl EntryBox {
             Arc::get_mut(shared).into_iter().for_each(|string| string.relocate_last_piece_if(&mut must_move));
         }
         let moves = must_move(self.0.as_ptr(), size);
-        // A collection's blocks were mostly allocated together with its entry. If the entry's page has become sparse,
-        // theirs probably have too.
+        // Also reallocate the collection if the entry moves. Their blocks were mostly allocated together, so the
+        // collection's pages are probably as sparse as the entry's.
         if let Some(object) = self.object_mut().filter(|object| object.is_quick_to_copy())
             && object
                 .typical_block()
@@ -557,7 +558,7 @@ impl EntryBox {
         }
     }
 
-    /// Called after the whole string was overwritten: undoes [`EntryRef::mark_raw`], and sets the marks.
+    /// Call after overwriting the whole string: clears the `raw` encoding flag, and replaces the shield's flags.
     #[inline]
     pub(crate) fn mark_overwritten(&self, marks: Marks) {
         const FLAGS_RESET_ON_OVERWRITE: u32 = RAW_ENCODING_FLAG | Marks::all().as_flags();
@@ -626,7 +627,7 @@ impl<'a> EntryRef<'a> {
 
     #[inline]
     fn shape(self) -> Option<FlatEncoding> {
-        // SAFETY: this byte of the header is only ever written as an `Option<Shape>`.
+        // SAFETY: this byte of the header is only ever written as an `Option<FlatEncoding>`.
         unsafe { self.block.as_ptr().add(SHAPE_OFFSET).cast::<Option<FlatEncoding>>().read() }
     }
 
@@ -690,7 +691,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// The value, with a flat collection as the string of its bytes.
+    /// The value as it is stored: a collection that is serialised inside the entry is returned as a string.
     #[inline(always)]
     pub(crate) fn stored_representation(self) -> Value<'a> {
         let flags = self.flags();
@@ -751,12 +752,12 @@ impl<'a> EntryRef<'a> {
         self.flags() & RAW_ENCODING_FLAG != 0
     }
 
-    /// See [`EntryRef::is_raw`].
+    /// Excludes the value from compression. A string then reports the encoding `raw`: see [`EntryRef::is_raw`].
     pub(crate) fn mark_raw(self) {
         self.header().fetch_or(RAW_ENCODING_FLAG, Relaxed);
     }
 
-    /// Lets the compactor try a changed collection again.
+    /// Clears the flag that excludes the value from compression: a changed collection may compress better.
     #[inline]
     pub(crate) fn unmark_raw(self) {
         if self.is_raw() {
@@ -764,7 +765,7 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// The shield's marks.
+    /// The flags that control how the shield refreshes and expires this value.
     #[inline]
     #[must_use]
     pub fn marks(self) -> Marks {
@@ -777,7 +778,7 @@ impl<'a> EntryRef<'a> {
         self.set_marks(Marks::from_bits_truncate((history >> ACCESS_BITS) as u8));
     }
 
-    /// Sets the marks.
+    /// Replaces the shield's flags for this value.
     #[inline]
     pub(crate) fn set_marks(self, marks: Marks) {
         if self.marks() != marks {
@@ -894,7 +895,8 @@ pub enum Value<'a> {
     String(StringRef<'a>),
     /// A collection with blocks of its own.
     Object(&'a Object),
-    /// A small or compressed collection. [`Value::as_object`] and [`Value::as_typed`] cover both forms.
+    /// A small or compressed collection that is serialised inside its entry. [`Value::as_object`] and
+    /// [`Value::as_typed`] handle both this variant and `Object`.
     Flat(Flat<'a>),
 }
 
@@ -997,7 +999,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The collection, or `None` for a string. A flat one is copied.
+    /// The collection, or `None` for a string. One that is serialised inside its entry is decoded into a copy.
     #[must_use]
     pub fn as_object(self) -> Option<Cow<'a, Object>> {
         match self {
@@ -1007,7 +1009,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The collection. A flat one is copied.
+    /// The collection as a `T`. One that is serialised inside its entry is decoded into a copy.
     ///
     /// # Errors
     /// The value has another type.

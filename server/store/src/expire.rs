@@ -28,14 +28,14 @@ const HASHES_PER_CHUNK_MAX: usize = 4;
 /// The largest number of fields of one hash that one chunk removes.
 const CHUNK_FIELDS_PER_HASH_MAX: usize = 32;
 
-/// The largest number of chunks of one shard in a round. A whole database may have expired keys at all times, and must
-/// not starve the other shards.
+/// After this many chunks the sweep moves on to the next shard. A shard with a whole (single-slot) database may always
+/// have expired keys, and must not starve the others.
 const CHUNKS_PER_SHARD_VISIT_MAX: usize = 2048;
 
 /// A deadline at most this far ahead sets [`SweepResult::expires_soon`].
 pub const EXPIRES_SOON_MS: u64 = 2_500;
 
-/// The result of one chunk.
+/// The result of one step of the expiry sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SweepResult {
     /// The number of examined keys.
@@ -120,7 +120,7 @@ impl Sweeper {
         if database.sweep.is_none() && database.deadline_min_ms > now_ms {
             return;
         }
-        // Deadlines that are set during the sweep also lower the new bound.
+        // A new sweep resets `deadline_min_ms`, so that it collects the deadlines that are set while the sweep runs.
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
             rest_min_ms: u64::MAX,
@@ -142,8 +142,8 @@ impl Sweeper {
                     }
                     Some(deadline_ms) => {
                         sweep.rest_min_ms = sweep.rest_min_ms.min(deadline_ms);
-                        // The value has become stale, so invalidate it in client-side caches. Otherwise no client might
-                        // read it from the node and reload it.
+                        // If the key is past its TTL but kept by a `STALE` rule, invalidate it in client-side caches.
+                        // Otherwise clients might never read it from the node, and so never reload it.
                         if let Some(observer) =
                             tracking.filter(|_| has_expired && entry.deadline_ms() >= Some(sweep.from_ms))
                         {

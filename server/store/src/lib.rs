@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Store ── 1024 × ShardCell ── lock ── Shard ── Db 0 … 15 ── Table ── Bucket (one cache line) ── entry (one block)
-//!              └ TableHint: read without the lock, for prefetching only
+//!              └ TablePrefetchHint: read without the lock, for prefetching only
 //! Keyspace: the shards that one command has locked, and all access to keys
 //! ```
 //! The store's only I/O is to read a large value from a socket into its final place. Callers pass time and random
@@ -73,10 +73,10 @@ const BUSY_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_milli
 /// All keys of a node.
 pub struct Store {
     shards: Box<[ShardCell]>,
-    /// One prefetch hint for each shard. The hints are stored separately from the locks and are rarely written, so they
-    /// stay in the caches of all cores.
+    /// For each shard, the address of its hash table, for prefetching without the lock. These are stored apart from the
+    /// locks and rarely written, so they stay in the caches of all cores.
     hints: Box<[TablePrefetchHint; SHARDS]>,
-    /// Changes only while the store is empty and no command is running: see [`Store::reseed`].
+    /// The seed of the tables' hash function. Changes only while the store is empty: see [`Store::reseed`].
     seed: AtomicU64,
     /// The bits of [`WholeDatabases`]. They change together with the seed.
     whole: AtomicU16,
@@ -139,13 +139,13 @@ impl Store {
         WholeDatabases::from_bits(self.whole.load(Ordering::Relaxed)).database(db)
     }
 
-    /// Sets the callback that frees the keys of a slot that this node gives up. Without it, the thread that drops the
-    /// slot does.
+    /// Sets the callback that frees large values and dropped slots in the background. Without it, the thread that
+    /// removes the keys frees them.
     pub fn set_disposer(&self, disposer: Disposer) {
         self.disposer.get_or_init(|| disposer);
     }
 
-    /// The key of the tables' hash function.
+    /// The seed of the tables' hash function.
     #[inline]
     #[must_use]
     pub fn seed(&self) -> u64 {
@@ -166,8 +166,8 @@ impl Store {
         self.seed.store(seed, Ordering::Relaxed);
         self.whole.store(whole.bits(), Ordering::Relaxed);
         guards.iter_mut().for_each(|shard| shard.reseed(seed, whole, &mut replaced));
-        // A prefetch may read the old tables until the locks are released, because releasing them publishes the new
-        // ones.
+        // Unlock before freeing the old tables: lock-free prefetches may read them until unlocking has published the
+        // new tables' addresses.
         drop(guards);
         drop(replaced);
         true
@@ -210,7 +210,7 @@ impl Store {
         self.is_overdue.store(is_overdue, Ordering::Relaxed);
     }
 
-    /// Sets the function that [`Store::run_busy_script_hook`] calls. It must not lock a shard.
+    /// Sets the function that does urgent work while a script is over its time limit. It must not lock a shard.
     pub fn set_busy_script_hook(&self, stand_in: fn()) {
         self.stand_in.get_or_init(|| stand_in);
     }

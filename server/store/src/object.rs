@@ -194,8 +194,8 @@ impl Object {
         self.kind() != Kind::Stream && self.len() <= LEN_MAX && self.memory_usage() <= BYTES_MAX
     }
 
-    /// A heap block from which defragmentation judges the whole collection: its only block, or the largest block of a
-    /// hash's fields.
+    /// The heap block whose page defragmentation checks, to decide whether to move the whole collection: its only
+    /// block, or the largest block of a hash's fields.
     pub(crate) fn typical_block(&self) -> Option<&[u8]> {
         match self {
             Object::List(value) => value.single_heap_block(),

@@ -74,8 +74,8 @@ impl Interest {
         self.0.load(Ordering::Relaxed) & TRACKING_BIT != 0
     }
 
-    /// Sets the classes to report, from `notify-keyspace-events`. None are reported unless the setting also names a
-    /// kind of channel.
+    /// Sets the event classes to report, from `notify-keyspace-events`. None are reported unless the setting also
+    /// contains `K` or `E`.
     pub fn set_events(&self, events: EventClass) {
         let channels = EventClass::KEYSPACE | EventClass::KEYEVENT;
         let bits = if events.intersects(channels) { events.difference(channels).bits() } else { 0 };

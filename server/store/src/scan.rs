@@ -180,7 +180,7 @@ impl Keyspace<'_> {
             self.hold_shard(at.shard);
         }
         let mut next = Some(at.position);
-        // An empty shard counts as one bucket.
+        // Charge one bucket up front, so that empty shards also use up the budget.
         budget.buckets = budget.buckets.saturating_sub(1);
         let served = self.shard(at.shard).served_slots().intersection(slots);
         match self.shard(at.shard).db(self.circumstances.db) {

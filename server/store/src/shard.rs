@@ -42,12 +42,12 @@ pub struct Db {
     pub(crate) database: Database,
 }
 
-/// The state of a sweep between two chunks. It is part of the database, so that SWAPDB moves it, too.
+/// The progress of an unfinished expiry sweep. It is stored in the `Db`, so that SWAPDB moves it with the keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpirySweepProgress {
     /// The next position to examine.
     pub(crate) position: u32,
-    /// The earliest deadline among the remaining keys that were examined.
+    /// The earliest deadline among the keys that this sweep has examined and not removed.
     pub(crate) rest_min_ms: u64,
     /// The lower bound of the deadlines before this sweep. An earlier sweep has seen the keys that expired before it.
     pub(crate) from_ms: u64,
@@ -209,7 +209,7 @@ pub struct Shard {
     stagger: u32,
     /// The position of eviction's clock hand.
     pub(crate) hand: ClockHand,
-    /// Keys that are being loaded, or were changed a moment ago, if their prefix has a rule.
+    /// The shield's records of keys that clients are loading from the origin, or have just changed.
     pub(crate) loads: Option<Box<LoadRecords>>,
     /// The keys that a running snapshot still needs.
     pub(crate) unsaved: Option<Box<UnsavedKeys>>,
@@ -226,7 +226,7 @@ impl Shard {
         self.main.database.sibling_database(db)
     }
 
-    /// The key of the tables' hash function.
+    /// The seed of the tables' hash function.
     pub(crate) fn seed(&self) -> u64 {
         self.seed
     }
@@ -244,7 +244,7 @@ impl Shard {
         }
     }
 
-    /// Changes the key of the hash function. The tables must be empty. The old ones are moved to `replaced`.
+    /// Changes the hash seed. The tables must be empty. The old ones are moved to `replaced`.
     pub(crate) fn reseed(&mut self, seed: u64, whole: WholeDatabases, replaced: &mut Vec<Db>) {
         self.seed = seed;
         replaced.push(std::mem::replace(&mut self.main, Db::new(whole.database(0), seed, self.stagger)));
@@ -282,7 +282,7 @@ impl Shard {
         })
     }
 
-    /// Swaps two databases that are not whole.
+    /// Swaps two databases. Both must be spread over all slots, so that their keys stay in this shard.
     pub(crate) fn swap_dbs(&mut self, a: usize, b: usize) {
         let fresh = Db::new(self.database(a), self.seed, self.stagger);
         let of_a = std::mem::replace(self.db_mut(a), fresh);
@@ -347,7 +347,7 @@ impl ShardCell {
     }
 }
 
-/// A locked shard. When it is released, it publishes the present addresses of the main table and of the slots' state.
+/// A locked shard. Dropping it updates the addresses that other threads use to prefetch without the lock.
 pub struct ShardGuard<'s> {
     hint: &'s TablePrefetchHint,
     slots_hint: &'s SlotsPrefetchHint,
@@ -355,8 +355,8 @@ pub struct ShardGuard<'s> {
 }
 
 impl ShardGuard<'_> {
-    /// Publishes the present address of the main table. Must be called before a former main table is changed or freed
-    /// while the shard stays locked.
+    /// Updates the address of database 0's table, which other threads prefetch without the lock. After replacing that
+    /// table, call this before the old one is changed or freed, unless the shard is unlocked first.
     #[inline]
     pub(crate) fn publish_table_hint(&mut self) {
         self.shard.main.table.publish_for_prefetch(self.hint);

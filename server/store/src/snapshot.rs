@@ -12,7 +12,7 @@ use crate::{
     shard::Db,
 };
 
-/// The name of an auxiliary field that gives the [`Marks`] of the next key, as one byte.
+/// The name of the RDB auxiliary field that stores the shield's flags ([`Marks`]) for the next key, as one byte.
 pub const MARKS_FIELD: &str = "rondache-marks";
 
 /// The store's part of the running snapshot.
@@ -23,8 +23,8 @@ pub(crate) struct RunningSnapshot {
     pub(crate) is_aborted: AtomicBool,
     /// Whether the snapshot holds keys that a client has flushed.
     pub(crate) holds_flushed: AtomicBool,
-    /// The old values that writes have saved ahead of the walk. A leaf lock. Bound: each key once; the walk takes them
-    /// at every step.
+    /// The old values of keys that were changed before the snapshot reached them. No lock is taken under this one.
+    /// Bound: each key once; the snapshot empties the buffer at every step.
     pub(crate) ahead: Mutex<RecordBuffer>,
     /// As `ahead`, for compressed strings, with their databases. They stay compressed, or they could need many times
     /// the node's memory.
@@ -46,7 +46,7 @@ impl RunningSnapshot {
 /// The keys of a shard that the snapshot still needs.
 pub(crate) struct UnsavedKeys {
     pub(crate) slots: ShardSlots,
-    /// The first database and position that the walk has not passed.
+    /// The database and table position at which the snapshot continues. Keys before it have been visited.
     pub(crate) cursor: (usize, u32),
     /// The keys beyond the cursor that were written since the snapshot began, by [`key_fingerprint`].
     pub(crate) written: HashSet<u64>,
@@ -57,7 +57,8 @@ pub(crate) struct UnsavedKeys {
     pub(crate) flushed: Vec<(usize, Db)>,
     /// The flushed entries of tables in which only some slots were flushed, with their databases.
     pub(crate) removed: Vec<(usize, EntryBox)>,
-    /// The large collections of the last bucket, which are saved in pieces, the last one first.
+    /// The large collections in the bucket that the snapshot read last. They are saved in pieces, from the vector's
+    /// end.
     pub(crate) large: Vec<(usize, Box<[u8]>)>,
     /// Where the next piece of the last collection in `large` begins.
     pub(crate) next_piece: usize,
@@ -119,7 +120,7 @@ pub(crate) fn put_entry_unless_expired(
     records.push_key(db, entry.key(), entry.deadline_ms(), entry.value(), (format, began_ms));
 }
 
-/// The marks in the value of a [`MARKS_FIELD`].
+/// Decodes the shield's flags for a key from the value of a [`MARKS_FIELD`].
 #[must_use]
 pub fn decode_marks(value: &[u8]) -> Marks {
     Marks::from_bits_truncate(value.first().copied().unwrap_or(0))

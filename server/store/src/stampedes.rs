@@ -67,7 +67,7 @@ impl LatestMiss {
         is_repeated
     }
 
-    /// Records a SET of the key. Returns whether that makes its misses a stampede.
+    /// Records a SET of the missed key. Returns `true` once, when enough clients have loaded it to count as a stampede.
     pub(crate) fn note_load(&self, now_ms: u64) -> bool {
         let known = self.get();
         let is_load = known.loads < known.misses && known.age_s(now_ms) <= LOAD_DURATION_S_MAX;

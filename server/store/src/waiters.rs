@@ -28,7 +28,7 @@ impl WatchFlag {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Whether only the shard still uses the flag, because its client no longer watches the key.
+    /// Whether the shard holds the last reference to the flag, which means that its client has stopped watching.
     pub fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.0) == 1
     }

@@ -88,8 +88,8 @@ pub mod simulated {
         TIMES.set(times);
     }
 
-    /// The instant of a simulated boot time. It is a year ahead of the machine's clock, so the machine's speed cannot
-    /// decide a comparison of the two.
+    /// Converts a simulated uptime to an `Instant`. The result is a year in the future, so it compares as later than
+    /// any real `Instant`, however slowly the test runs.
     pub fn instant_at(boot_ms: u64) -> Instant {
         static BOOT: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_hours(365 * 24));
         *BOOT + Duration::from_millis(boot_ms)

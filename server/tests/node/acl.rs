@@ -213,7 +213,7 @@ fn guessing_passwords_becomes_slow() {
     other.assert_reply("CONFIG SET requirepass secret", "+OK|");
     wire.assert_reply(&["AUTH wrong"; 10].join("|"), &WRONG_PASSWORD_REPLY.repeat(10));
     let began = Instant::now();
-    // The delays are 10, 20, 40 and 80 ms.
+    // After ten failures each reply is delayed: these four by 10, 20, 40 and 80 ms.
     wire.assert_reply(&["AUTH wrong"; 4].join("|"), &WRONG_PASSWORD_REPLY.repeat(4));
     assert!(began.elapsed() >= Duration::from_millis(150), "{:?}", began.elapsed());
     wire.send("AUTH wrong|AUTH secret|PING");

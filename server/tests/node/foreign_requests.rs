@@ -46,7 +46,8 @@ fn web_page_cannot_execute_commands() {
     for request in requests {
         for port in [node.port(), redirect] {
             let reply = send_raw(port, request).escape_ascii().to_string();
-            // A TLS client gets the error that there is no TLS. The connection may be reset before it is read.
+            // Accept no reply, or a protocol error for the TLS handshake. A reset may discard that error before it is
+            // read.
             let is_told = request == client_hello && reply.starts_with("-ERR Protocol error: ");
             assert!(reply.is_empty() || is_told, "{reply} to {}", request.escape_ascii());
         }

@@ -6,7 +6,7 @@ const TTL_MS: i64 = 1_000_000;
 
 /// Whether the commands shorten a TTL of [`TTL_MS`]. `KEY` stands for a new key, `BIG` for a value of 512 bytes.
 fn is_jittered(wire: &mut Wire, prefix: &str, lines: &[&str]) -> bool {
-    // The chance that ten keys all lose less than 1 % of their TTL is 1 in 10 billion.
+    // Try up to ten keys: with jitter, the chance that all lose less than 1 % of their TTL is 1 in 10 billion.
     (0..10).any(|_| {
         let key = format!("{prefix}{}", fastrand::u64(..));
         for line in lines {

@@ -152,7 +152,7 @@ fn a_full_node_keeps_a_steady_number_of_keys() {
     let mut connection = node.connect();
     set_random_values(&mut connection, 0..60_000, 1000);
     let (least, most) = key_count_range_while_writing(&mut connection, 60_000, 150);
-    // The key sampler, which predicts hit ratios, may use 1 % of the memory.
+    // Allow 1 % fewer keys, because the key sampler, which predicts hit ratios, may use 1 % of the memory.
     assert!(least > 24_000 / 100 * 99, "only {least} keys of 1 KB in 32 MB");
     assert!(most - least <= (most + least) / 50, "between {least} and {most} keys");
 }
@@ -225,8 +225,8 @@ fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
     let mut protected = client_with_unread_reply(&node, "CLIENT NO-EVICT ON\r\n");
     let mut silent: Vec<TcpStream> = (0..5).map(|_| client_with_unread_reply(&node, "")).collect();
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    // The unread replies of two clients fit into 60 MB, and sockets hold a part of them. One of the two is the
-    // protected client.
+    // Expect four of the six clients to be closed. Two 32 MB replies fit into the 60 MB limit, because socket buffers
+    // hold a part of them. One of the two survivors is the NO-EVICT client.
     while info_numbers(&mut connection, ["evicted_clients"]) < [4] {
         assert!(Instant::now() < deadline, "too few clients were closed");
     }

@@ -64,7 +64,7 @@ fn deleted_hot_key_is_loaded_once() {
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "DEL page:1");
     assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 1);
-    // A client counts as waiting until its worker has returned from sending the reply.
+    // Poll until `clients_waiting` is 0: a client still counts for a moment after its reply was sent.
     let (none, began) = ([Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)], Instant::now());
     while !call::<Vec<Value>>(&mut client, "SHIELD STATS page:").windows(2).any(|pair| pair == none) {
         assert!(began.elapsed() < Duration::from_secs(10), "clients still count as waiting");
@@ -163,8 +163,8 @@ fn lease_that_brings_nothing_passes_on() {
 /// A node that allows one load at a time, and on which one is under way. Also returns the FILL that ends it.
 fn start_node_at_load_limit() -> (NodeProcess, Connection, String) {
     let (node, mut client) = start_node_with_shield_rule("LOADS 1 LEASE 60s");
-    // Backdate the load's start in the token by 30 s. A lease counts against `LOADS` for as long as such loads have
-    // taken.
+    // Backdate the token by 30 s, so that the FILL records a slow load. Later leases then count against `LOADS` for
+    // that long, and do not time out during the test.
     let (_, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
     let earlier = u64::from_str_radix(&token, 16).unwrap().wrapping_sub(30_000 << 32);
     (node, client, format!("FILL page:1 {earlier:016x} v"))
@@ -284,8 +284,8 @@ fn value_that_is_added_after_two_changes_is_in_doubt() {
     assert!(call::<i64>(&mut client, "TTL page:1") <= 9);
 }
 
-/// If it got two nils again, two loads whose values differ, for example in a timestamp, would keep a hot key in doubt
-/// for ever.
+/// Two loads with different results make a value count as possibly outdated. If its reload also gave the connection two
+/// nils, that would repeat for ever.
 #[test]
 fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
     let (_node, mut client) = start_node_with_shield_rule("LEASE 1s");

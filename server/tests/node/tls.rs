@@ -98,7 +98,7 @@ fn long_values_arrive_whole_in_both_directions() {
     let mut line = String::new();
     wire.reader().read_line(&mut line).unwrap();
     assert_eq!(line, "+OK\r\n");
-    // The client reads only after all requests, so the node has to wait for it.
+    // Send all four GETs before reading any reply, so that the socket fills up and the node has to wait.
     wire.send_bytes(&b"GET k\r\n".repeat(4));
     for _ in 0..4 {
         let mut line = String::new();
@@ -272,7 +272,7 @@ fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
     let (mut loader, mut reader) = (secured.connect(), secured.connect());
     assert_eq!(loader.query_line("SHIELD SET page: WAIT 30s"), "+OK");
     assert_eq!((loader.query_line("GET page:1"), reader.query_line("PING")), ("$-1".to_owned(), "+PONG".to_owned()));
-    // The read and the end of the TLS connection arrive together. The TCP connection stays open.
+    // Send the GET and TLS's `close_notify` in one write, and leave the TCP connection open.
     let connection = &mut reader.transport().conn;
     connection.writer().write_all(b"GET page:1\r\n").unwrap();
     connection.send_close_notify();
@@ -421,7 +421,7 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
     let secured = start_without_client_auth();
     let mut wire = secured.connect();
     assert_eq!(wire.query_line("PING"), "+PONG");
-    // The first message of a handshake costs the node the same, whether the client continues or not.
+    // Flood the node with ClientHellos only: each costs it the same, whether the client continues or not.
     let (mut hello, port) = (Vec::new(), secured.tls_port());
     secured.connect().transport().conn.write_tls(&mut hello).unwrap();
     let flood = std::thread::spawn(move || {

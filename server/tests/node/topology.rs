@@ -139,7 +139,7 @@ fn status_shows_the_members() {
         NodeProcess::start_standalone(&["--node-name", "shield", "--cluster-name", "tests", "--requirepass", "secret"]);
     let output = run_cli_tool(node.port(), "status", &["--password", "secret"]);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    // The cluster's id appears as soon as the node has created the cluster.
+    // Match the headline in two parts, because the cluster's id may or may not be in it yet.
     let headline = text.lines().next().unwrap_or_default();
     assert!(output.status.success(), "{output:?}");
     assert!(headline.starts_with("cluster tests") && headline.contains(": 1 member,"), "{headline}");
@@ -194,7 +194,7 @@ fn single_node_does_not_leave() {
 
 #[test]
 fn tool_reports_an_unreachable_node() {
-    // Only root can listen on this port, and its service (tcpmux) is not in use.
+    // Use port 1 as a closed port: only root can listen on it, and its service (tcpmux) is not in use.
     let output = run_cli_tool(1, "status", &[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("Connection refused"), "{output:?}");

@@ -86,7 +86,7 @@ fn expected_xread_reply(key: &str, id: &str, value: &str) -> String {
     format!("*1\r\n*2\r\n${}\r\n{key}\r\n*1\r\n{entry}", key.len())
 }
 
-/// The next owner has an entry that came while the reader waited at the first one, and must not skip it.
+/// A blocked `XREAD … $` that follows its slot to a new owner must get the entry that was added there in the meantime.
 #[test]
 fn reader_gets_entries_that_came_while_its_slot_moved() {
     let cluster = Cluster::start(2);

@@ -31,8 +31,8 @@ fn wait_for_idle_state(formed: &FormedCluster, is_idle: bool) {
     });
 }
 
-/// The periodic round wakes sleeping threads only while the node is idle. So a thread that missed a wake-up would sleep
-/// until the node is idle again.
+/// A thread must not miss a wake-up while it is going to sleep. The periodic timer wakes threads only while the node is
+/// idle, so that thread would sleep for as long as the node is busy.
 #[test]
 fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
     const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ fn deadline_of_a_key_wakes_an_idle_node() {
     for (before_ms, is_soon) in [(EXPIRES_SOON_MS + 1, false), (EXPIRES_SOON_MS, true)] {
         let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(deadline_ms - before_ms));
         let mut sweeper = Sweeper::default();
-        // Twice, because a locked shard is skipped.
+        // Sweep all shards twice, because the sweeper skips a shard that happens to be locked.
         assert_eq!((0..2 * SHARDS).any(|_| sweeper.step(&mut ks).expires_soon), is_soon);
     }
     node.housekeeping.is_paused.store(false, Relaxed);

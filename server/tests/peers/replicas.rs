@@ -140,7 +140,7 @@ fn write_waits_for_the_replacement_of_a_dead_replica() {
 fn node_that_lost_its_only_peer_refuses_writes_at_once() {
     let formed = FormedCluster::start(2, |settings| {
         require_one_write_ack(settings);
-        // Longer than the client's timeout.
+        // Make the deadline longer than the client's timeout, so that the test fails if a write waits.
         settings.cluster.request_deadline_ms = 60_000;
     });
     let key = formed.key_with_owner_and_replica(0, 1);
@@ -148,7 +148,7 @@ fn node_that_lost_its_only_peer_refuses_writes_at_once() {
     client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
     formed.nodes[1].node().shutdown.cancel();
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
-    // Until the replica is removed from the slot, a write would still wait for it.
+    // Wait until the dead replica is removed from the slot. Before that, a write would still wait for it.
     formed.wait_until("the death is known", |formed| {
         let node = formed.nodes[0].node();
         node.cluster.awaited.possible_replica_count() == 0
@@ -195,7 +195,7 @@ fn without_a_quorum_writes_are_refused_and_reads_served() {
     let key = formed.key_with_owner_and_replica(0, 1);
     let mut client = formed.connect(0);
     client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
-    // This node stops at once. If it left in an orderly way, it would not count for the quorum.
+    // Stop the node abruptly, so that it stays a member and the survivor has no majority.
     formed.nodes[1].node().shutdown.cancel();
     formed.wait_until("the node knows that it is left alone", |formed| !formed.nodes[0].node().cluster.may_write());
     let refusal = client.query_line(&format!("SET {key} 2"));

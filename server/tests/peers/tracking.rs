@@ -17,7 +17,7 @@ impl TrackingClient {
         Self { client, told: Vec::new() }
     }
 
-    /// Reads the next reply's first line. Keeps messages that precede it.
+    /// Reads the next reply's first line. Adds the keys of any invalidations before it to `told`.
     fn read_reply_line(&mut self) -> String {
         loop {
             let line = self.client.read_line();

@@ -230,7 +230,7 @@ fn random_commands_in_a_transaction_get_replies() {
     let mut rng = fastrand::Rng::with_seed(seed);
     let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
-    // A call that cannot be queued fails the transaction, so most transactions have few calls.
+    // Keep the transactions short, because one call that cannot be queued aborts the whole transaction.
     let ends_queue = ["multi", "exec", "discard", "reset", "hello", "auth"];
     let specs: Vec<&CommandSpec> = command::all().filter(|spec| !ends_queue.contains(&spec.name)).collect();
     for _ in 0..3000 {

@@ -141,7 +141,7 @@ fn call_with_each_edge_case(calls: &[&str]) {
         ] {
             wire.query_text(fill);
         }
-        // A blocking command returns at once in a transaction.
+        // Wrap the call in a transaction, so that a blocking command returns at once.
         wire.query_text("MULTI");
         let line = call.replace("{n}", number);
         let words: Vec<&str> = line.split(' ').collect();

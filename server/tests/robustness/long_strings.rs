@@ -116,7 +116,7 @@ fn long_reply_is_complete_after_its_key_was_overwritten_or_deleted() {
     for then in ["SET big x", "DEL big", "SETRANGE big 0 0123456789", "APPEND big x"] {
         writer.query(&["SET".as_bytes(), b"big", &value]).expect("a reply");
         slow.send_bytes(&encode_request(&["GET", "big"]));
-        // The first byte has arrived. The rest waits for room in the socket.
+        // Wait for the reply's first byte without reading it, so that the key changes while the reply is being sent.
         let mut begin = [0; 1];
         slow.clone_stream().peek(&mut begin).expect("the reply begins");
         writer.query_text(then);

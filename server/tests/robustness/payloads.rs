@@ -55,7 +55,7 @@ fn recompute_checksum(payload: &mut Vec<u8>) {
 
 fn mutate(payload: &mut Vec<u8>, rng: &mut fastrand::Rng) {
     for _ in 0..rng.usize(1..4) {
-        // The last ten bytes are the version and the checksum.
+        // Pick a byte before the last ten, which are the version and the checksum.
         let at = rng.usize(..payload.len().saturating_sub(10).max(1));
         match rng.u8(..4) {
             0 => payload[at] = rng.u8(..),

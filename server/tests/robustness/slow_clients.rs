@@ -90,7 +90,7 @@ fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
     let mut publisher = victim.connect();
     let before = victim.rss_bytes();
     let message = "m".repeat(1 << 20);
-    // The limit of a subscriber is 32 MB. Sockets hold some more.
+    // Publish until the subscriber is closed, which takes its 32 MB output limit plus what the sockets buffer.
     let mut grown_max = 0;
     for _ in 0..200 {
         let receivers = text_of(&publisher.query(&["PUBLISH", "c", &message]).expect("a reply"));

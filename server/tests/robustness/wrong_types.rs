@@ -197,8 +197,7 @@ fn a_command_on_a_key_of_another_type_is_refused_and_changes_nothing() {
         for (other, call) in others.flat_map(|other| calls.iter().map(move |call| (other, call))) {
             let line = call.replace("{k}", other);
             let reply = wire.query_text(&line);
-            // For a string that is not a HyperLogLog, the type is right but the content is wrong. So only the code is
-            // compared.
+            // Compare only the error code, because the HyperLogLog commands may use another message.
             assert!(reply.starts_with("WRONGTYPE "), "{line}: {reply}");
         }
     }

@@ -29,7 +29,7 @@ pub(super) struct FleetStats {
     pub(super) reads: u64,
     pub(super) hits: u64,
     pub(super) errors: u64,
-    /// The largest delay of the fleet behind its schedule. Large values mean that its figures are too low.
+    /// The longest delay of a tick behind its schedule. If it is large, the measured load on the origin is too low.
     pub(super) late_ns_max: u64,
 }
 
@@ -103,7 +103,7 @@ impl<'a> Fleet<'a> {
         let origin = &mut self.origin;
         let answered: Vec<u64> = std::iter::from_fn(|| origin.pop_completed(now_ns)).collect();
         self.store(client, &answered)?;
-        // Differences of running totals, so that no fraction of a read is lost.
+        // Subtract running totals instead of rounding each tick's count, so that fractions of a read carry over.
         let total_at = |time: Duration| (time.as_secs_f64() * self.args.rate as f64) as usize;
         let reads = total_at(due + TICK) - total_at(due);
         let keys: Vec<u64> = (0..reads).map(|_| self.distribution.draw(&mut self.rng)).collect();

@@ -1,4 +1,4 @@
-//! A table's local memory: what a hit costs beside moka's own `get`, and how soon it sees another process's invalidation.
+//! Measures a client table's in-process cache: the cost of a hit against moka's `get`, and the invalidation delay.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

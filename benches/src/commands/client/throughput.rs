@@ -12,7 +12,7 @@ use crate::error::{Context, Result};
 use crate::output::{Cell, Table, print_note};
 use crate::stats::median;
 
-/// The results of a client's turns.
+/// One client's measurements, with one entry per round.
 #[derive(Default)]
 struct Samples {
     throughput: Vec<f64>,

@@ -1,4 +1,4 @@
-//! One client's turn, in a process of its own, so that its CPU time can be measured alone.
+//! Runs one client's load in a process of its own, so that its CPU time can be measured alone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,7 +40,7 @@ pub struct WorkerArgs {
     pub(super) value_size: usize,
 }
 
-/// The results of a turn.
+/// The measurements of one client in one round.
 pub(super) struct TurnResult {
     pub(super) errors: u64,
     pub(super) elapsed_ns: u64,

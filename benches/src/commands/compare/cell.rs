@@ -1,4 +1,4 @@
-//! The cells of a comparison: what is measured.
+//! The benchmark cases of a comparison, called cells. An example is GET at pipeline depth 16.
 
 use std::str::FromStr;
 
@@ -23,7 +23,7 @@ pub enum Cell {
         operation: Operation,
         /// Requests in a batch.
         pipeline: u64,
-        /// Connections, if the cell sets its own number.
+        /// Overrides `--connections` for this benchmark case.
         connections: Option<usize>,
     },
     /// Memory, and CPU of SET and GET, with values of this many bytes.
@@ -105,9 +105,9 @@ pub enum Suite {
     Full,
     /// GET and SET at all depths.
     Strings,
-    /// The other types, 16 deep.
+    /// INCR, MGET and commands on collections, at pipeline depth 16.
     Types,
-    /// Streams, a script and a transaction, 16 deep.
+    /// Streams, a script and a transaction, at pipeline depth 16.
     Applications,
     /// Bytes per key.
     Memory,

@@ -1,4 +1,4 @@
-//! Runs the load cells in interleaved rounds.
+//! Runs the throughput benchmarks. In each round, every server is measured once.
 
 use crate::error::{BenchError, Result};
 use crate::load::distribution::DistributionKind;
@@ -18,7 +18,7 @@ use super::values::ValueResult;
 /// How many times, 50 ms apart, a server is checked for being idle before a round starts anyway.
 const IDLE_CHECKS_MAX: u32 = 60;
 
-/// The figures of one server in one round of one cell.
+/// One server's measurements in one round of a benchmark case.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
     pub(crate) throughput: f64,
@@ -28,7 +28,7 @@ pub(crate) struct Sample {
     pub(crate) p999_us: f64,
 }
 
-/// All rounds of one server in one cell.
+/// One server's measurements in all rounds of a benchmark case (`cell`).
 #[derive(Debug, Clone)]
 pub(crate) struct LoadResult {
     pub(crate) cell: String,
@@ -70,7 +70,7 @@ pub(crate) fn measure_sample(server: &Server, plan: &LoadPlan, generator: &mut G
     Ok((sample, outcome))
 }
 
-/// The plan of a closed loop against a server.
+/// Plans a load without a fixed rate: each connection sends its next batch when the previous one is answered.
 pub(crate) fn closed_loop_plan(setting: &CompareSetup<'_>, server: &Server, pipeline: u64, requests: u64) -> LoadPlan {
     LoadPlan {
         addr: server.addr,

@@ -64,7 +64,7 @@ fn load_table(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
 
 fn load_row(result: &LoadResult, base: Option<&LoadResult>) -> Vec<Shown> {
     let own = |figure| median_of(&result.samples, figure);
-    // An error reply costs less than the command would. A ratio with such a result would mislead.
+    // Show no ratio if either server returned errors: an error reply costs less than the command would.
     let base = base.filter(|base| base.errors.is_empty() && result.errors.is_empty());
     let of_base = |figure| base.map(|base| median_of(&base.samples, figure));
     let cpu = |sample: &Sample| sample.cpu_ns_per_request;

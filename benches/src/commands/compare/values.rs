@@ -19,7 +19,7 @@ const DATA_BYTES: u64 = 256 << 20;
 const KEYS_MIN: u64 = 16;
 const KEYS_MAX: u64 = 500_000;
 
-/// A round ends at this number of requests or at a number of bytes, whichever comes first.
+/// The most requests in a round. With large values, `ROUND_BYTES` lowers the number.
 const REQUESTS_MAX: u64 = 40_000;
 const REQUESTS_MIN: u64 = 60;
 const ROUND_BYTES: u64 = 1 << 30;

@@ -45,7 +45,7 @@ pub(super) struct Sample {
     /// The time since the application was ready.
     pub(super) at_s: f64,
     pub(super) hits: u64,
-    /// Hits that took more than half the time of a query.
+    /// Hits that took more than half as long as a database query, presumably waiting for another client's load.
     pub(super) held: u64,
     pub(super) loads: u64,
     pub(super) errors: u64,

@@ -1,4 +1,4 @@
-//! The cache that is measured: three nodes with a rule, or one process of another server.
+//! The cache under test: three Rondache nodes with a shield rule, or one process of another server.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::proc::{Server, ServerSpec, guard};
 
 const NODES: usize = 3;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The shield's lease time, as long as loads from the origin are short.
+/// The duration of a shield lease. The shield uses a longer one only if loads from the origin are slow.
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 
 /// The servers. They end when the value is dropped.
@@ -24,7 +24,7 @@ pub(super) struct CacheServers {
 }
 
 impl CacheServers {
-    /// Starts the servers. `options` are those of the rule.
+    /// Starts the servers. Rondache gets a shield rule with these `options` for the prefix `page:`.
     pub(super) fn start(spec: &ServerSpec, options: &str) -> Result<Self> {
         let mut cache = Self { servers: Vec::new(), disturbances: 0 };
         if spec.dialect != Dialect::Rondache {
@@ -97,7 +97,7 @@ impl CacheServers {
         Ok(())
     }
 
-    /// Makes the last node die, join, leave and join, in turns. A single server is left alone.
+    /// Each call takes the last node through the next step: kill, restart, SIGTERM, restart. Ignores a single server.
     pub(super) fn stop_or_restart_last_node(&mut self) -> Result<()> {
         let [_, .., last] = self.servers.as_mut_slice() else { return Ok(()) };
         match self.disturbances % 4 {

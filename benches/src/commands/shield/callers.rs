@@ -1,4 +1,4 @@
-//! The kinds of clients in the matrix, and the origin behind them.
+//! The ways of reading the cache that the `matrix` scenario compares, and a simulated origin.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -64,15 +64,15 @@ impl Origin {
     }
 }
 
-/// The callers of one cell.
+/// The connections of the simulated callers that all read one key, in the way that `kind` says.
 pub(super) struct Callers {
     kind: ClientKind,
-    /// A key without a TTL, which is read together with the cell's key.
+    /// The second key in MGETs and pipelines. It has no TTL, so it is always a hit.
     other_key: String,
     connections: Vec<MultiplexedConnection>,
     /// The indexes of a pool's free connections.
     free: Mutex<Vec<usize>>,
-    /// Each process creates its table with its first call.
+    /// For each simulated process, the Rust client's cache and its table, which the first read creates.
     caches: Vec<(Cache, OnceLock<CachedRows>)>,
 }
 

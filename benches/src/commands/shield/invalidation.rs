@@ -9,12 +9,12 @@ use crate::net::Client;
 use crate::output::{Cell, Table, print_note};
 use crate::proc::ServerSpec;
 
-/// One key in this many has the prefix.
+/// One key in this many has the prefix that INVALIDATE deletes.
 const INVALIDATED_ONE_IN: u64 = 100;
 const KEYS_PER_REQUEST: u64 = 1000;
 const BASELINE_DURATION: Duration = Duration::from_secs(5);
 
-/// Fills three nodes, and reads through one of them before, while and after another runs the command.
+/// Fills three nodes, and times GETs at one of them before, during and after an INVALIDATE at another.
 pub(super) fn measure(spec: &ServerSpec, keys: u64) -> Result<Table> {
     let cache = CacheServers::start(spec, "")?;
     let mut client = cache.client()?;

@@ -1,7 +1,7 @@
 //! The matrix: measures every combination of client kind, event and load time.
 //!
-//! A cell has one key, a rule of its own, and a hundred callers. They all read at once, twice a second, unless they are
-//! still loading. The origin is a timer. The cells of one load time run together.
+//! Each combination (a *cell*) has its own key, shield rule and hundred callers. They all read at once, twice a second,
+//! unless they are still loading. A sleep simulates the origin. Cells with the same load time run together.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::proc::ServerSpec;
 use crate::proc::server::Dialect;
 
 const READ_WAVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The writers change the row before this many loads, and once more during each.
+/// How often the writer changes the origin's row, deletes the key, and changes the row again during the reload.
 const WRITE_ROUNDS: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,7 +47,7 @@ struct Cell {
     is_shielded: bool,
 }
 
-/// What the callers and the origin of a cell have seen.
+/// The measurements for one combination of client kind, event and load time.
 #[derive(Default)]
 struct CellStats {
     loads: u64,
@@ -110,7 +110,7 @@ impl CellStats {
     }
 }
 
-/// Returns the results row by row.
+/// Runs every combination of client kind and event at once. Returns the results ordered by kind, then by event.
 async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool) -> Fallible<Vec<CellStats>> {
     let (mut prepared, mut control) = (Vec::new(), connect(addrs[0]).await?);
     for kind in ClientKind::value_variants() {
@@ -125,7 +125,7 @@ async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded:
             prepared.push((Cell { kind, event: *event, load_time, is_shielded }, prefix + "key", callers));
         }
     }
-    // Stagger the cells, so that their waves of reads do not coincide.
+    // Start the test cases at staggered times, so that their bursts of reads do not coincide.
     let (began, step) = (Instant::now() + READ_WAVE_INTERVAL, READ_WAVE_INTERVAL / prepared.len() as u32);
     let spawn = |(nth, (cell, key, callers)): (u32, (Cell, _, _))| {
         tokio::spawn(cell.run(key, callers, control.clone(), began + step * nth))
@@ -138,7 +138,7 @@ async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded:
 }
 
 impl Cell {
-    /// The interval between two deletions by the writers: a whole number of waves, long enough for a load to finish.
+    /// The time between two rounds of writes: a multiple of the read interval, long enough for a load to finish.
     fn write_round_duration(self) -> Duration {
         READ_WAVE_INTERVAL * (self.load_time.div_duration_f64(READ_WAVE_INTERVAL) as u32 + 2)
     }
@@ -234,7 +234,8 @@ impl Cell {
                 Ok(_) => {}
                 Err(_) => seen.failures += 1,
             }
-            // The recipe and the Rust client wait for a load without a connection.
+            // Record delays only for clients that the server blocks. `Recipe` and `Rust` wait in their own process
+            // instead.
             let holds_connection = !matches!(self.kind, ClientKind::Recipe | ClientKind::Rust);
             if self.is_shielded && holds_connection && wave >= began + 2 * READ_WAVE_INTERVAL {
                 seen.delay = seen.delay.max(asked.elapsed().saturating_sub(self.load_time));

@@ -43,7 +43,7 @@ pub struct ShieldArgs {
     /// Client objects that the readers share: each is a connection in Node.js, and a pool in Python
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=200))]
     connections: u32,
-    /// How long `measure_mass_expiry` and `writers` run. `measure_mass_expiry` has this TTL, and 250 keys for each
+    /// How long `together` and `writers` run. `together` has this TTL, and 250 keys for each
     /// second of it
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u32).range(10..=3600))]
     seconds: u32,
@@ -208,7 +208,7 @@ fn measure_hot_key(cache: &CacheServers, application: &mut Application, event: &
     Ok(outcome_with_queue_plot(figures, application))
 }
 
-/// Runs until all keys have reached the end of their first TTL, and half as long again.
+/// Records the origin's queries per second for 1.5 TTLs, so that every key expires at least once.
 fn measure_mass_expiry(application: &mut Application, plan: ApplicationPlan) -> Result<Outcome> {
     let mut points = Vec::new();
     while application.elapsed_s() < 1.5 * f64::from(plan.ttl_s) {

@@ -49,8 +49,8 @@ impl Store {
         }
     }
 
-    /// Reads a key, and asks for its token if it is missing or due, or if `renews` is set. Another process's lease is
-    /// taken over once it is older than `lease`.
+    /// Reads a key, and asks for the lease to load it if it is missing or near expiry, or if `renews` is set. Takes
+    /// over another process's lease once that is older than `lease`.
     pub(super) async fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Result<Fetched, Failure> {
         match self {
             Self::Remote(remote) => remote.fetch(name, renews, lease).await,
@@ -58,7 +58,7 @@ impl Store {
         }
     }
 
-    /// Stores a value. Returns `false` if the token is void.
+    /// Stores a value. Returns `false` if the lease is no longer valid, for example because the key has changed.
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: Bytes, ttl_ms: u64) -> Result<bool, Failure> {
         match self {
             Self::Remote(remote) => remote.fill(name, token, &value, ttl_ms).await,
@@ -66,8 +66,8 @@ impl Store {
         }
     }
 
-    /// Gives a token back, so that the next process need not wait for the end of its lease. If the value
-    /// `is_unstorable`, all processes load for themselves for a second, instead of one after another.
+    /// Gives up a lease, so that another process can load at once. With `is_unstorable` the node grants no lease for a
+    /// second, so processes load in parallel instead of waiting for a value that never arrives.
     pub(super) async fn release(&self, name: &Bytes, token: &Token, is_unstorable: bool) {
         match self {
             Self::Remote(remote) => remote.release(name, token, is_unstorable).await,

@@ -16,7 +16,7 @@ use crate::{Client, ClientError, Cmd, request::Purpose, topology::NodeLink};
 /// The shortest time between two warnings about refused commands.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An owner that has not replied in time. It gets no requests until its probe has ended.
+/// An owner that has timed out. Tables skip it until `probe`, a background EXISTS, finishes in time.
 struct OpenBreaker {
     /// `None`: the owner is not known.
     owner: Option<Arc<str>>,

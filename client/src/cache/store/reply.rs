@@ -12,8 +12,8 @@ pub(crate) enum Token {
 
 pub(crate) struct Fetched {
     pub(crate) value: Option<Bytes>,
-    /// The key's remaining TTL, if known. If there is neither a value nor a token: how long the node will issue no
-    /// token.
+    /// The key's remaining TTL, if known. Without a value and a token, it is the time for which the node grants no
+    /// lease.
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) token: Option<Token>,
 }

@@ -61,14 +61,13 @@ impl Listeners {
 struct InvalidationStream {
     listeners: Arc<Listeners>,
     began: Instant,
-    /// Incremented whenever invalidations may have been missed. This invalidates all local values from the owner
-    /// without visiting them.
+    /// Counts the times that invalidations may have been missed. A value cached under an older count is no longer used.
     gaps: AtomicU64,
     /// All invalidations up to this time, in ms since `began`, have arrived.
     complete_ms: AtomicU64,
 }
 
-/// The owner's promise to report the change of a value.
+/// Kept with a locally cached value, to check that its invalidation message cannot have been missed.
 pub(crate) struct TrackingGuarantee {
     reports: Arc<InvalidationStream>,
     gaps: u64,

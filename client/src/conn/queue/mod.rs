@@ -100,14 +100,15 @@ pub(crate) struct QueueLimits {
 /// A request whose replies have not all arrived.
 #[derive(Debug)]
 struct PendingRequest {
-    /// The slot that the caller waits on, or `NO_WAITER` if the reply is to be dropped.
+    /// The index in `Queue::slots` where the caller waits for the reply. `NO_WAITER` drops the reply.
     slot: u32,
     replies_left: u32,
     /// The node may have executed the request once this many bytes were written, counted from the start of the
     /// connection.
     committed_at: u64,
     deadline: Instant,
-    /// The encoded request, if it was not sent, because it shares the reply to the one before it.
+    /// Set for a GET that was not sent because it equals the previous one. These bytes are sent if that one returns
+    /// null.
     merged: Option<Arc<[u8]>>,
 }
 
@@ -117,7 +118,7 @@ const NO_WAITER: u32 = u32::MAX;
 enum ReplySlot {
     Vacant,
     Waiting {
-        /// The number of the request. It determines the request's index in `in_flight`.
+        /// The request's sequence number. Its index in `in_flight` is `number - first_number`.
         number: u64,
         waker: Waker,
         /// The replies that have arrived, if the request has several.
@@ -126,34 +127,34 @@ enum ReplySlot {
     Done(Outcome),
 }
 
-/// The queue of one connection. See the module's documentation.
+/// The unsent requests of one connection, and the callers that wait for replies.
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub(crate) status: Status,
     limits: QueueLimits,
-    /// Encoded requests that the driver has not taken yet.
+    /// Encoded requests that the socket's task (the driver) has not taken for writing yet.
     out: Vec<u8>,
-    /// Where the last request in `out` begins, if equal ones may share its reply.
+    /// The offset in `out` of the last request, if it is a GET. An equal GET that follows shares its reply.
     mergeable_at: Option<usize>,
     /// The number of bytes that the driver has taken but may not have written yet.
     taken_len: usize,
     /// The number of bytes that were added to `out` since the connection started.
     enqueued_bytes: u64,
     in_flight: VecDeque<PendingRequest>,
-    /// The number of the first request in `in_flight`.
+    /// The sequence number of the first request in `in_flight`.
     first_number: u64,
     slots: Vec<ReplySlot>,
     vacant: Vec<u32>,
-    /// No request in `in_flight` has an earlier deadline.
+    /// A lower bound of the waiting callers' deadlines. Until then, no request needs a check for a timeout.
     earliest: Option<Instant>,
-    /// Wakes the driver. `driver_awake` says whether this has already happened since the driver last read the queue.
+    /// Wakes the task that owns the socket. `driver_awake` is set once it was woken, to avoid further wake-ups.
     driver: Option<Waker>,
     driver_awake: bool,
     /// Wakes the callers that wait for room in the queue.
     for_room: Vec<Waker>,
     /// The number of failed attempts to connect in a row.
     pub(crate) failures: u32,
-    /// Whether a lost connection must not be replaced.
+    /// Forbids reconnecting, because the node holds state for this connection, such as watched keys.
     pub(crate) is_pinned: bool,
 }
 
@@ -179,8 +180,8 @@ impl Queue {
         }
     }
 
-    /// Adds a request with this many commands. `encode` writes it, and returns after how many bytes the node may
-    /// execute a part of it. Returns the caller's slot, and the driver's waker if the driver must be woken.
+    /// Queues a request of `commands` commands. `encode` appends it, and returns how many bytes the node must receive
+    /// before it executes anything. Returns the index for `poll_slot`, and the socket task's waker if it must be woken.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
@@ -226,8 +227,8 @@ impl Queue {
         }
     }
 
-    /// Shares a reply with the GETs that were merged into its request. After a null reply these GETs are queued again
-    /// instead.
+    /// Copies a GET's reply to the equal GETs behind it that were not sent. A null may grant a shield lease to one
+    /// caller, so after a null they are sent individually.
     fn share_reply_with_merged_gets(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
         while self.in_flight.front().is_some_and(|pending| pending.merged.is_some())
             && let Some(PendingRequest { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()
@@ -280,7 +281,7 @@ impl Queue {
         if self.in_flight.len() >= self.limits.in_flight {
             return Err(Refusal::Busy(BusyLimit::InFlight(self.limits.in_flight)));
         }
-        // A single command may exceed the limit if nothing else is queued.
+        // Check only the bytes already queued, so that a command larger than the limit can still be sent.
         if self.out.len() + self.taken_len >= self.limits.bytes {
             return Err(Refusal::Busy(BusyLimit::QueuedBytes(self.limits.bytes)));
         }
@@ -307,7 +308,7 @@ impl Queue {
         self.driver.clone()
     }
 
-    /// Returns the result of the request in a slot. If there is none yet, `waker` is woken later.
+    /// Takes the result of the request for which `enqueue` returned `index`. If there is none yet, registers `waker`.
     #[inline]
     pub(crate) fn poll_slot(&mut self, index: u32, waker: &Waker) -> Option<Outcome> {
         let slot = self.slots.get_mut(index as usize)?;
@@ -327,7 +328,7 @@ impl Queue {
         }
     }
 
-    /// Frees the slot of a caller that does not wait any more. Its replies will be dropped.
+    /// Frees the `ReplySlot` of a caller that has stopped waiting. Its replies will be dropped.
     pub(crate) fn abandon(&mut self, index: u32) {
         let Some(slot) = self.slots.get_mut(index as usize) else {
             return;
@@ -353,7 +354,7 @@ impl Queue {
         false
     }
 
-    /// Stores replies in the slots of their callers, and adds these callers to `wakers`.
+    /// Hands replies to the oldest requests, in order. Adds the callers of completed requests to `wakers`.
     pub(crate) fn deliver_replies(
         &mut self,
         replies: impl Iterator<Item = Value>,
@@ -417,7 +418,7 @@ impl Queue {
         wakers.append(&mut self.for_room);
     }
 
-    /// Moves the output to the driver, in exchange for an empty buffer. All output that was taken before must have been
+    /// Swaps the queued bytes into `empty`, for writing to the socket. The bytes of the previous call must all be
     /// written.
     pub(crate) fn take_output(&mut self, empty: &mut Vec<u8>) {
         std::mem::swap(&mut self.out, empty);
@@ -429,12 +430,12 @@ impl Queue {
         self.taken_len = 0;
     }
 
-    /// Whether there is output for the driver.
+    /// Whether encoded requests wait to be taken for writing.
     pub(crate) fn has_output(&self) -> bool {
         !self.out.is_empty()
     }
 
-    /// Records that the driver goes to sleep. The next request wakes it.
+    /// Registers the waker of the socket's task, so that the next request wakes it.
     pub(crate) fn register_driver_waker(&mut self, waker: &Waker) {
         self.driver_awake = false;
         match &mut self.driver {

@@ -69,7 +69,7 @@ fn an_abandoned_request_keeps_its_place_in_the_order() {
     let (mut queue, now) = (connected_queue(), Instant::now());
     let (a, b) = (enqueue(&mut queue, 1, now), enqueue(&mut queue, 1, now));
     queue.abandon(a);
-    // The slot is reused before the reply of the abandoned request has arrived.
+    // `c` reuses the `ReplySlot` of `a` before the reply to `a` has arrived.
     let c = enqueue(&mut queue, 1, now);
     assert_eq!(c, a);
     deliver_integers(&mut queue, [1, 2, 3]);

@@ -72,7 +72,7 @@ pub(crate) enum BreakerState {
     HalfOpen,
 }
 
-/// A breaker for one node. It sends no requests itself: ordinary requests are its probes.
+/// A circuit breaker for one node. It tests recovery by letting a few ordinary requests through (*probes*).
 #[derive(Debug)]
 pub(crate) struct CircuitBreaker {
     config: BreakerConfig,
@@ -163,7 +163,7 @@ impl CircuitBreaker {
                     self.is_well.store(true, Ordering::Relaxed);
                 }
             }
-            // The request was sent before the breaker opened, so it was not a probe.
+            // Ignore a late reply to a request that was sent before the breaker opened.
             Phase::Open { .. } => {}
             Phase::HalfOpen { in_flight, succeeded, .. } => {
                 *in_flight = in_flight.saturating_sub(1);

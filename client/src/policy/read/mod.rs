@@ -44,7 +44,7 @@ pub(crate) struct Candidate {
     pub(crate) latency: Option<Duration>,
 }
 
-/// A policy with its state.
+/// Chooses the node for each read. `turn` counts the reads for round robin.
 #[derive(Debug, Default)]
 pub(crate) struct ReadSelector {
     policy: ReadPolicy,
@@ -64,8 +64,8 @@ impl ReadSelector {
         self.policy
     }
 
-    /// Returns the index of the node for a read, or `None` if there are no nodes. If no node is available, returns the
-    /// owner. Its breaker and the deadline then decide.
+    /// Returns the index of the node for a read, or `None` if `nodes` is empty. Falls back to the owner if none is
+    /// available.
     pub(crate) fn choose(&self, nodes: &[Candidate], rng: &mut fastrand::Rng) -> Option<usize> {
         self.choose_among(nodes, rng, |_| true)
     }
@@ -129,7 +129,7 @@ fn choose_by_weight<I: Iterator<Item = usize>>(
         left -= weight(*at);
         left < 0.0
     });
-    // All weights are zero, or there was a rounding error.
+    // Fall back to a uniform choice if all weights are zero, or rounding left no node chosen.
     found.or_else(|| nth_wrapping(&usable, rng.usize(..)))
 }
 

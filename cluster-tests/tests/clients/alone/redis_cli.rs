@@ -132,7 +132,7 @@ fn it_monitors() {
 #[test]
 fn hints_find_the_documentation_of_commands() {
     let Some(cli) = RedisCli::start() else { return };
-    // The interactive mode loads this at its start.
+    // Request COMMAND DOCS, as redis-cli's interactive mode does at its start.
     let docs = cli.output(&["-3", "--json", "COMMAND", "DOCS", "get"], b"");
     assert!(docs.contains("\"summary\"") && docs.contains("\"group\":\"string\""), "{docs}");
     assert!(cli.output(&["COMMAND", "DOCS"], b"").lines().any(|line| line == "zadd"));

@@ -60,7 +60,7 @@ fn wait_for_one_blocked_client(admin: &mut Connection, prefix: &str) {
     }
 }
 
-/// Two processes read one page while it is missing, due, and changed.
+/// Runs two processes of a framework that read one cached page while it is missing, near expiry, and being changed.
 fn check_framework_under_shield(command: &mut Command, prefix: &str) {
     let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s");
     let cluster = ClusterProcess::start(1, &["--shield-rules", &rule, "--request-deadline", "60s"]);
@@ -83,7 +83,7 @@ fn check_framework_under_shield(command: &mut Command, prefix: &str) {
     assert!((0..=180).contains(&admin.ttl::<_, i64>(&key).unwrap()));
 }
 
-/// An interpreter that can run the given arguments.
+/// Finds the interpreter `name`, and checks that it succeeds with the arguments `probe`. `None`: skip the test.
 fn find_working_interpreter(name: &str, probe: [&str; 2]) -> Option<Command> {
     let path = programs::find(name)?;
     let works = Command::new(&path).args(probe).output().is_ok_and(|output| output.status.success());
@@ -122,7 +122,8 @@ fn cache_manager_loads_once_and_keeps_no_outdated_value() {
     check_framework_under_shield(node.args(["-e", include_str!("cache_manager.js")]), "page:");
 }
 
-/// Runs a recipe of docs/shield with its callers: on a cold key, on a stale one whose origin is down, and on an absent one.
+/// Tests sample code from docs/shield: on an uncached key, a stale key whose origin is down, and a key that the origin
+/// lacks.
 fn check_recipe(command: &mut Command, flag: &str, recipe: &str, callers: &str) {
     assert!(recipe.lines().count() <= 40);
     let cluster = ClusterProcess::start(1, &["--shield-rules", "page: STALE 5m LEASE 60s"]);

@@ -52,7 +52,7 @@ const TABLES: &str = "
     {} , {1,2,3} , {3,1,2} , {'b','a','c'} , {1,'a',true} , {1,nil,3} , {a=1} , {1,2,a='x'} , {[0]=1} , {[-1]=1}
     {[1.5]=1} , {[5]=1} , {[20]=1} , {[true]=1} , {{1},{a={}}} , {cjson.null} , {type} , {__metatable=1}
     setmetatable({},{__index={7}}) , setmetatable({},{__tostring=function() return 'shown' end})";
-/// No function returns a string when called without arguments, because `load` would then never end.
+/// Lua functions to pass as arguments. None returns a string when called without arguments: `load` would loop for ever.
 const FUNCTIONS: &str = "
     function() end , function(...) return ... end , function(a,b) return b and a>b end , function() return {} end
     function() error('failed') end , function() error({err='MY failure'}) end , function() error({1}) end

@@ -89,7 +89,7 @@ fn without_addresses(text: &str) -> String {
     [first].into_iter().chain(others).collect::<Vec<_>>().join(": 0x")
 }
 
-/// Classifies an outcome. All results are one kind. Errors are the same kind if they differ only in numbers and type
+/// Groups outcomes for the report. All successes share one category, as do errors that differ only in numbers and type
 /// names.
 fn outcome_category(outcome: &str) -> String {
     let text = if outcome.starts_with("returns") { "" } else { outcome.split(", got").next().unwrap_or_default() };

@@ -58,7 +58,7 @@ fn cluster_behaves_as_valkey_while_slots_move() {
     });
 }
 
-/// A connection to Valkey, and one to each node that stays.
+/// A connection to Valkey, and one to each node except the one that joins and leaves.
 struct ValkeyAndCluster {
     valkey: Wire,
     nodes: Vec<Wire>,

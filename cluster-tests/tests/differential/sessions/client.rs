@@ -23,7 +23,7 @@ pub(super) struct Client {
     wire: Wire,
     pub(super) id: i64,
     pub(super) received: Received,
-    /// The reply to a barrier is outstanding.
+    /// Whether the reply to `BARRIER`, the PING that ends each step, is still outstanding.
     pub(super) is_busy: bool,
 }
 
@@ -35,16 +35,16 @@ impl Client {
         Self { wire, id, received: Received::default(), is_busy: false }
     }
 
-    /// Sends the commands and a barrier in one write.
+    /// Sends the commands in one write, followed by the `BARRIER` PING whose reply marks their end.
     pub(super) fn send(&mut self, commands: &[String]) {
         self.wire.send_all(&commands.iter().map(String::as_str).chain([BARRIER]).collect::<Vec<_>>());
         self.is_busy = true;
     }
 
-    /// Receives everything up to the reply to a barrier, or up to the timeout.
+    /// Receives replies and pushes until the reply to the `BARRIER` PING, or until the timeout.
     pub(super) fn receive_until_barrier(&mut self) {
         while self.is_busy && self.receive() {}
-        // Valkey sends the invalidations of BCAST after the reply to the step's own barrier.
+        // Send a second PING: Valkey sends BCAST invalidations only after the reply to the first.
         if !self.is_busy {
             self.send(&[]);
             while self.is_busy && self.receive() {}

@@ -35,7 +35,7 @@ use crate::differential::{
 
 /// After this time a reply or a push counts as missing.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A short timeout, because shrinking runs into many. The shrunk session is confirmed with `TIMEOUT`.
+/// A short timeout while a failing session is minimised, which hits it often. The result is confirmed with `TIMEOUT`.
 const TIMEOUT_WHILE_SHRINKING: Duration = Duration::from_millis(100);
 const SHRINKING_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -118,8 +118,8 @@ struct SessionComparer {
     rondache: Server,
     /// A connection to the owner of the keys, if that is not the entry node.
     owner: Option<Wire>,
-    /// For each connection, the keys that need no further invalidation: Rondache has sent one since their last read.
-    /// Through another node an invalidation can come after a later read, or without a need.
+    /// For each connection, the keys that Rondache has invalidated since their last read. It need not invalidate them
+    /// again when Valkey does. This happens because invalidations from another node can be late or superfluous.
     dropped: [BTreeSet<String>; CONNECTIONS],
     /// Whether each connection caches only what follows `CLIENT CACHING YES`.
     opts_in: [bool; CONNECTIONS],
@@ -196,14 +196,15 @@ impl SessionComparer {
         let is_cached = !self.opts_in[sender] || step.commands[0] == "CLIENT CACHING YES";
         let fills_cache = |step, key: &str, replies: &[Value]| is_cached && fills_client_cache(step, key, replies);
         self.valkey.send(step);
-        // Valkey replies only when it has run all commands of the write, or when one of them blocks.
+        // Wait for the first reply: Valkey sends it only when it has run all commands of the step, or one of them
+        // blocks.
         self.valkey.clients[sender].receive();
         let blocked = self.valkey.blocked_states();
         self.rondache.send(step);
         // A killed connection may track keys for a moment longer, which causes extra invalidations if it uses REDIRECT.
         let may_invalidate_more = self.owner.is_some() || blocked.contains(&None);
         let mut replies = Vec::new();
-        // The sender is first: its barrier shows that the step has run.
+        // Check the sending connection first: once it has its replies, the step has run.
         for at in (0..CONNECTIONS).map(|offset| (sender + offset) % CONNECTIONS) {
             if blocked[at] == Some(true) {
                 self.wait_until_blocked(at, timeout)?;
@@ -213,7 +214,8 @@ impl SessionComparer {
             if at == sender {
                 replies.clone_from(&expected.replies);
             }
-            // Only after the comparison: the step may have written the key before it read it.
+            // Mark the keys that the step read as cached again. Do so after the comparison, as the step may have
+            // written them first.
             if at == cache {
                 self.dropped[at].retain(|key| !fills_cache(step, key, &replies));
             }
@@ -290,7 +292,7 @@ impl SessionComparer {
             zero_publish_counts(&step.commands, &mut expected.replies);
             zero_publish_counts(&step.commands, &mut found.replies);
         }
-        // Pushes and the end of a connection may overtake each other.
+        // Do not compare the pushes of a closed connection: the close may overtake them.
         let are_pushes_same = is_closed
             || has_pushes(&found)
                 && found.messages == expected.messages
@@ -317,7 +319,7 @@ fn fills_client_cache(step: &Step, key: &str, replies: &[Value]) -> bool {
 fn are_replies_equivalent(expected: &[Value], found: &[Value], ids: &BTreeSet<(i64, i64)>) -> bool {
     let flat = |pairs: &[(Value, Value)]| pairs.iter().cloned().flat_map(<[Value; 2]>::from).collect::<Vec<_>>();
     if expected.first().and_then(Value::as_bytes) == Some(b"server") {
-        // The third field of HELLO's reply is the version of the protocol.
+        // Of HELLO's reply, compare only the third field, the protocol version.
         return expected.get(4..6) == found.get(4..6);
     }
     let is_same = |pair| match pair {

@@ -110,7 +110,8 @@ impl Generator {
         Step { connection: self.connection, commands }
     }
 
-    /// Only this step turns tracking on. After `OFF` and `ON`, Valkey would invalidate keys that were read before.
+    /// A connection's first commands. Only these turn tracking on: after `OFF` and `ON`, Valkey would invalidate
+    /// earlier reads.
     fn connection_setup_commands(&mut self) -> Vec<String> {
         let tracking = format!("CLIENT TRACKING {}", pick_from_list(&mut self.rng, TRACKING_OPTIONS));
         if tracking.contains("BCAST") && tracking.contains("NOLOOP") {
@@ -153,7 +154,8 @@ impl Generator {
         }
     }
 
-    /// A cluster refuses a transaction that has both keys and commands that change the connection's state.
+    /// Generates a transaction. It avoids those connection-state commands that a cluster refuses in a transaction with
+    /// keys.
     fn transaction(&mut self) -> Vec<String> {
         let mut commands = vec!["MULTI".to_owned()];
         for _ in 0..self.rng.u8(..4) {
@@ -197,7 +199,7 @@ impl Generator {
                 "i" => rng.i8(-2..3).to_string(),
                 "n" => rng.u8(1..6).to_string(),
                 "v" => pick_from_list(rng, "a , b , c").to_owned(),
-                // A key of any type. Sometimes it takes the place of a key of the right type.
+                // Pick a key of any type for `$k`, and one time in 30 for the other letters, to provoke WRONGTYPE.
                 _ if kind == "k" || rng.u8(..30) == 0 => {
                     format!("{HASH_TAG}{}1", pick_from_list(rng, "s , s , l , h , e , z , x"))
                 }

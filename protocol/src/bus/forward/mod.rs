@@ -38,7 +38,7 @@ pub mod kind {
     pub const REPLY: u8 = 0x11;
     /// Keys that the peer's clients have cached are stale.
     pub const INVALIDATE: u8 = 0x12;
-    /// A client no longer has state at the peer: its connection ended, or it reset that state.
+    /// Tells the peer to drop a client's state, such as watched keys: the client has disconnected or reset that state.
     pub const RELEASE: u8 = 0x13;
     /// Ends the wait of a client's blocked command at the peer.
     pub const UNBLOCK: u8 = 0x14;
@@ -48,12 +48,13 @@ pub mod kind {
     pub const TRACK: u8 = 0x16;
     /// The replication positions of slots after the writes of a [`FORWARD`] frame. Sent before its [`REPLY`].
     pub const WRITTEN: u8 = 0x17;
-    /// A new form of a [`FORWARD`] frame's blocked request, for a retry at another node. Arguments that depend on the
-    /// time of the first execution are replaced by their values.
+    /// The form in which to retry a [`FORWARD`] frame's blocked request if its slot moves. Relative arguments, such as
+    /// XREAD's `$`, are replaced by the values that they had when the request first ran.
     pub const REWRITTEN: u8 = 0x18;
-    /// The [`Preface`](super::Preface) of the next [`FORWARD`] frame.
+    /// Optional metadata for the next [`FORWARD`] frame: see [`Preface`](super::Preface).
     pub const PREFACE: u8 = 0x19;
-    /// The [turn](super::Preface::turn) that the blocked request of a [`FORWARD`] frame has got.
+    /// A blocked request's [rank](super::Preface::turn) among the waiting clients, so that it keeps it if the slot
+    /// moves.
     pub const TURN: u8 = 0x1a;
 }
 
@@ -103,7 +104,8 @@ pub fn decode_release(payload: &[u8]) -> Result<u64, ForwardError> {
     reader.expect_end().map(|()| client)
 }
 
-/// Decodes an UNBLOCK payload: the client's id, and whether its reply is to be an error.
+/// Decodes an UNBLOCK payload: the client's id, and whether its blocked command ends with an error instead of a
+/// timeout.
 ///
 /// # Errors
 /// The payload has the wrong length.
@@ -119,7 +121,7 @@ pub fn encode_rewritten(id: u64, request: &[u8], buf: &mut Vec<u8>) {
     buf.extend_from_slice(request);
 }
 
-/// Decodes a REWRITTEN payload: the id of the FORWARD frame, and its request's new form.
+/// Decodes a REWRITTEN payload: the id of a FORWARD frame, and the form in which to retry its blocked request.
 ///
 /// # Errors
 /// The payload is cut short.
@@ -163,15 +165,15 @@ impl<'a> Reader<'a> {
 /// An INVALIDATE frame: which cached keys are stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invalidation<'a> {
-    /// The reply to TRACK; it names no key. The peer receives every change from here on, and must treat what it cached
-    /// before as stale.
+    /// Confirms a TRACK frame: invalidations are sent from now on. The receiver must treat keys cached earlier as
+    /// stale.
     Begun,
     /// All keys.
     All,
     /// One key.
     Key(&'a [u8]),
-    /// One key, changed by a client that does not want invalidations for its own writes (NOLOOP). The client is named
-    /// by the origin that numbers its requests, and its id there.
+    /// One key, changed by a client that does not want invalidations for its own writes (NOLOOP). The pair identifies
+    /// that client: the id of its entry node's worker (`WriteId::origin`), and its client id.
     KeyBy((u64, u64), &'a [u8]),
     /// Not an invalidation: a client, identified as in `KeyBy`, has read this key and may cache it.
     ReadBy((u64, u64), &'a [u8]),

@@ -7,11 +7,11 @@ use super::{ForwardError, Reader};
 /// Optional metadata of a FORWARD frame, which most requests do not need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preface {
-    /// For a command that was blocked at an earlier owner: its rank among the waiting clients. 0: it is new.
+    /// For a command that was blocked at the slot's previous owner: its rank among the waiting clients. Otherwise 0.
     pub turn: u64,
     /// The client's address and name, for the owner's logs. A name is cut to 255 bytes.
     pub client: Option<(SocketAddr, String)>,
-    /// For a command on all keys: the slots that the receiver has to cover, with one bit for each. Otherwise empty.
+    /// For a command on all keys, such as KEYS: a bitmap of the slots that the receiver must process. Otherwise empty.
     pub slots: Vec<u8>,
 }
 
@@ -51,7 +51,7 @@ pub fn encode_turn(id: u64, turn: u64, buf: &mut Vec<u8>) {
     buf.extend([id, turn].map(u64::to_le_bytes).as_flattened());
 }
 
-/// Decodes a TURN payload: the id of the FORWARD frame, and the turn.
+/// Decodes a TURN payload: the id of a FORWARD frame, and its blocked request's rank among the waiting clients.
 ///
 /// # Errors
 /// The payload is cut short.

@@ -27,9 +27,11 @@ pub enum Status {
     /// The write was executed, but its slot moved before enough replicas acknowledged it, so it may be lost. Retry at
     /// the next owner with the same write id: the owner knows whether it has the write.
     Lost = 7,
-    /// The request has no reply yet: another client is loading its value, or it has further steps. Send it again soon.
+    /// No reply yet: another client is loading the value, or the command runs in steps and has not finished. Resend it
+    /// soon.
     Pending = 8,
-    /// As `Done`, and the client has got a lease. So its other reads must not wait.
+    /// As `Done`, and the client now holds a lease to load the key. Its other reads must not wait, or they would delay
+    /// that load.
     Leased = 9,
 }
 
@@ -51,7 +53,7 @@ impl Status {
     }
 }
 
-/// Writes a REPLY payload. The table comes first and is filled in while the replies are appended after it.
+/// Writes a REPLY payload. It reserves a table of statuses and lengths, and fills it in as the replies are appended.
 #[derive(Debug)]
 pub struct ReplyEncoder {
     table_at: usize,
@@ -71,7 +73,8 @@ impl ReplyEncoder {
         Self { table_at, count, done: 0, from: buf.len() }
     }
 
-    /// Ends the next reply where `buf` ends. A reply beyond the announced count is left out of the table.
+    /// Records the bytes appended to `buf` since the last call as one reply. Discards them if all replies are already
+    /// there.
     pub fn end_reply(&mut self, buf: &mut Vec<u8>, status: Status) {
         if self.done == self.count {
             return buf.truncate(self.from);

@@ -1,4 +1,4 @@
-//! FORWARD frames: remote requests, in groups that are executed in the same way.
+//! FORWARD frames: remote requests, in groups that share their options, such as database and user.
 
 use super::{ForwardError, Reader, overwrite_at};
 use crate::bus::identity::WriteId;
@@ -18,8 +18,8 @@ pub enum LoadWaitMode {
     /// The read is blocked at the owner until the value arrives. It is its client's only request, and alone in its
     /// frame.
     Blocks = 1,
-    /// The client has several reads. The owner replies with [`Status::Pending`](super::Status::Pending), and the entry
-    /// node sends it again.
+    /// The owner replies with [`Status::Pending`](super::Status::Pending) instead of blocking, and the entry node
+    /// resends the read. Used when the client has several reads in flight.
     Retries = 2,
 }
 
@@ -38,17 +38,19 @@ pub struct RequestOptions {
     pub is_unit: bool,
     /// Whether the transaction has watched keys at the peer. Then it runs only if none of them has changed.
     pub is_watched: bool,
-    /// Whether the peer may execute reads on its replica.
+    /// Whether the receiving node may serve reads of slots for which it is only a replica.
     pub reads_replica: bool,
     /// Whether the client receives no invalidations for its own writes (NOLOOP).
     pub is_noloop: bool,
-    /// Whether the peer reports the keys that the requests read, for the client's cache.
+    /// Whether the client uses CLIENT TRACKING, so that the receiving node must report which keys the requests read.
     pub is_tracked: bool,
     /// How long ago the entry node received the requests, in milliseconds.
     pub age_ms: u32,
-    /// The client whose state at the peer the requests use, or 0.
+    /// The client's id, if the requests use state that the receiving node keeps for it, such as watched keys. Otherwise
+    /// 0.
     pub client: u64,
-    /// The id of a reading client that has no state at the peer. 0 if there is no such client, or if `client` is set.
+    /// The client's id for the shield's leases, for reads that need no other state at the receiver. 0 if unused or
+    /// `client` is set.
     pub reader: u64,
     /// Whether the reader can wait for a value that another client is loading.
     pub patience: LoadWaitMode,
@@ -65,7 +67,7 @@ mod flag {
     pub(super) const WATCHED: u8 = 1 << 4;
     pub(super) const READS_REPLICA: u8 = 1 << 5;
     pub(super) const NOLOOP: u8 = 1 << 6;
-    /// The client has no state at the peer. The client field then holds `reader * 4 + patience`.
+    /// The group's client field holds `RequestOptions::reader << 2 | patience` instead of `RequestOptions::client`.
     pub(super) const READER: u8 = 1 << 7;
 
     /// The group begins with the id of a user. This bit is in the byte of the database, whose number needs only four bits.
@@ -80,7 +82,7 @@ pub struct ForwardEncoder {
     /// Where the header of the open group begins.
     group_at: Option<usize>,
     manner: RequestOptions,
-    /// The number that a request must have to join the open group.
+    /// The `WriteId::number` that continues the open group, whose requests must be numbered consecutively.
     next_number: u64,
     count: u16,
 }
@@ -93,7 +95,7 @@ impl ForwardEncoder {
         Self { group_at: None, manner: RequestOptions::default(), next_number: 0, count: 0 }
     }
 
-    /// Appends a request, or all requests of one transaction. `number` is the request's number at its origin.
+    /// Appends a request, or all requests of one transaction. `number` is the request's `WriteId::number`.
     pub fn push_request(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64, request: &[u8]) {
         let fits = self.group_at.is_some()
             && !manner.is_unit
@@ -155,12 +157,12 @@ impl ForwardEncoder {
 pub struct ForwardFrame<'a> {
     /// The frame's id, which the reply repeats.
     pub id: u64,
-    /// The origin that numbers the requests: see [`WriteId`].
+    /// The id of the entry node's worker that sent the requests. It is part of each request's [`WriteId`].
     pub origin: u64,
     groups: &'a [u8],
 }
 
-/// Requests that are executed in the same way.
+/// Consecutive requests of a frame that share their options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestGroup<'a> {
     /// How the requests are executed.

@@ -95,8 +95,8 @@ impl PendingAdmission {
         check_same_cluster(self.local.cluster, self.peer.cluster, self.peer.purpose)
     }
 
-    /// Admits the peer. Send the returned bytes. After them the connection carries the protocol of its `Purpose`, and
-    /// is encrypted by the returned [`RecordCipher`] if there are any.
+    /// Admits the peer. Send the returned bytes. The connection then carries the protocol of its `Purpose`, encrypted
+    /// with the returned [`RecordCipher`]. That is `None` if the cluster has no secret.
     ///
     /// # Errors
     /// Encryption failed, which is not expected.

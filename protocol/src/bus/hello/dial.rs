@@ -76,8 +76,8 @@ impl Dialer {
 }
 
 impl DialerAwaitingAnswer {
-    /// Handles the answer. The connection then carries the protocol of its `Purpose`, and is encrypted by the returned
-    /// [`RecordCipher`] if there are any.
+    /// Handles the accepter's answer. The connection then carries the protocol of its `Purpose`, encrypted with the
+    /// returned [`RecordCipher`]. That is `None` if the cluster has no secret.
     ///
     /// # Errors
     /// One side refuses the other.

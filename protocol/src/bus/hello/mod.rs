@@ -44,7 +44,7 @@ use super::{
 /// The first bytes of a handshake.
 pub const MAGIC: [u8; 8] = *b"RONDACHE";
 
-/// The oldest and the newest version that a cluster of this program may have. CONTRIBUTING.md says when they change.
+/// The oldest and the newest cluster version that this build supports. CONTRIBUTING.md says when they change.
 pub const VERSIONS: (u16, u16) = (1, 2);
 
 /// The longest payload of a handshake frame.
@@ -58,7 +58,7 @@ pub const NAME_LEN_MAX: usize = 64;
 
 /// The name of the protocol in Noise's notation. AES-256-GCM is the fastest cipher on processors with AES instructions.
 const NOISE_PROTOCOL_NAME: &str = "Noise_NNpsk2_25519_AESGCM_SHA256";
-/// The position of the pre-shared key in the pattern.
+/// The handshake message that mixes in the pre-shared key: the 2 in `NNpsk2`.
 const PSK_POSITION: u8 = 2;
 
 /// The kinds of handshake frames.
@@ -75,7 +75,7 @@ pub enum Purpose {
     /// One question and its answer, such as "may I join?" or "are you alive?". The only purpose for which both nodes
     /// need not be in the same cluster.
     Ask,
-    /// The dialer's control messages.
+    /// Control messages from the connecting node to the accepting one.
     Control,
     /// Requests for slots that the accepter owns, and their replies.
     Forward,
@@ -88,10 +88,10 @@ pub enum Purpose {
         streams: u16,
         /// A random id, new whenever the owner starts the stream from the beginning.
         session: u64,
-        /// The oldest frame that the owner can still send.
+        /// The position in the stream of the oldest frame that the owner can still send.
         first: u64,
     },
-    /// Bytes for a member that the dialer cannot reach: the accepter connects to it and passes them on.
+    /// A tunnel to a member that the dialer cannot reach. The accepter connects to that member and relays the bytes.
     Relay {
         /// The member.
         to: Identity,
@@ -105,7 +105,8 @@ pub struct LocalCredentials {
     pub identity: Identity,
     /// The cluster that the node is a member of, if any.
     pub cluster: Option<ClusterId>,
-    /// The cluster versions that the node accepts: the part of [`VERSIONS`] from its cluster's current version on.
+    /// The range of cluster versions that the node accepts: from its cluster's current one to the newest in
+    /// [`VERSIONS`].
     pub versions: (u16, u16),
     /// The key that proves the node's membership.
     pub key: ClusterKey,
@@ -156,14 +157,14 @@ fn check_same_cluster(mine: Option<ClusterId>, theirs: Option<ClusterId>, purpos
     }
 }
 
-/// Starts the cryptography of either side. `opening` is the unencrypted beginning: if it was changed on the way,
-/// nothing after it can be decrypted.
+/// Creates the Noise state for either side. `opening`, the magic and versions that are sent in clear, becomes Noise's
+/// prologue, so tampering with it fails the handshake.
 fn start_noise_handshake(key: &ClusterKey, opening: &[u8], is_accepter: bool) -> Result<HandshakeState, snow::Error> {
     let builder = Builder::new(NOISE_PROTOCOL_NAME.parse()?).psk(PSK_POSITION, key.bytes())?.prologue(opening)?;
     if is_accepter { builder.build_initiator() } else { builder.build_responder() }
 }
 
-/// The encryption of the rest of the connection. `None`: it is not encrypted.
+/// The cipher for the traffic after the handshake. `None` if the cluster has no secret, and so does not encrypt.
 fn cipher_if_secret(noise: snow::TransportState, key: &ClusterKey) -> Option<RecordCipher> {
     key.has_secret().then(|| RecordCipher::new(noise))
 }

@@ -67,7 +67,8 @@ pub enum Refusal {
         "without a cluster-secret nodes form a cluster on loopback addresses only: give all nodes the same --cluster-secret"
     )]
     NoSecret,
-    /// The refusing side has a password but no cluster secret. Another node would bypass the password.
+    /// The refusing side requires a password of clients but has no cluster secret, so anyone could bypass it by posing
+    /// as a node.
     #[error(
         "a node whose clients need a password or have limited permissions accepts other nodes only if it has a \
          cluster-secret, too: give all nodes the same --cluster-secret"
@@ -85,8 +86,8 @@ impl Refusal {
         encode_handshake_frame(kind::REFUSE, &codec::encode(self).unwrap_or_default())
     }
 
-    /// Decodes a refusal that arrived unencrypted. Anybody on the network may have forged it, so the result is always a
-    /// refusal that does no more harm than a lost connection.
+    /// Decodes a refusal that arrived unencrypted, and so may be forged. Reasons that could make this node act, such as
+    /// `DeadIdentity`, are replaced by `Unclear`.
     pub(super) fn from_unencrypted(frame: Frame<'_>) -> Self {
         match codec::decode(frame.payload) {
             Ok(

@@ -157,8 +157,8 @@ fn different_secret_or_cluster_name_is_refused() {
 
 #[test]
 fn accepter_reveals_nothing_about_the_secret_before_the_dialer_proves_it() {
-    // Before the pre-shared key enters the pattern, messages contain only randomness and versions. A node with another
-    // secret can produce them as well.
+    // The greeting has only an ephemeral key and versions, and does not depend on the secret. So a dialer with another
+    // secret accepts it, and is refused only afterwards.
     let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "b")).expect("randomness");
     let (_, hello) = Dialer::new(local_node(1, Some(9), "a"), Purpose::Ask, None)
         .on_frame(parse_frame(&greeting))

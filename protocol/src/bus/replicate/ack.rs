@@ -8,7 +8,7 @@ mod kind {
     pub(super) const SHED: u8 = 3;
 }
 
-/// The share of [`Ack::Shed`] that stands for all keys.
+/// The value of `share` in [`Ack::Shed`] that means 100 %. So shares are in billionths.
 pub const EVICTION_SHARE_ALL: u32 = 1_000_000_000;
 
 /// Why a replica refused a record and dropped its data of the slot.
@@ -36,7 +36,7 @@ impl Refusal {
 pub enum Ack {
     /// All frames up to this position are applied.
     Applied {
-        /// The stream's position.
+        /// The number of the last applied frame in the replication stream.
         position: u64,
     },
     /// The replica refused a record, and dropped its data of the slot.
@@ -45,7 +45,7 @@ pub enum Ack {
         slot: u16,
         /// The position of the frame that held the record.
         position: u64,
-        /// The replica's position in the slot.
+        /// The epoch and effect count that the replica had reached in the slot.
         at: SlotPosition,
         /// The reason.
         reason: Refusal,
@@ -56,7 +56,8 @@ pub enum Ack {
         share: u32,
         /// Whether the replica has no room for further writes. It repeats the request while this holds.
         is_full: bool,
-        /// Whether the replica's compression is behind, so that the owner should pause copying slots.
+        /// Whether the replica needs time to free memory by compression, so that the owner should pause copying slots
+        /// to it.
         is_behind: bool,
     },
 }

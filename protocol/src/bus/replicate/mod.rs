@@ -57,10 +57,10 @@ pub struct SlotPosition {
     pub seq: u64,
 }
 
-/// A frame's position and its records.
+/// Splits a frame into its sequence number in the stream and its encoded records.
 ///
 /// # Errors
-/// The frame is shorter than its position.
+/// The frame is shorter than its 8-byte header.
 pub fn split_frame(frame: &[u8]) -> Result<(u64, &[u8]), ReplicateError> {
     let (head, records) = frame.split_first_chunk::<FRAME_HEAD_LEN>().ok_or(ReplicateError::CutShort)?;
     Ok((u64::from_le_bytes(*head), records))

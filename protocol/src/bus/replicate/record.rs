@@ -1,4 +1,4 @@
-//! The records of a stream.
+//! The records of a replication stream: effects, copied keys and control messages.
 
 use super::{Reader, ReplicateError, SlotPosition};
 use crate::{
@@ -29,9 +29,9 @@ mod kind {
 
 /// Flag of an effect: the id of the remote write that caused it follows.
 const HAS_WRITE: u8 = 1;
-/// Flag of an entry: it has a deadline.
+/// Flag of a `KeyRecord`: the key's expiry time is included.
 const HAS_DEADLINE: u8 = 1;
-/// Flag of a part: it is the record's last.
+/// Flag of a `Record::Part`: it is the last piece of the split record.
 const IS_LAST: u8 = 1;
 
 /// A remote write and its reply. Replicas keep both, so that they can answer a retry after a failover.
@@ -43,7 +43,7 @@ pub struct WriteWithReply<'a> {
     pub reply: Option<&'a [u8]>,
 }
 
-/// An effect without its command.
+/// The metadata of an effect: everything but the command itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EffectHead<'a> {
     /// The slot.
@@ -67,7 +67,7 @@ pub struct Effect<'a> {
     pub words: EffectWords<'a>,
 }
 
-/// A command's words, each with its length in front.
+/// A command's name and arguments, each with its length in front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EffectWords<'a> {
     count: u32,
@@ -136,9 +136,9 @@ pub struct KeyRecord<'a> {
 pub struct SlotCopyStart<'a> {
     /// The slot.
     pub slot: u16,
-    /// The owner's position.
+    /// The slot's epoch and effect count at the owner.
     pub at: SlotPosition,
-    /// The epochs of the owner's data.
+    /// The slot's latest epochs at the owner, each with the effect count at which it began.
     pub history: EpochHistory,
     /// Set for a partial copy. `None`: all keys follow, and the receiver drops what it holds of the slot.
     pub rejoin: Option<PartialCopy<'a>>,
@@ -147,12 +147,13 @@ pub struct SlotCopyStart<'a> {
 /// A copy for a node that has most of the keys already.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartialCopy<'a> {
-    /// The position that the receiver has reported. The receiver refuses the copy if its position has changed since.
+    /// The epoch and effect count that the receiver reported for the slot. It refuses the copy if they have changed
+    /// since.
     pub from: SlotPosition,
     /// The keys that may differ, each as its database and the high half of its hash. The receiver drops them, and the
     /// owner then sends the ones that it has.
     pub keys: Vec<(u8, u32)>,
-    /// The slot's row, encoded.
+    /// The slot's row of the slot table, encoded.
     pub row: &'a [u8],
 }
 
@@ -163,8 +164,8 @@ pub enum Record<'a> {
     Effect(Effect<'a>),
     /// One key of a slot that is being copied, with its present value.
     Entry(KeyRecord<'a>),
-    /// Only the reply of a write. The effect is not needed, because the key was not copied yet and will arrive as an
-    /// [`Record::Entry`].
+    /// A write's id and reply, for answering retries, without its effect. Sent while a slot is copied, if the key has
+    /// not been copied yet: its new value will arrive as a [`Record::Entry`].
     Wrote {
         /// The slot.
         slot: u16,
@@ -179,30 +180,31 @@ pub enum Record<'a> {
     FillEnd {
         /// The slot.
         slot: u16,
-        /// The owner's position.
+        /// The slot's epoch and effect count at the owner.
         at: SlotPosition,
     },
-    /// A new owner starts its epoch with the data that it has.
+    /// The sender has become the slot's owner. A replica with the same data can follow it without a new copy.
     Lead {
         /// The slot.
         slot: u16,
         /// The new owner's epoch.
         epoch: u64,
-        /// The new owner's position before this epoch. A replica with another position is out of sync.
+        /// The epoch and effect count that the sender had before it took over. A replica with other values is out of
+        /// sync.
         before: SlotPosition,
     },
-    /// The node is no longer to be a replica of the slot.
+    /// Tells the receiver to stop being a replica of the slot.
     Drop {
         /// The slot.
         slot: u16,
         /// The owner's epoch.
         epoch: u64,
     },
-    /// A digest of the slot's content at this position, for comparison.
+    /// A hash of the slot's keys and values at the owner. The replica compares it with its own, to detect divergence.
     Digest {
         /// The slot.
         slot: u16,
-        /// The owner's position.
+        /// The slot's epoch and effect count when the digest was computed.
         at: SlotPosition,
         /// The digest.
         digest: u128,
@@ -219,8 +221,9 @@ pub enum Record<'a> {
         /// The part's bytes.
         bytes: &'a [u8],
     },
-    /// Entries of the owner's change list that the replica may lack: those from before it was filled, and deletions of
-    /// missing keys. The replica needs them if it becomes the owner and then has a dispute with a rival owner.
+    /// Entries of the owner's change list that the replica may lack: those from before the slot was copied, and
+    /// deletions of missing keys. The replica needs them if it takes over and must reconcile with another owner after a
+    /// partition.
     Changes {
         /// The slot.
         slot: u16,
@@ -229,7 +232,8 @@ pub enum Record<'a> {
         /// The entries, oldest first.
         changes: Vec<Change>,
     },
-    /// The owner has parked the slot, and waits for the acknowledgement of this record.
+    /// Sent after the last effect of a parked slot. Its acknowledgement tells the owner that the replica has all
+    /// effects.
     CaughtUp {
         /// The slot.
         slot: u16,
@@ -374,7 +378,8 @@ fn put_write(buf: &mut Vec<u8>, write: &WriteWithReply<'_>) {
     put_bytes(buf, write.reply.unwrap_or_default());
 }
 
-/// Starts the words of a command. [`put_word`] appends them one by one. The result is what [`put_effect`] takes.
+/// Starts encoding a command for [`put_effect`]. Follow it with `count` calls of [`put_word`], for the name and
+/// arguments.
 pub fn put_words_count(words: &mut Vec<u8>, count: usize) {
     words.extend_from_slice(&(count as u32).to_le_bytes());
 }
@@ -494,7 +499,7 @@ pub fn put_heartbeat(buf: &mut Vec<u8>, now_ms: u64) {
     put_record(buf, kind::HEARTBEAT, |buf| buf.extend_from_slice(&now_ms.to_le_bytes()));
 }
 
-/// Appends a part of a record. The parts together include the record's length and kind.
+/// Appends one piece of a split record. Joined, the pieces form the whole record, including its length and kind.
 pub fn put_part(buf: &mut Vec<u8>, bytes: &[u8], is_last: bool) {
     put_record(buf, kind::PART, |buf| {
         buf.push(if is_last { IS_LAST } else { 0 });

@@ -84,7 +84,7 @@ pub struct ReplyDecoder {
     limits: ReplyLimits,
     /// The open aggregates, outermost first.
     open: Vec<PartialAggregate>,
-    /// The string whose header was consumed, with its length.
+    /// The kind and length of the bulk string whose header was consumed, and whose bytes are still awaited.
     bulk: Option<(BulkKind, usize)>,
     /// How many bytes at the start of the buffer are known to contain no line end.
     scanned: usize,
@@ -108,7 +108,7 @@ enum AggregateKind {
     Push,
     Map,
     Attributes,
-    /// Attributes that are complete. Their value has not arrived yet.
+    /// RESP3 attributes that are fully read, and wait for the value that they describe.
     Attributed(Vec<(Value, Value)>),
 }
 
@@ -179,7 +179,7 @@ impl ReplyDecoder {
         }
     }
 
-    /// Reads the next line, or the string whose header came before, and returns it with its length.
+    /// Reads the next line, or the body of a pending bulk string. Returns it with the number of bytes that it takes.
     fn take_item(&mut self, rest: &[u8]) -> Result<Option<(ParsedLine, usize)>, DecodeError> {
         if let Some((kind, len)) = self.bulk {
             let Some(text) = self.take_bulk(rest, len)? else {
@@ -269,7 +269,8 @@ impl ReplyDecoder {
         if len > self.limits.bulk_len_max || len > usize::MAX - 2 {
             return Err(DecodeError::BulkTooLong);
         }
-        // Checked here, so that the caller does not collect bytes of a string that will be refused.
+        // Check the reply's total length at the header, so that the caller does not buffer a string that will be
+        // refused.
         if self.reply_len.saturating_add(len) > self.limits.reply_len_max {
             return Err(DecodeError::ReplyTooLong);
         }
@@ -302,7 +303,8 @@ impl ReplyDecoder {
         }
     }
 
-    /// Closes the innermost aggregate if it is full. Full attributes stay open until their value arrives.
+    /// Closes the innermost aggregate if it has all its elements. RESP3 attributes stay open for the value that they
+    /// describe.
     fn close_aggregate_if_full(&mut self) -> Option<Value> {
         let full = self.open.pop_if(|innermost| innermost.left == 0)?;
         Some(match full.kind {

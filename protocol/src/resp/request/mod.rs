@@ -53,8 +53,8 @@ impl RequestLimits {
         }
     }
 
-    /// Whether these are the limits before authentication, so that the error can say so. `proto-max-bulk-len` cannot be
-    /// set this low.
+    /// Whether these are the limits before authentication, which have their own errors. The values are enough to tell,
+    /// because `proto-max-bulk-len` cannot be set this low.
     const fn are_unauthenticated(&self) -> bool {
         self.bulk_len_max <= UNAUTHENTICATED_BULK_LEN_MAX && self.args_max <= UNAUTHENTICATED_ARGS_MAX
     }
@@ -120,14 +120,14 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// Whether the client may send this request after authentication.
+    /// Whether the request was refused for exceeding the lower limits of unauthenticated clients.
     #[must_use]
     pub const fn needs_authentication(&self) -> bool {
         matches!(self, Self::UnauthenticatedMultibulkLength | Self::UnauthenticatedBulkLength)
     }
 }
 
-/// A line end inside an error reply would end the reply. Redis replaces it with a space.
+/// Replaces CR and LF with a space, as Redis does, because they would end an error reply early.
 fn line_end_to_space(byte: u8) -> char {
     match byte {
         b'\r' | b'\n' => ' ',
@@ -229,7 +229,7 @@ impl RequestParser {
     pub fn discard_parsed_part(&mut self, buf: &mut Vec<u8>) {
         let Cursor { pos: pos @ 1.., bulk_len, args_left, .. } = self.place else { return };
         let of_bulk = bulk_len.unwrap_or(0).min(buf.len().saturating_sub(pos));
-        // One byte stays, because position 0 means that a request begins.
+        // Keep one parsed byte, so that `pos` is 1. With `pos` 0 the parser would expect a new request.
         buf.drain(..buf.len().min(pos + of_bulk - 1));
         self.place = Cursor { pos: 1, scanned: 0, args_left, bulk_len: bulk_len.map(|len| len - of_bulk) };
         self.partial.clear();
@@ -334,7 +334,7 @@ impl RequestParser {
         self.take_bulks(rest, from, args)
     }
 
-    /// Continues with the arguments of the stored request.
+    /// Parses the remaining arguments of the request, from the position in `self.place`.
     fn take_bulks(&mut self, rest: &[u8], from: usize, args: &mut Vec<ArgRange>) -> Result<ParseStep, ProtocolError> {
         while self.place.args_left > 0 {
             let bulk_len = match self.place.bulk_len {
@@ -346,7 +346,7 @@ impl RequestParser {
             };
             let start = self.place.pos;
             let end = start.saturating_add(bulk_len);
-            // Offsets are 32 bits wide. A longer argument could never be complete.
+            // Reject an argument whose end would not fit into the 32-bit offsets of `ArgRange`.
             if end > u32::MAX as usize - 2 {
                 return Err(ProtocolError::InvalidBulkLength);
             }

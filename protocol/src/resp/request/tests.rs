@@ -3,8 +3,8 @@ use proptest::prelude::*;
 
 type Request = Vec<Vec<u8>>;
 
-/// Parses `stream` in pieces that end at the offsets `cuts`, as a connection does, and sometimes drops the consumed
-/// bytes. The buffer always starts with `JUNK`, so that a test fails if offsets and positions are confused.
+/// Parses `stream` in pieces that end at the offsets `cuts`, and sometimes drops the consumed bytes, as a connection
+/// does. `JUNK` precedes the stream, to expose any mix-up of offsets in the buffer with offsets in a request.
 fn parse_in_pieces(stream: &[u8], cuts: &[usize], limits: &RequestLimits) -> (Vec<Request>, Option<ProtocolError>) {
     const JUNK: &[u8] = b"*1\r\n";
     let mut parser = RequestParser::new(limits.clone());

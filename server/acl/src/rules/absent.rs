@@ -20,7 +20,7 @@ const MODULE_COMMAND_PREFIXES: &str = "bf. cf. cms. ft. _ft. json. search. tdige
 /// Whether `name`, which follows the `+` or `-` of a rule, is a command or category that only Redis or Valkey has.
 pub fn is_unsupported_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    // A command without subcommands may be followed by its first argument.
+    // Also match a rule of the form `command|first-argument` by its command alone.
     let command = name.split('|').next().unwrap_or_default();
     let is_listed = UNSUPPORTED_NAMES.split(' ').any(|absent| absent == name || absent == command);
     is_one_word(&name) && (is_listed || MODULE_COMMAND_PREFIXES.split(' ').any(|prefix| name.starts_with(prefix)))

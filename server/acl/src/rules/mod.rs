@@ -154,7 +154,8 @@ fn read_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError
     let rules = std::str::from_utf8(rules).map_err(|_| RuleError::Syntax)?;
     let mut selector = Selector::new(all_channels);
     for rule in rules.split_ascii_whitespace() {
-        // A rule that ends in `)` would close the selector early when the user's description is parsed again.
+        // Reject a rule that ends in `)`: it would close the selector early when the output of ACL LIST is parsed
+        // again.
         if rule.ends_with(')') {
             return Err(RuleError::Syntax);
         }
@@ -163,7 +164,7 @@ fn read_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError
     Ok(selector)
 }
 
-/// Applies a rule that selectors can have, too.
+/// Applies a rule about keys, channels, commands or databases.
 fn apply_selector_rule(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
     match rule.to_ascii_lowercase().as_str() {
         "allkeys" | "~*" => (selector.all_keys, selector.keys) = (true, Vec::new()),
@@ -260,7 +261,7 @@ fn read_databases(list: &str) -> Result<AllowedDatabases, RuleError> {
     Ok(AllowedDatabases::Only(databases))
 }
 
-/// Applies what follows `+` or `-`.
+/// Applies a rule such as `+get` or `-@admin`. `name` is the text after the sign.
 fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<(), RuleError> {
     if absent::is_unsupported_name(name) {
         // The rule is kept for ACL LIST, and has no other effect.
@@ -269,7 +270,7 @@ fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<()
     } else if let Some(named) = ResolvedCommand::find(name) {
         selector.set_command(&named, allows);
     } else {
-        // A command without subcommands can be allowed with one first argument.
+        // Handle a rule such as `+select|0`, which allows a command only with this first argument.
         let (command, argument) = name.rsplit_once('|').filter(|_| allows).ok_or(RuleError::UnknownCommand)?;
         let named = ResolvedCommand::find(command).ok_or(RuleError::UnknownCommand)?;
         if named.is_subcommand {

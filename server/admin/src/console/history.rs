@@ -70,7 +70,7 @@ impl History {
         });
     }
 
-    /// Records how the status differs from the last one.
+    /// Adds an event for each difference between this cluster status and the one of the previous call.
     pub fn record_status_changes(&self, status: &Arc<ClusterStatus>, at_ms: u64) {
         let name = status.me().map_or("", |me| &me.name);
         let changes = match self.seen.lock().replace(status.clone()) {

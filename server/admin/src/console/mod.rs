@@ -56,7 +56,7 @@ const SECURITY_HEADERS: [(header::HeaderName, &str); 3] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// The polling interval while the members' answers are gathered.
+/// How often to check whether the other members have answered the request for their details.
 const MEMBER_DETAILS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The largest number of hot keys, and of slow commands.
 const TABLE_ROWS_MAX: usize = 20;
@@ -156,7 +156,7 @@ fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value>
     let mut found = BTreeMap::<Problem, Vec<&str>>::from_iter(
         problems::diagnose_cluster(status).into_iter().map(|it| (it, Vec::new())),
     );
-    // A planned join or leave is not a problem, and the health summary already mentions it.
+    // Hide the problem that a planned join or leave causes. The health summary already mentions it.
     let passing = status.unhealthy_reason().filter(|_| has_quorum_and_no_failed_member(status));
     found.retain(|problem, _| Some(&problem.what) != passing.as_ref());
     for member in &gathered.members {
@@ -172,8 +172,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
     let (node, history) = (&console.node, &console.history);
     let gathered = gather_member_details(node).await;
     let mut status = node.cluster_status_with_own_stats(node.count_keys().owned);
-    // Hide the headroom if all members evict: such a cache is meant to be full. The advice says whether it is too
-    // small.
+    // Hide the free memory (headroom) if all members evict keys: such a cache is meant to be full.
     status.headroom_bytes.take_if(|_| gathered.members.iter().all(|member| member.observed.evicts));
     let problems = problems_of(&status, &gathered);
     let (level, sentence) = health_summary(&status, problems.len());

@@ -35,7 +35,7 @@ use crate::{Target, client::Requests};
 pub(super) const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// The clocks of the servers may differ, so keys and fields that expire within this time may be absent.
+/// The comparison accepts missing keys and fields that expire within this time, because the servers' clocks may differ.
 const CLOCK_SKEW_TOLERANCE_MS: u64 = 1000;
 /// After this many bytes, the copier checks whether the destination's compression keeps up.
 const BYTES_PER_COMPRESSION_CHECK: usize = 512 * 1024;
@@ -72,9 +72,9 @@ pub(super) struct Copier<'a> {
     format: Option<Format>,
     /// The number of keys that this copier has reported as copied.
     counted: u64,
-    /// The bytes that were written since the destination was last asked whether it keeps up.
+    /// Bytes written since the last check of whether the destination's compression keeps up.
     unpaced_bytes: usize,
-    /// The hashes of the keys that were written and not deleted by name since. Empty if the source is a file.
+    /// The `name_hash` of each key that this copier has written and not deleted since. Empty if the source is a file.
     written: HashSet<u128>,
     /// The function libraries that were written, as a map from source code to name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -132,8 +132,8 @@ impl<'a> Copier<'a> {
         db < DATABASES
     }
 
-    /// Pauses while the destination's compression is behind, because it would evict keys otherwise. Only the connected
-    /// node is checked.
+    /// Pauses an import while the destination receives values faster than it compresses them, so that it need not evict
+    /// keys. Only the connected node is checked.
     fn throttle_for_compression(&mut self, bytes: usize) {
         self.unpaced_bytes += bytes;
         if self.unpaced_bytes >= BYTES_PER_COMPRESSION_CHECK && !self.job.transfer.is_export {
@@ -208,8 +208,8 @@ impl<'a> Copier<'a> {
         Ok(written)
     }
 
-    /// Fails if the source is empty after a broken link. It may have restarted without its keys, and a resync would
-    /// then delete the only copy.
+    /// Called after a reconnect. Fails if keys were copied but the source is now empty: it may have restarted without
+    /// its keys, and a resync would then delete the only copy.
     pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
         if self.written.is_empty() || !self.source()?.key_counts_by_db()?.is_empty() {
             return Ok(());
@@ -290,8 +290,8 @@ impl<'a> Copier<'a> {
         Ok((rest, stream_db.unwrap_or(0)))
     }
 
-    /// Calls `visit` with the names of all keys of the source, or of the destination's keys that belong to this source.
-    /// `only` limits it to one database.
+    /// Calls `visit` with batches of key names from the source if `of_source`, else from the destination. Skips keys
+    /// outside the source's slots. `only` limits the scan to one database.
     fn scan_key_names(
         &mut self,
         of_source: bool,
@@ -396,7 +396,7 @@ impl<'a> Copier<'a> {
             if databases.iter().any(|(used, _)| *used == db) {
                 keys = this.source()?.missing_keys(db, keys)?;
             }
-            // A key may have expired on both sides since the SCAN.
+            // Report only keys that the destination still has: a key may have expired on both sides since the SCAN.
             for DumpedKey { key, .. } in
                 this.destination.dump(db, &keys)?.iter().filter(|it| exists_and_not_expiring_soon(it))
             {
@@ -430,7 +430,7 @@ impl<'a> Copier<'a> {
         let soon_ms = clock::unix_ms() + CLOCK_SKEW_TOLERANCE_MS;
         let digest =
             |dumped: &DumpedKey| decode_dump_payload(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
-        // Before Redis 7 a deadline can only be computed from the TTL.
+        // Allow deadlines to differ slightly: before Redis 7 they can only be estimated from the TTL.
         let slack_ms = self
             .source
             .as_ref()

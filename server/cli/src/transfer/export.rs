@@ -1,7 +1,7 @@
 //! Writes all keys of a cluster to one RDB file.
 //!
-//! A backup must succeed while clients write. So the file is compared with the keys as they were read, and only with
-//! `--verify` with the cluster as it is afterwards.
+//! A backup must succeed while clients write. So the finished file is checked against a digest of the keys as they were
+//! read. Only `--verify` also compares it with the live cluster.
 
 use std::{
     collections::HashSet,
@@ -46,7 +46,7 @@ impl ContentDigest {
     }
 }
 
-/// Replaces the file only when the new one is complete, and was read back.
+/// Exports all keys to a temporary file, reads that back as a check, and only then renames it to `path`.
 pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
     if path.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(file_error(path, "it is no regular file"));
@@ -110,7 +110,7 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
     job.report.begin_step("copying", databases.iter().map(|(_, keys)| keys).sum());
     for (db, count) in databases {
         records.push_db_size(db, count as usize);
-        // SCAN may return a key twice, and Redis refuses such a file.
+        // Skip keys that SCAN returns twice, because Redis refuses a file with duplicate keys.
         let (mut next, mut seen) = (Some(Bytes::from_static(b"0")), HashSet::new());
         while let Some(cursor) = next {
             job.check_not_aborted()?;

@@ -31,7 +31,7 @@ pub(crate) fn commands() -> [Command; 2] {
                 "follow",
                 "Go on copying the source's writes until Ctrl-C or SIGTERM. The destination must be empty",
             ),
-            // An import always compares. It accepts the flag for the sake of existing scripts.
+            // Hide `--verify` for `import`, which always verifies. The flag is still accepted for existing scripts.
             switch("verify", "Also compare a file's keys with the cluster, which must not change meanwhile")
                 .hide(name == "import"),
             switch("replace", "Replace keys that the destination has already, or an existing file"),

@@ -63,7 +63,7 @@ pub struct Transfer {
     pub node: Target,
     /// The source of an import, or the destination of an export.
     pub other: FileOrServer,
-    /// Whether the keys leave the cluster.
+    /// `true` for `rondache export`, `false` for `rondache import`.
     pub is_export: bool,
     /// `--follow`: keep copying the source's changes until a signal arrives.
     pub follows: bool,
@@ -182,7 +182,7 @@ fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     });
     let errors = results.into_iter().filter_map(std::result::Result::err);
     errors.min_by_key(|error| matches!(error, TransferError::Interrupted)).map_or(Ok(()), Err)?;
-    // Each copier has compared only the slots that its master had at the start.
+    // Fail if slots have moved between the source's masters: each copier compared only its master's initial slots.
     if !masters_with_slots(&mut source, from)?.iter().all(|(_, now)| sources.iter().any(|(_, before)| before == now)) {
         return Err(TransferError::Other(format!("slots of {} have moved, so the copy may lack keys", from.node)));
     }

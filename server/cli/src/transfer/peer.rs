@@ -53,7 +53,7 @@ impl ServerConnection {
     /// Connects, without retrying if the server is unreachable.
     pub(super) fn connect(target: &Target) -> Result<Self> {
         let mut client = Client::connect(target).map_err(with_tls_hint)?;
-        // This is the first request, so it also shows whether the two sides agree on TLS.
+        // If this first request breaks the connection, add a hint about TLS: only one side may be using it.
         let (members, cluster_id) = match client.status() {
             Err(error) if error.is_unreachable() => return Err(with_tls_hint(error)),
             status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
@@ -81,7 +81,7 @@ impl ServerConnection {
         self.is_cluster
     }
 
-    /// The largest error of a deadline that is read from this server.
+    /// By how many ms a deadline read from this server may be off. Without PEXPIRETIME it is estimated from the TTL.
     pub(super) fn deadline_slack_ms(&self) -> u64 {
         if self.has_pexpiretime { 0 } else { 1000 }
     }
@@ -149,7 +149,7 @@ impl ServerConnection {
         }
     }
 
-    /// As [`ServerConnection::send_with_retries`] for one request. An error reply is an error.
+    /// Sends one request, retrying transient errors. Turns an error reply into `Err`.
     pub(super) fn query_in_db(&mut self, db: usize, words: &[&[u8]]) -> Result<Value> {
         let reply = self.send_with_retries(db, &Requests::single(words))?.pop().unwrap_or(Value::Null);
         reply.as_error().map(|error| self.refusal_error(error)).map_or(Ok(reply), Err)
@@ -177,7 +177,7 @@ impl ServerConnection {
     /// The databases that have keys, each with its number of keys.
     pub(super) fn key_counts_by_db(&mut self) -> Result<Vec<(usize, u64)>> {
         if !self.members.is_empty() {
-            // INFO leaves out the keys of a member that does not reply. DBSIZE waits for the failover.
+            // Use DBSIZE, which waits for a failover. INFO would omit the keys of a member that does not reply.
             let mut counts = Vec::new();
             for db in 0..rondache_store::DATABASES {
                 if let Value::Integer(keys @ 1..) = self.query_in_db(db, &[b"DBSIZE"])? {
@@ -259,7 +259,8 @@ impl ServerConnection {
 
     fn parse_dump_replies(&self, key: &Bytes, replies: &[Value]) -> Result<DumpedKey> {
         let (payload, deadline_ms) = match replies {
-            // Valkey dumps a hash whose fields have all expired: a type that is not a string, no elements, and the footer.
+            // Treat an empty collection as a missing key: Valkey dumps one for a hash whose fields have all expired.
+            // The pattern is a non-string type, length 0, and the 10-byte footer.
             [Value::Bulk(payload), _] if matches!(payload[..], [1..=255, 0, _, _, _, _, _, _, _, _, _, _]) => (None, 0),
             [Value::Bulk(payload), Value::Integer(-1)] => (Some(payload.clone()), 0),
             [Value::Bulk(payload), Value::Integer(ms @ 0..)] => {

@@ -41,10 +41,11 @@ use crate::{
 const EOF_MARK_LEN: usize = 40;
 /// The time between two acknowledgements, which keep the link alive.
 const ACK_EVERY: Duration = Duration::from_millis(250);
-/// After a round of copying dirty keys, the next round waits this many times as long as that one took. So large keys
-/// leave the source time for its clients.
+/// After copying out-of-sync keys again, pause this many times as long as the copying took. That leaves the source time
+/// for its clients even if the keys are large.
 const RECOPY_PAUSE_FACTOR: u32 = 4;
-/// A key with a shorter TTL may expire at the destination between the PTTL check and the write.
+/// If a replayed write finds a shorter TTL at the destination, its key is copied again: the key may have expired
+/// between the PTTL check and the write.
 const SAFE_REPLAY_TTL_MS_MIN: i64 = 1000;
 
 /// Commands of the stream that change no key.
@@ -74,7 +75,7 @@ const UNREPLAYABLE_COMMANDS: [&str; 17] = [
 
 type DbAndKey = (usize, Bytes);
 
-/// Copies the source, and follows it if that was asked for. Returns `false` if it has to be read by SCAN.
+/// Copies the source by PSYNC, and with `--follow` also its later writes. Returns `false` if the caller must use SCAN.
 pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
     let mut replica = Replica { copier, source, position: None, is_clean: true, keys: OutOfSyncKeys::default() };
     let mut heard = Instant::now();
@@ -124,8 +125,8 @@ struct ReplicationPosition {
 struct OutOfSyncKeys {
     /// The keys that must be copied again. Bound: the source's keys.
     dirty: BTreeSet<DbAndKey>,
-    /// Keys that were copied again, each with the stream offset that its copy already includes. Bound: the keys that
-    /// were dirty within the stream's lag.
+    /// Keys that were copied again, each with the source's replication offset at its DUMP. Their writes up to that
+    /// offset are skipped. Bound: the keys copied again at offsets that this tool has not read yet.
     ahead: HashMap<DbAndKey, u64>,
 }
 
@@ -141,7 +142,7 @@ struct Batch {
 enum WriteKind {
     Replace,
     Delete,
-    /// The result depends on the old values, so a PTTL for each key precedes the write.
+    /// The result depends on the old values, so a PTTL before the write checks that the destination still has each key.
     Update,
 }
 
@@ -174,10 +175,12 @@ impl Replica<'_, '_> {
         Ok(())
     }
 
-    /// Uses one connection until it breaks, or the copy is complete. Returns the error of a source that allows no replica.
+    /// Replicates until the connection breaks or the copy is complete. Returns `Some(reply)` if the source refuses
+    /// PSYNC.
     fn run_psync_session(&mut self) -> Result<Option<String>> {
         let mut link = Client::connect(self.source)?.with_timeout(REPLY_TIMEOUT / 2);
-        // Valkey sends hashes with field deadlines only to a replica that says it knows them. Other servers refuse that.
+        // Announce version 9.1.0, so that Valkey sends hashes with field TTLs. Other servers' error replies are
+        // ignored.
         for words in
             [&[&b"REPLCONF"[..], b"capa", b"eof", b"capa", b"psync2"][..], &[b"REPLCONF", b"version", b"9.1.0"]]
         {
@@ -306,8 +309,8 @@ impl Replica<'_, '_> {
                 self.keys.dirty.extend(self.keys.ahead.drain().map(|(key, _)| key));
             }
             "function" => self.copier.copy_libraries()?,
-            // Job queues use these commands, and may be too long to copy. So replay the removal, and copy only the key
-            // that receives the element.
+            // Replay the move as a removal from the first key, and copy only the second key again. The first key is
+            // often a job queue that is too long to copy after each move.
             "lmove" | "rpoplpush" | "smove" if words.len() >= 3 && words[1] != words[2] => {
                 let is_left = words.get(3).is_some_and(|side| side.eq_ignore_ascii_case(b"left"));
                 let removal = if name == "smove" {
@@ -329,7 +332,7 @@ impl Replica<'_, '_> {
                 self.queue_write_or_mark_dirty((&name, words), vec![(db, words[2].clone())], false, offset, batch)?;
             }
             "restore-asking" | "trimslots" => return Err(self.copier.source()?.refusal_error(b"MOVED")),
-            // Before Redis 7 the stream may have scripts, whose keys are unknown.
+            // Force a full resync: it is unknown which keys SWAPDB or a script (replicated before Redis 7) changes.
             "swapdb" | "eval" | "evalsha" => {
                 self.position = None;
                 return Err(ClientError::Unreachable {
@@ -394,7 +397,7 @@ impl Replica<'_, '_> {
         };
         let has_relative_ttl =
             name == "set" && words.iter().skip(3).any(|it| is_option(it, "ex") || is_option(it, "px"));
-        // `DEL a b` is in the stream even if the source had no `b`. The destination may have one from another client.
+        // Replay updates and deletes only on keys that this copier wrote. Any other key may belong to another client.
         let may_be_foreign = |(db, key): &DbAndKey| kind != WriteKind::Replace && !self.copier.has_written(*db, key);
         let needs_copy = |key| is_ahead(key) || self.keys.dirty.contains(key) || may_be_foreign(key);
         if !is_known || UNREPLAYABLE_COMMANDS.contains(&name) || has_relative_ttl || keys.iter().any(needs_copy) {
@@ -416,8 +419,8 @@ impl Replica<'_, '_> {
         Ok(())
     }
 
-    /// Sends the batch. If an update finds its key missing at the destination, the key becomes dirty: it may have
-    /// expired or been evicted there.
+    /// Sends the batched writes to the destination. Marks a write's keys to be copied again if it fails, or if it
+    /// updates a key that is missing or about to expire there.
     fn flush(&mut self, batch: &mut Batch) -> Result<()> {
         let Batch { requests, writes, db } = std::mem::take(batch);
         if writes.is_empty() {

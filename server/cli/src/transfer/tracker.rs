@@ -23,8 +23,8 @@ use crate::{
 
 /// How long to wait for the invalidations of all nodes of a cluster.
 const INVALIDATION_WAIT: Duration = Duration::from_millis(200);
-/// After a round of copying dirty keys, the pause is this many times as long as the round took (within bounds). That
-/// leaves the source time for its clients.
+/// After copying the changed keys, pause this many times as long as the copying took (within bounds). That leaves the
+/// source time for its clients.
 const RECOPY_PAUSE_FACTOR: u32 = 2;
 
 /// The connection for invalidations, and what it has reported.
@@ -32,7 +32,7 @@ struct Tracker {
     link: Client,
     /// The changed keys, without their databases, which invalidations do not name. Bound: the source's keys.
     dirty: BTreeSet<Bytes>,
-    /// Whether any key may have changed.
+    /// Whether the source has invalidated all keys, as after a flush, so that everything must be copied again.
     is_flushed: bool,
 }
 
@@ -105,7 +105,7 @@ fn copy_and_track_changes(
     if has_old {
         copier.check_source_has_keys()?;
     }
-    // A cluster invalidates all keys once, when its nodes have begun to report to each other.
+    // Wait for the invalidation of all keys that a cluster sends when tracking starts, or it would cause a second copy.
     thread::sleep(INVALIDATION_WAIT);
     tracker.drain_invalidations()?;
     tracker.is_flushed = true;

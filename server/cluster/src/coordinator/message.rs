@@ -23,7 +23,7 @@ pub enum CoordinatorMessage {
     Placement(Placement),
     /// Messages about single slots.
     Slots(Vec<Message>),
-    /// A barrier, sent after a freeze. Its reply shows that the receiver has processed the sender's earlier messages.
+    /// A barrier that a node sends after it was frozen. The reply shows that its earlier messages have been processed.
     Fence {
         /// A sequence number, which the reply repeats.
         round: u64,
@@ -56,7 +56,7 @@ pub struct Ranges {
 /// The receivers of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recipients {
-    /// One member, in this generation.
+    /// One member. The identity includes the generation, so it names one run of that member's process.
     One(Identity),
     /// All live members except the sender.
     All,

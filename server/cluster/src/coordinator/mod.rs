@@ -50,7 +50,7 @@ use crate::{
 /// Facts about the members, derived from a view once for all slots.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct MembershipSummary {
-    /// Each member's generation and standing.
+    /// Each member's generation (its start time), and whether it is alive, dead or gone.
     standings: HashMap<NodeId, (u64, Standing)>,
     /// The live members except this node.
     others: Vec<Identity>,
@@ -105,7 +105,7 @@ impl Io<'_> {
 pub enum FirstClaimKind {
     /// The cluster is new.
     First,
-    /// The cluster starts again, and the slot is empty. The claim loses to that of any living member.
+    /// The whole cluster restarts, and the slot starts empty. The claim loses to that of a member that kept running.
     Again,
     /// The cluster restarts, and the slot has the keys of a snapshot. The claim wins over the claim of an empty slot.
     Restored,
@@ -192,8 +192,8 @@ impl Coordinator {
         self.enqueue_all_owned_slots();
     }
 
-    /// Replaces the view, which must contain this node, and schedules a new placement. If a member's standing has
-    /// changed, also steps the affected slots and sends their messages.
+    /// Replaces the view of the members, which must contain this node, and schedules a new placement. If a member has
+    /// joined, died or left, also runs the ownership protocol for the affected slots.
     pub fn view_changed(&mut self, io: &mut Io<'_>, view: Arc<View>) {
         let before = std::mem::replace(&mut self.members, MembershipSummary::of(&view, self.me));
         let view_before = std::mem::replace(&mut self.view, view);
@@ -258,8 +258,8 @@ impl Coordinator {
         self.slots.is_urgent
     }
 
-    /// Whether no member is suspect or missing, this node is not thawing, and no slot waits for anything but a handoff.
-    /// Only then is it certain that no other node will need the older entries of this node's change lists.
+    /// Whether no member is suspect or missing, this node is not recovering from a freeze, and slots wait only for
+    /// handoffs. Only then is it certain that no other node will need the older entries of this node's change lists.
     #[must_use]
     pub fn is_stable(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
@@ -280,7 +280,7 @@ impl Coordinator {
         self.slots.unsettled_slots().any(|slot| self.is_moving(slot))
     }
 
-    /// Whether this node owns the slot, and has to ask another owner which of them keeps it.
+    /// Whether this node owns the slot, but another node claims it too and the conflict is not resolved yet.
     #[must_use]
     pub fn is_disputed(&self, slot: u16) -> bool {
         self.slots.get(slot).is_disputed()
@@ -318,8 +318,8 @@ impl Coordinator {
         self.settings.policy == PartitionPolicy::Available || self.members.has_quorum()
     }
 
-    /// How many replicas each slot can have with the present members. Returns 0 as long as no replicas are made:
-    /// without a quorum, until some seconds have passed since the last change of members.
+    /// How many replicas each slot can have with the present members. Without a quorum, returns 0 until this node
+    /// starts making replicas anyway, some seconds after the last change of members.
     #[must_use]
     pub fn achievable_replica_count(&self) -> usize {
         if !self.members.has_quorum() && !self.is_replicating_without_quorum() {

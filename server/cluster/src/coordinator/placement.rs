@@ -20,7 +20,7 @@ pub trait Placer: Send {
     fn place(&self, members: &[&MemberInfo], table: &SlotTable, replicas: usize) -> Vec<Vec<Identity>>;
 }
 
-/// One placement. Correctness never depends on it, only balance does.
+/// The planned owner and replicas of every slot. A wrong placement harms only the balance, never correctness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     number: u64,
@@ -31,8 +31,8 @@ pub struct Placement {
     run_of_slot: RunIndexCache,
 }
 
-/// For each slot the index of its run, because owners look up their slots all the time. It follows from the runs, so it
-/// is not sent, and placements are compared without it.
+/// A lookup table from slot to its index in `Placement::runs`, built on first use. It is derived data, so it is neither
+/// serialized nor compared.
 #[derive(Clone, Debug, Default)]
 struct RunIndexCache(OnceLock<Box<[u16]>>);
 
@@ -72,7 +72,7 @@ impl Placement {
         Self { number, publisher, nodes: names, runs, run_of_slot: RunIndexCache::default() }
     }
 
-    /// The placement's number.
+    /// The sequence number, which grows with each published placement.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -155,7 +155,7 @@ impl Placer for BalancedPlacer {
             if let Some((_, holders)) = division.whole_databases.iter().find(|(of, _)| *of == slot) {
                 return holders.clone();
             }
-            // With the usual spare capacity, these lists would take 2 MiB.
+            // Allocate the exact size: with `Vec`'s default growth, the lists of all slots would take 2 MiB.
             let mut holders = Vec::with_capacity(placement.holders(slot).count());
             holders.extend(placement.holders(slot));
             holders
@@ -168,7 +168,7 @@ impl Placer for BalancedPlacer {
 #[derive(Debug, Default)]
 pub(super) struct PublishSchedule {
     due_ms: Option<u64>,
-    /// Until this time, a placement counts as outdated if it gives nothing to a living member.
+    /// Until this time, rebalancing waits for a new placement if the current one omits a live member.
     awaited_until_ms: u64,
     check_due_ms: u64,
     /// How many slots had another owner than the planned one at the last check.
@@ -180,8 +180,8 @@ impl PublishSchedule {
         self.due_ms = Some(due_ms);
     }
 
-    /// Expects a new placement until `until_ms`. Meanwhile no slot moves by a placement that omits a live member,
-    /// unless this node is leaving.
+    /// Until `until_ms`, pauses rebalancing if the placement omits a live member, because a new placement is expected.
+    /// A leaving node does not pause.
     pub(super) fn expect_new_placement(&mut self, until_ms: u64) {
         self.awaited_until_ms = until_ms;
     }
@@ -223,8 +223,8 @@ impl Coordinator {
         self.view.live().any(|member| counts(&member.info) && !placement.includes_node(&member.info.identity))
     }
 
-    /// Adopts a placement that ranks higher than the current one. The oldest member recomputes a placement of any other
-    /// publisher, which may have seen fewer members.
+    /// Adopts `placement` if it is newer than the current one. If another node published it, also schedules a new one
+    /// (made only by the oldest member), because that node may have seen fewer members.
     pub(super) fn adopt_placement_if_newer(&mut self, io: &mut Io<'_>, placement: Placement) {
         let now_ms = io.now_ms;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {
@@ -232,7 +232,8 @@ impl Coordinator {
                 self.publishing.schedule_at(now_ms + self.settings.placement_debounce_ms);
             }
             if !placement.includes_node(&self.me) {
-                // The publisher may have been cut off so briefly that this node's view has not changed.
+                // Wait for a corrected placement: the publisher may have been briefly cut off without this node
+                // noticing.
                 self.publishing.expect_new_placement(now_ms + self.settings.placement_wait_ms);
             }
             self.placement = Some(placement);

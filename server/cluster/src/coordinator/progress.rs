@@ -106,7 +106,7 @@ pub struct Failovers {
     pub provisional: u64,
     /// Slots that started empty, with or without a quorum. Their keys are lost.
     pub cold: u64,
-    /// Slots that kept their whole database although its data may be outdated.
+    /// Slots of whole databases that were taken over with their keys, although those keys may be outdated.
     pub unproven: u64,
     /// Slots that this node gave up because another claim was better.
     pub lost: u64,
@@ -138,7 +138,7 @@ pub struct Progress {
     pub short_of_replicas: usize,
     /// Slots without an owner.
     pub orphans: usize,
-    /// Slots that wait for another node: orphans, and those whose owner or data is not settled.
+    /// Slots whose ownership protocol waits for another node, for example in a failover or a handoff.
     pub open: usize,
     /// Failovers since the start.
     pub failovers: Failovers,

@@ -28,13 +28,14 @@ const PARKED_SLOTS_MAX: usize = 768;
 /// The state of this owner's rebalancing work.
 #[derive(Debug, Default)]
 pub(super) struct ReconcileState {
-    /// Own slots to compare with the placement. Slots that wait for an event are not in it.
+    /// Own slots that are queued for comparison with the placement. A slot is not queued while it waits for a copy to
+    /// end.
     todo: SlotSet,
     cursor: u16,
     /// How many replicas are being made on each node.
     fills_per_peer: BTreeMap<Identity, usize>,
-    /// Nodes that get no new replicas or handoffs until the given time. They have just lost a replica, or handed off a
-    /// slot that the placement wants on them.
+    /// Nodes that get no new replicas or handoffs until the given time: a replica on them has just failed, or they have
+    /// just handed this node a slot that would otherwise go straight back.
     paused_until_ms: BTreeMap<Identity, u64>,
     /// The number of handoffs begun in this tick. The limit is per tick, because a limit on concurrent handoffs would
     /// make their rate depend on the round-trip time.
@@ -73,7 +74,7 @@ impl ReconcileState {
         self.paused_until_ms.get(peer).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
-    /// Updates `fills_per_peer`. `before` and `after` are the nodes that a slot was being copied to before and after a step.
+    /// Updates the count of running copies per node, when one slot's copy targets change from `before` to `after`.
     pub(super) fn update_fills_per_peer(&mut self, before: &[Identity], after: &[Identity]) {
         after.iter().for_each(|to| *self.fills_per_peer.entry(*to).or_default() += 1);
         for to in before {
@@ -169,7 +170,8 @@ impl Coordinator {
         self.reconcile.handoffs_begun >= self.reconcile.handoffs_max || self.slots.handoffs >= PARKED_SLOTS_MAX
     }
 
-    /// This node's share of the handoffs of a tick. All owners with slots to hand off share them evenly.
+    /// How many handoffs this node may begin per tick: the cluster's limit, divided among the owners with slots to
+    /// move.
     fn handoff_budget_per_tick(&self) -> usize {
         let owners = if self.is_leaving { 1 } else { self.placement_diff().owners_with_slots_to_move().max(1) };
         (self.settings.handoffs_max / owners).max(HANDOFFS_PER_TICK_MIN)
@@ -193,7 +195,8 @@ impl Coordinator {
     /// Moves a slot one step towards the placement. Returns `false` if the step must be retried later.
     fn reconcile_slot(&mut self, io: &mut Io<'_>, slot: u16) -> bool {
         let Some(row) = self.table.row(slot).filter(|_| self.slots.get(slot).is_serving()) else { return true };
-        // A new replica or owner would not know that the data may be outdated.
+        // After a freeze, wait until the data is known to be current. Otherwise outdated keys could spread to other
+        // nodes.
         if self.slots.get(slot).is_unproven_after_freeze() {
             return false;
         }
@@ -248,7 +251,8 @@ impl Coordinator {
         if !missing.is_empty() {
             return self.start_replicas(io, &row, missing);
         }
-        // A node that was cut off plans too few replicas. Its placement may win for a moment after the partition.
+        // Do not drop replicas if the placement wants too few: it may come from a node that was cut off from the
+        // others.
         let filling = self.slots.get(row.slot).copy_targets().len();
         let is_enough = wanted.len() >= (row.replicas.len() + filling).min(self.achievable_replica_count());
         if is_enough && (row.replicas != wanted || filling > 0) {
@@ -280,7 +284,7 @@ impl Coordinator {
         if self.is_handoff_limit_reached() || self.reconcile.is_paused(&new_owner, io.now_ms) {
             return false;
         }
-        // Wait until the slot has no learners: after a handoff they would have to start catching up again.
+        // Wait for learners (nodes catching up to become replicas), which would have to start over after a handoff.
         if self.is_leaving || row.learners.is_empty() {
             self.reconcile.handoffs_begun += 1;
             self.apply_slot_input(io, row.slot, Input::HandOff(new_owner));
@@ -288,11 +292,11 @@ impl Coordinator {
         true
     }
 
-    /// Starts a replica on `to`. Returns `false` if that must be retried: the node is paused or at its limit of copies,
-    /// or the row is full. A full row loses one unplanned replica.
+    /// Starts a replica on `to`. Returns `false` if that must be retried: `to` is paused or at its limit of copies, or
+    /// the slot is already on `HOLDERS_MAX` nodes. In the last case, drops one unplanned replica.
     fn start_replica(&mut self, io: &mut Io<'_>, row: &Row, to: Identity) -> bool {
         let filling = self.slots.get(row.slot).copy_targets();
-        // A learner needs no full copy: it asks the owner for the keys that it has missed.
+        // Start no copy if one is running or the row already names `to`. A lagging node fetches the missed keys itself.
         if filling.contains(&to) || row.has_holder(&to) {
             return true;
         }
@@ -307,7 +311,7 @@ impl Coordinator {
         has_room
     }
 
-    /// Drops one unplanned replica from a full row, to make room for a planned one.
+    /// Drops one replica that the placement does not want, so that the slot's row has room for a planned one.
     fn drop_unplanned_replica(&mut self, io: &mut Io<'_>, row: &Row) {
         let is_planned = |node: &Identity| self.placement.iter().any(|plan| plan.nodes(row.slot).any(|n| n == *node));
         if let Some(unplanned) = row.replicas.iter().rfind(|replica| !is_planned(replica)) {

@@ -31,8 +31,8 @@ pub struct Settings {
     /// How long handoffs to a member pause after it has handed off a slot that the placement assigns to it. This keeps
     /// the slot from bouncing back.
     pub hand_back_pause_ms: u64,
-    /// The largest number of slots that this node copies to one member at a time. A slot may exceed the limit if
-    /// another slot of its shard is already being copied there.
+    /// The largest number of slots that this node copies to one member at a time. A further copy may start anyway if
+    /// another slot of the same shard is already being copied to that member.
     pub copying_per_peer_max: usize,
     /// The number of the store's shards. Slots that are equal modulo this number share a shard, and are copied
     /// together.

@@ -23,7 +23,7 @@ const SLOTS_CHECKED_PER_TICK: u16 = 64;
 #[derive(Debug, Default)]
 pub(super) struct SlotStates {
     states: Interned<Slot>,
-    /// The slots' timers by the time when they are due, each with its duration.
+    /// Maps each timer's expiry time (ms) and slot to the duration (ms) that it was set for.
     timers: BTreeMap<(u64, u16), u32>,
     /// When the timer of a slot is due.
     due_ms: BTreeMap<u16, u64>,
@@ -110,7 +110,8 @@ impl Coordinator {
         let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.is_unproven_after_freeze());
         self.reconcile.update_fills_per_peer(&was_filling, state.copy_targets());
-        // Compare `is_settled`, too: confirming a claim that stays provisional does not change the row.
+        // Rebalance again if the slot resumed serving, a copy ended, or the claim was confirmed. The row may show none
+        // of these.
         let is_freer =
             !was_serving || state.copy_targets().len() < was_filling.len() || !was_settled && state.is_settled(&row);
         if state.is_serving() && (is_freer || row != before) {
@@ -171,8 +172,8 @@ impl Coordinator {
         self.apply_slot_input(io, slot, Input::Message(from, message, mine));
     }
 
-    /// Passes a change of membership to the slots that it affects. `is_changed` returns whether a node's standing has
-    /// changed.
+    /// Passes a change of membership to the slots that it affects. `is_changed` returns whether a node has joined,
+    /// died, come back or left.
     pub(super) fn notify_member_change(&mut self, io: &mut Io<'_>, is_changed: impl Fn(&Identity) -> bool) {
         for slot in 0..self.settings.slots {
             let state = self.slots.get(slot);

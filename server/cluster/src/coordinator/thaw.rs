@@ -1,4 +1,5 @@
-//! After a freeze: gathers the [`Witnesses`] from which each slot gets its [verdict](crate::proof).
+//! After this node was frozen, asks the other members ([`Witnesses`]) whether its slots' data is
+//! [current](crate::proof).
 //!
 //! ```text
 //! this node                                 each live member
@@ -23,11 +24,11 @@ const ROW_REQUEST_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct FreezeRecovery {
     pub(super) witnesses: Witnesses,
-    /// The number of the first fence. The second has the next number.
+    /// The sequence number of this recovery's first `Fence` message to each member. The second one uses `round + 1`.
     round: u64,
     /// When the wait for the members' replies began. `None`: the wait has ended.
     began_ms: Option<u64>,
-    /// When the first fence is sent next.
+    /// When the first `Fence` message is next sent to the members that have not replied.
     due_ms: u64,
     /// When each member was last asked for its rows.
     asked_ms: BTreeMap<Identity, u64>,
@@ -35,8 +36,8 @@ pub(super) struct FreezeRecovery {
 }
 
 impl FreezeRecovery {
-    /// Restarts the wait for the members' replies. A member that comes back may have the proof that some slots still
-    /// lack.
+    /// Restarts the wait for the members' replies after a freeze. A member that has just come back may be able to
+    /// confirm that this node's data is current.
     pub(super) fn restart_witness_wait(&mut self, now_ms: u64) {
         (self.began_ms, self.due_ms, self.witnesses.is_overdue) = (Some(now_ms), now_ms, false);
     }
@@ -57,7 +58,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether the node must execute no request, because it does not know yet which slots it has lost.
+    /// Whether requests must wait, because this node was frozen and does not know yet which slots it has lost.
     #[must_use]
     pub fn is_thawing(&self) -> bool {
         self.thaw.holds_requests
@@ -75,7 +76,8 @@ impl Coordinator {
             return;
         }
         let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
-        // While the cluster thread is still frozen, each input restarts the wait. Send no fences until it runs again.
+        // Send nothing if the wait has just been restarted. That keeps happening while the cluster thread is still
+        // frozen.
         if waited_ms == 0 {
             return;
         }
@@ -95,8 +97,8 @@ impl Coordinator {
         }
     }
 
-    /// Replies to the fence of a node that was frozen, once this node sees it alive. So the reply also shows that this
-    /// node is not about to take over the sender's slots.
+    /// Replies to the `Fence` (a barrier) of a node that was frozen, but only if this node sees it as alive. So the
+    /// reply also shows that this node is not about to take over the sender's slots.
     pub(super) fn on_fence(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
         let thaw = &mut self.thaw;
         if !self.view.is_alive(&from) {
@@ -104,7 +106,8 @@ impl Coordinator {
         }
         if thaw.holds_requests && !thaw.witnesses.also_frozen.contains(&from) {
             thaw.witnesses.also_frozen.push(from);
-            // Send a fence first: the sender must learn that this node was frozen, too, before it counts the reply.
+            // Send this node's own `Fence` before the reply, so that `from` knows that the reply comes from a node that
+            // was frozen too.
             io.send(from, CoordinatorMessage::Fence { round: thaw.round });
         }
         io.send(from, CoordinatorMessage::Fenced { round });

@@ -34,7 +34,7 @@ use super::{
 const REFUSAL_VALID_MS: u64 = 3000;
 /// How many members on average try an address themselves when they learn that it refuses connections.
 const REFUSAL_PROBERS_MEAN: f64 = 4.0;
-/// How many suspects get a message at a time.
+/// The largest number of suspected members that are told about the suspicion in one round.
 const NOTIFIED_SUSPECTS_MAX: usize = 16;
 
 /// Recent reports of refused connections, keyed by refusing member and reporter. Bound: one entry per pair of members.
@@ -60,9 +60,8 @@ impl RefusedConnectionReports {
         self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS)
     }
 
-    /// Whether `of` is dead: two members found its address refusing, or one if there is no other member that could
-    /// check. Members whose own address refuses this node (`me`) cannot check. `live` are the live members without `of`
-    /// and `me`.
+    /// Whether `of` is dead: it has refused connections from two members, or from this node (`me`) if no other member
+    /// can check. `live` lists the other live members; those that also refuse `me` are ignored.
     fn is_death_confirmed(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
         let (mut witnesses, mut findings) = (1, usize::from(self.has_report(of, me)));
         for by in live.filter(|by| !self.has_report(*by, me)) {
@@ -161,14 +160,15 @@ struct LiveMember {
 #[derive(Debug, Default)]
 pub(super) struct ReportedDeaths {
     living: BTreeMap<NodeId, LiveMember>,
-    /// For each member: the generation and renewal that were reported dead, and the time of the first report.
+    /// For each member: the `GossipId::freshness` of the id that was reported dead, and the time of the first report.
     reported: BTreeMap<NodeId, ((u64, u32), u64)>,
     /// For how long this node must have suspected a member before it believes the report (ms).
     suspicion_ms_min: u64,
 }
 
 impl ReportedDeaths {
-    /// Updates the live members, and for how long a member must have been suspect.
+    /// Replaces the list of live members, and sets how long one must be suspected before its reported death is
+    /// believed.
     pub(super) fn refresh<'a>(&mut self, living: impl Iterator<Item = &'a MemberState>, suspicion_min: Duration) {
         self.suspicion_ms_min = suspicion_min.as_millis() as u64;
         let living = living.map(|state| {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::member::{Health, MemberInfo};
 
-/// An item that travels with the gossip, beside foca's own updates.
+/// An item that is piggybacked on the gossip datagrams of foca, the SWIM library.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "items are sent and read one at a time, never kept")]
 pub enum GossipItem {
@@ -43,7 +43,7 @@ pub(super) enum GossipItemError {
     LongName,
 }
 
-/// A newer item replaces an older one with the same key that is still waiting to be sent.
+/// Identifies a gossip item in the send queue. A new item replaces a queued one with the same key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GossipItemKey {
     Info(NodeId),
@@ -51,14 +51,14 @@ pub(super) enum GossipItemKey {
 }
 
 impl Invalidates for GossipItemKey {
-    /// Equal keys suffice: foca queues only items that were newer than the known ones.
+    /// Replaces a queued item with the same key. No version check is needed, because only newer items are queued.
     fn invalidates(&self, other: &Self) -> bool {
         self == other
     }
 }
 
-/// This node's knowledge beside foca's own list of members. Shared with foca, which passes in what it receives. Both run
-/// on the same thread, so the lock is never contended.
+/// The members' infos and failure reports, which foca, the SWIM library, does not track. Foca's callbacks add what they
+/// receive. All users run on one thread, so the lock is never contended.
 #[derive(Clone, Debug)]
 pub(super) struct Directory(Arc<Mutex<DirectoryState>>);
 
@@ -247,8 +247,8 @@ impl MemberStates {
     /// Forgets the members that have been dead for long enough, and returns their ids. Keeps members for which
     /// `must_keep` returns true.
     ///
-    /// A dead member is forgotten at once if its successor has left. Otherwise it would count as missing again when the
-    /// successor is forgotten.
+    /// A dead member is forgotten at once if the node that replaced it has left. Otherwise it would count towards the
+    /// quorum size again as soon as that node is forgotten.
     pub(super) fn forget_long_dead(
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,

@@ -44,7 +44,7 @@ pub struct Summary {
     pub is_dead: bool,
 }
 
-/// A message of a push-pull.
+/// A message of a push-pull, in which two members compare their member lists and exchange the differences.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exchange {
     /// Starts a push-pull: a hash over all [`Summary`]s.
@@ -61,9 +61,9 @@ pub enum Exchange {
     /// Not part of a push-pull: the sender suspects the receiver, which should refute that. Gossip reaches a suspect
     /// only by chance.
     Suspected {
-        /// The receiver's renewal, as the sender knows it.
+        /// How often the receiver has rejoined after being declared dead, as far as the sender knows.
         renewal: u32,
-        /// The incarnation that the suspicion refers to. The receiver must use a higher one.
+        /// The receiver's SWIM incarnation number under suspicion. The receiver refutes by announcing a higher one.
         incarnation: u16,
     },
 }
@@ -156,7 +156,7 @@ impl Membership {
         entries
     }
 
-    /// Merges another member's record of a member. With `is_new`, also gossips whether that member is alive.
+    /// Merges a member record received from another node. With `is_new`, also gossips that member's state onwards.
     pub(super) fn merge_member_record(&mut self, entry: MemberRecord, is_new: bool) {
         let MemberRecord { info, renewal, dead_for_ms } = entry;
         let now_ms = self.runtime.now_ms;
@@ -181,7 +181,7 @@ impl Membership {
         if let Some(dead_ms) = dead_for_ms
             && info.identity.id != self.me.identity.id
         {
-            // Foca sends no notification for a dead member that it has never seen alive.
+            // Record the death here: foca, the SWIM library, reports none for a member that it has never seen alive.
             self.states.mark_dead(gossip_id, now_ms.saturating_sub(dead_ms));
         }
     }

@@ -31,7 +31,7 @@ pub(super) struct GossipId {
 }
 
 impl GossipId {
-    /// The generation and the renewal. Of two ids of the same node, the one with the greater value is newer.
+    /// Orders the ids of one node: a greater value is from a later start, or from a later rejoin after a false death.
     pub(super) fn freshness(&self) -> (u64, u32) {
         (self.identity.generation, self.renewal)
     }
@@ -76,8 +76,8 @@ pub(super) enum GossipError {
     Unknown,
 }
 
-/// Encodes and decodes what foca sends: fixed widths, big-endian. Foca believes every reported death. So while a death
-/// is in doubt, it is decoded as a suspicion (see [`deaths`](super::deaths)).
+/// The wire format of foca, the SWIM library: fixed widths, big-endian. Foca believes every reported death, so a death
+/// that this node has not confirmed is decoded as a suspicion (see [`deaths`](super::deaths)).
 #[derive(Clone, Debug)]
 pub(super) struct GossipCodec {
     pub(super) directory: Directory,
@@ -134,7 +134,7 @@ impl foca::Codec<GossipId> for GossipCodec {
     }
 
     fn encode_member(&mut self, member: &Member<GossipId>, mut buf: impl BufMut) -> Result<(), GossipError> {
-        // Writes all or nothing: foca continues to use the buffer after an error.
+        // Check for room first, to avoid a partial write: foca continues to use the buffer after an error.
         if buf.remaining_mut() < gossip_id_len(member.id()) + 3 {
             return Err(GossipError::NoRoom);
         }
@@ -213,7 +213,7 @@ fn get_gossip_id(buf: &mut impl Buf) -> Result<GossipId, GossipError> {
     Ok(GossipId { identity: Identity { generation, id }, renewal, bus: SocketAddr::new(ip, port) })
 }
 
-/// Implements foca's runtime interface.
+/// Collects the datagrams, notifications and timers that foca, the SWIM library, produces.
 #[derive(Debug, Default)]
 pub(super) struct FocaRuntime {
     pub(super) now_ms: u64,
@@ -293,17 +293,17 @@ const DIRECT_PROBE_TIMEOUT_SHARE: f64 = 0.4;
 /// How often new items are sent, to [`GOSSIP_FANOUT`] members each time, while there are any.
 const GOSSIP_PERIOD: Duration = Duration::from_millis(200);
 const GOSSIP_FANOUT: usize = 3;
-/// How often a dead member gets an announcement, one member at a time. This is how the sides of a partition find each
-/// other again.
+/// How often this node tries to contact one of the members declared dead. This is how the sides of a partition find
+/// each other again.
 pub(super) const ANNOUNCE_TO_DEAD_PERIOD: Duration = Duration::from_secs(2);
-/// How often a member is asked for further members. This matters only just after the start; later, push-pull finds
-/// them.
+/// How often this node asks a random member for its member list. This matters only just after the start; later the
+/// periodic comparison of lists (push-pull) finds all members.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(30);
 /// The least number of times that a member retransmits each gossip item.
 const TRANSMISSIONS_MIN: u8 = 6;
 
-/// How long a suspect has to refute the suspicion, in a cluster of `members`. It grows with the logarithm of the size,
-/// as the time to spread does.
+/// How long a suspect has to refute the suspicion, in a cluster of `members` nodes. It grows with the logarithm of the
+/// size, like the time that gossip takes to reach all nodes.
 pub(super) fn suspicion_timeout(tuning: &GossipSettings, members: usize) -> Duration {
     tuning.suspicion.mul_f64((members.max(10) as f64).log10())
 }
@@ -352,7 +352,7 @@ mod tests {
         GossipCodec { directory: Directory::new(NodeId(0)) }
     }
 
-    /// The id of `info(number, 1)`, as cluster version 1 has it.
+    /// The gossip id of `info(number, 1)`, in the encoding of cluster version 1.
     fn id_bytes(number: u8) -> Vec<u8> {
         [&[0; 15][..], &[number], &1_u64.to_be_bytes(), &[0; 4], &[4, 10, 0, 0, number], &16379_u16.to_be_bytes()]
             .concat()

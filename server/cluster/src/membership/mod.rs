@@ -45,14 +45,14 @@ use crate::member::{Health, Member, MemberInfo, Standing, View};
 
 /// [`Membership::tick`] must be called at least this often (ms), if there are other members.
 const TICK_MS: u64 = 100;
-/// A longer gap between two calls (ms) means that this node was frozen or starved of CPU. Other members must not be
-/// suspected because of such a gap.
+/// If `Membership` is not called for longer than this (ms), this node was frozen or starved of CPU. Its timers are then
+/// postponed, so that it does not suspect other members.
 const OWN_STALL_THRESHOLD_MS: u64 = 600;
 /// How often old members are forgotten and missing infos are requested (ms).
 const MAINTENANCE_MS: u64 = 500;
 /// How often a node compares what it knows with another member (ms). Up to half of this is added at random.
 const PUSH_PULL_INTERVAL_MS: u64 = 4000;
-/// How many members get an announcement at a time.
+/// The largest number of members that this node contacts at once when it tries to rejoin the cluster.
 const ANNOUNCE_FANOUT_MAX: usize = 16;
 /// For how many ticks a node keeps gossiping its departure.
 const DEPARTURE_GOSSIP_TICKS: u32 = 5;
@@ -153,7 +153,7 @@ impl Membership {
         self.process_pending_events();
     }
 
-    /// Handles the payload of a datagram that [`seal`] has opened.
+    /// Handles the payload of a gossip datagram that [`seal`] has decrypted.
     ///
     /// # Errors
     /// The payload is invalid.
@@ -238,8 +238,8 @@ impl Membership {
         self.process_pending_events();
     }
 
-    /// Stops counting a dead member, as if it had left. Gossip carries that to the other members. Returns `false` if
-    /// the member is not dead.
+    /// Marks a dead member as having left, so that it no longer counts for the quorum size, and gossips that. Returns
+    /// `false` if the member is not dead.
     pub fn forget(&mut self, now_ms: u64, id: NodeId) -> bool {
         self.advance_clock(now_ms);
         let is_dead = self.states.get(id).is_some_and(|state| !state.is_live());
@@ -278,8 +278,8 @@ impl Membership {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Begins every call: sets the time. If this node itself was frozen, postpones all timers, so that it does not
-    /// suspect the others for its own silence.
+    /// Sets the time, before any input is handled. If this node itself was frozen, postpones all timers, so that it
+    /// does not suspect members whose replies it could not read.
     fn advance_clock(&mut self, now_ms: u64) {
         let gap_ms = now_ms.saturating_sub(self.runtime.now_ms);
         if gap_ms > OWN_STALL_THRESHOLD_MS {
@@ -289,7 +289,8 @@ impl Membership {
         self.directory.with(|known| known.now_ms = now_ms);
     }
 
-    /// Ends every call: processes what foca and the directory have collected.
+    /// Runs after each input: handles the reported refusals and member changes, and moves queued datagrams to
+    /// `outputs`.
     fn process_pending_events(&mut self) {
         loop {
             let refusing = self.directory.with(|known| {
@@ -313,8 +314,8 @@ impl Membership {
         self.outputs.extend(datagrams.map(|(to, payload)| Output::Datagram { to, payload }));
     }
 
-    /// Whether the timer ends a suspicion that was refuted meanwhile. In that case foca (2.0) keeps the member alive,
-    /// but still sends it a message that it is dead, and the member would renew itself for nothing.
+    /// Whether this is the timeout of a suspicion that was already refuted. Such timers are skipped: foca 2.0 would
+    /// tell the live member that it is dead, and the member would rejoin needlessly.
     fn is_timer_of_refuted_suspicion(&self, timer: &Timer<GossipId>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let is_meant = |member: &FocaMember<GossipId>| member.id() == member_id && member.incarnation() == *incarnation;
@@ -341,10 +342,10 @@ impl Membership {
         }
     }
 
-    /// After a change of identity foca probes no member until a message arrives. Applying an empty list makes it probe
-    /// the members that it knows. Foca also drops messages that are addressed to an earlier renewal, except
-    /// announcements. So this node announces itself: otherwise two members that come back at the same time would not
-    /// receive each other's messages, and each would take the other for dead.
+    /// Resumes gossip after this node's gossip id has changed. Applies an empty member list, because foca would
+    /// otherwise probe nobody until a message arrives. Then sends announcements, the only messages that foca accepts
+    /// when addressed to an old id. Without them, two members that rejoin at the same time would take each other for
+    /// dead.
     fn rejoin_after_id_change(&mut self, changed: Result<(), foca::Error>) {
         let connected = changed.and_then(|()| self.foca.apply_many(std::iter::empty(), false, &mut self.runtime));
         if let Err(error) = connected {
@@ -399,8 +400,8 @@ impl Membership {
         let missing = view.standings().filter(is_missing).map(|(member, _)| member.info.identity.id);
         let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
         if self.me.is_leaving {
-            // Probe the missing members: the last node saves its keys only if their processes have ended, and it may
-            // never have connected to them.
+            // Try to connect to the dead members, to learn whether their processes have ended. The last node to leave
+            // saves its keys only if they have.
             let missing = view.standings().filter(|(_, standing)| *standing == Standing::Missing);
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }
@@ -466,7 +467,7 @@ impl Membership {
 /// An action for the caller.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
-    /// Seal the payload and send it as a datagram.
+    /// Encrypt the payload and send it as a datagram.
     Datagram {
         /// The receiver's bus address.
         to: SocketAddr,

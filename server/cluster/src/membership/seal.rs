@@ -22,9 +22,9 @@
 //! **The secret** of the cluster is combined with that key. So a former member, which still has the key, is locked out
 //! when the secret is changed.
 //!
-//! **Repeats.** For each sender the receiver keeps the highest number that has arrived and which of the `WINDOW`
-//! numbers up to it have arrived, as IPsec and DTLS do. A later run of a node starts with higher numbers than all
-//! earlier runs had, so that datagrams of earlier runs are rejected from then on.
+//! **Replays.** For each sender the receiver keeps the highest sequence number that has arrived, and which of the last
+//! `REPLAY_WINDOW_LEN` numbers have arrived, as IPsec and DTLS do. A restarted node begins above all its earlier
+//! numbers, so its old datagrams are rejected from then on.
 
 use std::{collections::HashMap, fmt};
 
@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 
 /// The longest datagram. It fits through any network without fragmentation.
 pub const DATAGRAM_LEN_MAX: usize = 1400;
-/// Bytes that sealing adds.
+/// The bytes that encryption adds to a payload: header and authentication tag.
 pub const SEAL_OVERHEAD_LEN: usize = HEAD_LEN + TAG_LEN;
 
 /// Identifies the format and its version.
@@ -53,7 +53,7 @@ const TAG_LEN: usize = 16;
 const SEQUENCE_NUMBERS_PER_MS: u64 = 1 << 20;
 /// The size of the replay window: by how many sequence numbers datagrams may be reordered.
 const REPLAY_WINDOW_LEN: u64 = 128;
-/// The largest number of keys that a node keeps. At most this many parts of a cluster may be restarted separately.
+/// The largest number of datagram keys that a node keeps. Each part of a cluster that restarts separately makes one.
 const KEYS_MAX: usize = 8;
 /// The largest number of senders with a replay window. Datagrams of further senders are rejected as replays.
 const SENDERS_MAX: usize = 1 << 16;
@@ -148,7 +148,7 @@ impl Sealer {
         self.keys.iter().map(|(key, _)| *key)
     }
 
-    /// Adds a key for decryption and returns whether it is new. At the limit, drops the oldest key except its own.
+    /// Adds a key for decryption and returns whether it is new. At `KEYS_MAX`, drops the oldest decryption-only key.
     pub fn add_decryption_key(&mut self, key: &DatagramKey) -> bool {
         if self.keys().any(|known| known == *key) {
             return false;

@@ -97,7 +97,7 @@ impl Network {
             let sealer = new_sealer(&info);
             let mut membership = new_membership(info, rng.u64(..), 0);
             membership.on_seed_member_list(0, entries.clone());
-            // All nodes know each other from the start, so these messages are not needed.
+            // Discard the initial gossip: all nodes already know each other.
             membership.take_outputs();
             let condition = ProcessState::Running;
             net.nodes.push(Node { membership, sealer, condition, side: 0, backlog: vec![], bytes_sent: 0 });
@@ -255,7 +255,7 @@ impl Network {
                     assert!(datagram.len() <= DATAGRAM_LEN_MAX, "a datagram of {} bytes", datagram.len());
                     self.nodes[from].bytes_sent += datagram.len() as u64 + UDP_OVERHEAD_BYTES;
                     let is_lost = self.rng.f64() < self.loss;
-                    // A node at the address of a dead member would send the datagram to itself. It is dropped here.
+                    // Drop datagrams to the sender itself. They occur when it has taken over a dead member's address.
                     let to = self.by_ip.get(&to.ip()).copied().filter(|to| *to != from);
                     if let (Some(to), false) = (to, is_lost) {
                         if let Some(recorded) = &mut self.recorded {

@@ -361,8 +361,8 @@ struct DetectionTimeAndTraffic {
     busy_rate: u64,
 }
 
-/// Runs the nodes for some seconds, then crashes one. No refused connection helps the others: it is as if the machine
-/// had gone.
+/// Crashes one node, and measures how long gossip alone takes to detect that, and its traffic. No refused connection is
+/// reported, as if the machine had vanished.
 fn measure_death_detection(seed: u64, count: usize, loss: f64) -> DetectionTimeAndTraffic {
     let mut net = Network::new(seed, count);
     net.loss = loss;

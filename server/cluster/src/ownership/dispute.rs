@@ -78,8 +78,8 @@ impl Step<'_> {
         }
     }
 
-    /// Serves the slot again in a new epoch, which voids any decision that the rival has made meanwhile. If the data is
-    /// unproven after a freeze, drops the replicas and all keys except those of a whole database.
+    /// Serves the slot again in a new epoch, which overrides any decision of the rival owner. If the data may be
+    /// outdated after a freeze, drops the replicas and all keys except those of a whole database.
     pub(super) fn resume_in_new_epoch(&mut self, rival: &Row) {
         let provisional = self.row.claim.max(rival.claim).next_provisional().provisional;
         let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
@@ -128,8 +128,9 @@ impl Step<'_> {
         }
     }
 
-    /// Handles a node that returns with data. Deletes the keys that its changes outdate, then admits it as a learner or
-    /// dismisses it. If `row` names it as owner, it is a rival, and this node yields if the rival is stronger.
+    /// Handles a node that returns with data, and deletes the local keys that its changes made stale. The node then
+    /// catches up as a learner, or must discard its data. If `row` names it as owner and it ranks higher, this node
+    /// yields instead.
     pub(super) fn admit_returning_node(
         &mut self,
         from: Identity,
@@ -147,7 +148,7 @@ impl Step<'_> {
         }
         let is_fed = self.row.replicas.contains(&from) || self.slot.copy_targets().contains(&from);
         if self.owner_state_mut().merged.contains(&(from, theirs.at)) {
-            // A duplicate request: the node is already being admitted.
+            // Ignore a repeated request if the node already receives this slot's data.
             if is_fed && self.row.has_holder(&from) {
                 return;
             }

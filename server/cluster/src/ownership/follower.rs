@@ -16,9 +16,8 @@ use crate::{
 };
 
 impl Step<'_> {
-    /// Whether the row is a provisional claim against an owner that is alive. The claimant may have been cut off.
-    /// Claimant and owner settle the dispute. Other nodes keep following the owner until the owner itself sends the
-    /// row.
+    /// Whether `row` is an unconfirmed takeover from an owner that this node sees alive, perhaps by a node that was cut
+    /// off. This node then keeps following the old owner, until that owner concedes by sending the new row itself.
     pub(super) fn is_contested(&self, row: &Row) -> bool {
         let known = &*self.row;
         let may_be_handoff = row.claim == known.claim && epoch_counter(row.epoch) > epoch_counter(known.epoch);
@@ -26,8 +25,8 @@ impl Step<'_> {
         is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
     }
 
-    /// If `row` is an unconfirmed claim that starts the slot empty, and this node has usable data, returns how this
-    /// node should take the slot over instead.
+    /// If `row` is another node's unconfirmed claim that starts the slot empty, but this node still has data, this node
+    /// should take over instead. Returns which data it then keeps, or `None` to accept `row`.
     pub(super) fn takeover_instead_of_empty_claim(&self, row: &Row) -> Option<EpochStartData> {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
@@ -37,7 +36,7 @@ impl Step<'_> {
         (begins_empty && has_data && start != EpochStartData::Empty && self.may_fail_over()).then_some(start)
     }
 
-    /// Adopts a row that supersedes the known one. A replica that the row no longer lists has fallen behind.
+    /// Replaces the slot's row with a newer one. If that drops this node as a replica, marks the local data as behind.
     pub(super) fn adopt_row(&mut self, row: Row) {
         let me = self.context.me;
         let before = std::mem::replace(self.row, row);
@@ -57,7 +56,7 @@ impl Step<'_> {
         }
     }
 
-    /// Whether this node's data has to stay in sync: as that of a replica, or for a handoff.
+    /// Whether the row names this node as a replica, or as the new owner in a handoff.
     fn must_stay_in_sync(&self) -> bool {
         self.row.replicas.contains(&self.context.me) || self.row.owner == self.context.me
     }
@@ -113,8 +112,8 @@ impl Step<'_> {
         data != Data::Nothing && self.row.has_holder(node)
     }
 
-    /// The nodes to ask before a failover: the other holders if this node has data, or all members if this node is to
-    /// start the slot empty.
+    /// The live nodes to ask before a failover. With usable data, this node asks the others in the slot's row. Without
+    /// it, the planned owner asks all members before it starts the slot empty, and other nodes ask nobody.
     fn nodes_to_ask(&self) -> Vec<Identity> {
         let is_candidate = self.data.is_some_and(|data| self.is_failover_candidate(&self.context.me, data));
         let is_asked =
@@ -158,8 +157,8 @@ impl Step<'_> {
         }
     }
 
-    /// Whether the failover waits for a missing holder, which may return with more data than the live nodes have.
-    /// `is_empty` means that the slot would start without data.
+    /// Whether the failover waits for an unreachable owner or replica, which may return with more data than the live
+    /// nodes have. `is_empty` means that the slot would otherwise start without data.
     fn must_wait_for_missing_holder(&self, is_empty: bool) -> bool {
         let is_patient = is_empty && self.context.is_whole_database && self.slot.waited_ms < WHOLE_DATABASE_WAIT_MS;
         let in_sync = std::iter::once(&self.row.owner).chain(&self.row.replicas);
@@ -183,8 +182,8 @@ impl Step<'_> {
         self.become_owner(Row { slot: before.slot, epoch, version: 1, claim, owner: me, replicas, learners }, start);
     }
 
-    /// Asks the owner about data that this node holds although the row does not name it. An owner that aborts a copy
-    /// says so only once, and a frozen node can miss that message.
+    /// If this node has a copy of the slot but is not in its row, asks the owner whether to keep the copy. The owner
+    /// may have aborted the copying, and a frozen node can miss the only message about that.
     pub(super) fn ask_owner_about_stray_copy(&mut self) {
         let is_fed = matches!(self.data, Some(Data::Part | Data::Whole));
         if is_fed && !self.row.has_holder(&self.context.me) && self.context.is_alive(&self.row.owner) {
@@ -192,7 +191,7 @@ impl Step<'_> {
         }
     }
 
-    /// The nodes that this follower has to ask. Empty: it waits, but asks no node. `None`: it waits for nothing.
+    /// The nodes to ask for their state of the slot. Empty: only the retry timer is set. `None`: nothing is pending.
     pub(super) fn nodes_awaited_as_follower(&self) -> Option<Vec<Identity>> {
         let (me, row) = (self.context.me, &*self.row);
         if self.slot.is_orphan() {

@@ -41,18 +41,20 @@ use crate::{
     table::{Row, supersedes},
 };
 
-/// The first interval at which an unanswered question is repeated. The interval then doubles.
+/// The initial retry interval of an unanswered `Message::Ask`. The interval then doubles.
 const ASK_RETRY_MS_MIN: u32 = 100;
-/// The longest interval at which an unanswered question is repeated.
+/// The longest retry interval of an unanswered `Message::Ask`.
 const ASK_RETRY_MS_MAX: u32 = 1_000;
-/// How long a slot's commands wait for replicas to catch up. No handoff succeeds over a longer round trip.
+/// How long a handoff pauses a slot while the replicas catch up. With a longer network round trip, handoffs always
+/// fail.
 const CATCH_UP_TIMEOUT_MS: u32 = 400;
 /// How long a node waits for another node's answer before it proceeds without the answer.
 const ANSWER_TIMEOUT_MS: u32 = 800;
 /// How long to wait for a node that is in a row but not in the view, because it may have just joined. After this time
 /// it counts as forgotten.
 const UNKNOWN_NODE_WAIT_MS: u32 = 5_000;
-/// How long a whole database waits for holders that may only be cut off, under [`PartitionPolicy::Available`].
+/// How long a whole database waits for its unreachable owner or replicas before it starts empty, under
+/// [`PartitionPolicy::Available`].
 const WHOLE_DATABASE_WAIT_MS: u32 = 30_000;
 
 /// The behaviour of a node without a quorum.
@@ -81,7 +83,7 @@ pub struct Context<'a> {
     pub policy: PartitionPolicy,
     /// Whether this node has announced its departure, and so accepts no slot.
     pub has_departed: bool,
-    /// The members' answers since this node's last freeze.
+    /// Which members have sent their slot table rows since this node was last frozen.
     pub witnesses: &'a Witnesses,
     /// Whether this node is the planned owner, which starts the slot empty if no holder is left.
     pub is_planned_owner: bool,
@@ -116,9 +118,9 @@ pub struct Report {
     pub held: HeldData,
     /// Whether the sender considers the row's owner dead.
     pub is_orphan: bool,
-    /// The row's learners that the sender considers alive.
+    /// The row's learners (nodes with data that is not in sync) that the sender considers alive.
     pub live_learners: Vec<Identity>,
-    /// The sender's change list, if it asks the receiver to admit it as a learner.
+    /// The sender's change list. Set if the sender has diverged or fallen behind, and asks the receiver to catch it up.
     pub changes: Option<Arc<ChangeList>>,
 }
 
@@ -200,14 +202,15 @@ pub enum Output {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Slot {
     role: Role,
-    /// For how long the present wait has lasted.
+    /// How long the slot has been waiting for other nodes, for example for a failover or a handoff.
     waited_ms: u32,
     has_timer: bool,
     lacks_proof: bool,
-    /// Whether the slot was waiting for another node when this node froze. An admission may then be from before the
-    /// freeze, and proves nothing.
+    /// Whether the slot was waiting for another node when this node froze. If so, `Event::Admitted` may be from before
+    /// the freeze, and does not show that the data is current.
     was_open_at_freeze: bool,
-    /// Whether this replica, while its data is unproven, has seen a rival claim that its owner has not superseded yet.
+    /// Whether this replica has seen, after a freeze, another node's claim that outranks its owner's. Its data may be
+    /// stale.
     has_seen_rival: bool,
 }
 
@@ -280,7 +283,7 @@ impl Slot {
         self.has_timer
     }
 
-    /// Whether a node that is not in the view may still turn out to be a new member.
+    /// Whether the slot still waits for nodes that gossip has not reported yet, rather than treating them as gone.
     #[must_use]
     pub fn is_in_unknown_node_grace_period(&self) -> bool {
         self.waited_ms < UNKNOWN_NODE_WAIT_MS
@@ -336,9 +339,9 @@ struct Step<'a> {
     slot: &'a mut Slot,
     row: &'a mut Row,
     context: &'a Context<'a>,
-    /// The state of the data once the orders so far are carried out.
+    /// The state that this node's data of the slot will have once the storage has executed the orders in `out`.
     data: Option<Data>,
-    /// Whether this step has settled the slot with a live owner or rival, which proves the data after a freeze.
+    /// Whether this step has reconciled the data with another live owner, so that it counts as current after a freeze.
     is_admitted: bool,
     out: Vec<Output>,
 }
@@ -395,7 +398,8 @@ impl Step<'_> {
             Some(_) if self.slot.has_timer => {}
             Some(nodes) => {
                 self.out.extend(nodes.into_iter().map(Output::Ask));
-                // After a freeze all slots ask at once, and early repeats would only delay the answers.
+                // Retry less often after a freeze: all slots ask at once then, and early retries would only delay the
+                // replies.
                 let repeat_ms_min = if self.slot.lacks_proof { ANSWER_TIMEOUT_MS / 2 } else { ASK_RETRY_MS_MIN };
                 self.out.push(Output::Wake(self.slot.waited_ms.clamp(repeat_ms_min, ASK_RETRY_MS_MAX)));
                 self.slot.has_timer = true;
@@ -403,7 +407,7 @@ impl Step<'_> {
         }
     }
 
-    /// Decides whether this node's data may be served. Only data from before a freeze can fail.
+    /// Decides whether this node's data is current enough to serve. It always is, unless this node was frozen.
     fn freshness_verdict(&self) -> Verdict {
         if !self.slot.lacks_proof {
             return Verdict::Serve(FreshnessProof::InSync);
@@ -433,8 +437,8 @@ impl Step<'_> {
                 self.adopt_row(row);
             }
         } else if supersedes(&row, self.row) && row.owner == self.context.me && row.version == 0 {
-            // A leaving node has handed its contested claim to this node. Decline: only the claimant can settle the
-            // dispute.
+            // Decline this handoff: the sender is leaving, and its claim conflicts with a live owner's. Only the sender
+            // can settle that dispute.
             self.adopt_row(row.with_owner_resigned());
             self.out.push(Output::Broadcast);
         } else if supersedes(&row, self.row) {
@@ -478,7 +482,7 @@ impl Step<'_> {
         self.slot.is_owner() && self.row.epoch == epoch
     }
 
-    /// The node's standing. A node that has been unknown for long is gone.
+    /// Whether the node is alive, dead or gone. An unknown node counts as gone after `UNKNOWN_NODE_WAIT_MS`.
     fn standing(&self, node: &Identity) -> Standing {
         match (self.context.standing)(node) {
             Standing::Unknown if !self.slot.is_in_unknown_node_grace_period() => Standing::Gone,

@@ -20,11 +20,11 @@ use crate::{
 pub(super) struct OwnerState {
     /// Why the slot's commands wait.
     pub(super) wait: Option<ParkReason>,
-    /// The nodes that get the slot's keys, and are not replicas yet. Some are the row's learners.
+    /// The nodes that the slot is being copied to, and that are not replicas yet.
     pub(super) filling: Vec<Identity>,
-    /// The members that have answered since the claim or its holders changed, and whether each agrees.
+    /// The members' votes on this node's claim (`true`: agrees). Cleared when the members change or a replica is lost.
     answers: Vec<(Identity, bool)>,
-    /// Whether the members have agreed to a claim that stays provisional.
+    /// Whether a quorum has agreed to the claim, although it stays provisional so that a returning node's data can win.
     pub(super) is_confirmed: bool,
     /// Whether this node has taken the slot over, and the members have not agreed yet.
     is_claimant: bool,
@@ -36,10 +36,10 @@ pub(super) struct OwnerState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ParkReason {
-    /// The slot is parked until the replicas in `behind` have applied all effects. Then `to` becomes the owner. If `to`
-    /// has sent the change list `theirs`, it is admitted as a learner instead.
+    /// The slot is parked until the replicas in `behind` have applied all effects. Then `to` becomes the owner. If
+    /// `theirs` is set, `to` is instead a returning node with that change list, which then starts to catch up.
     Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
-    /// The rival owner in this row has to admit this node as a learner, or yield the slot.
+    /// Another node claims the slot with this row. The slot is parked until the two have settled which one keeps it.
     Dispute(Row),
     /// The data is from before a freeze, and no quorum has answered yet to prove it current.
     Proof,
@@ -76,9 +76,9 @@ impl Step<'_> {
         self.out.push(Output::Broadcast);
     }
 
-    /// Tells the storage to ignore replicas' acknowledgements while a node that lacks these writes may still win the
-    /// slot: the former owner, or a lost replica. Only a quorum ends this doubt. So if the policy allows writes without
-    /// a quorum, and there is none, acknowledgements do count.
+    /// Tells the storage whether to ignore replicas' acknowledgements. They are ignored until a quorum confirms a
+    /// failover or the loss of a replica, because a node without these writes could still win the slot. Exception: they
+    /// count if there is no quorum and the policy allows writes anyway.
     fn update_whether_acks_count(&mut self) {
         let can_be_confirmed = self.context.has_quorum() || self.context.policy == PartitionPolicy::Majority;
         let is_in_doubt = can_be_confirmed && (self.owner_state_mut().is_claimant || !self.idle_learners().is_empty());
@@ -113,8 +113,8 @@ impl Step<'_> {
         self.push_storage_order(Order::Stop(node));
     }
 
-    /// Stops replicating to a node that is out of sync. A replica stays in the row as a learner until a quorum agrees:
-    /// this owner may be the node that is cut off, and then the replica has the only other data.
+    /// Stops replicating to a node that is out of sync. A replica is demoted to a learner, which can still take over,
+    /// until a quorum agrees to remove it: this owner may be the node that is cut off.
     pub(super) fn mark_out_of_sync(&mut self, node: Identity) {
         let is_replica = self.row.replicas.contains(&node);
         if !is_replica && !self.slot.copy_targets().contains(&node) {
@@ -132,8 +132,8 @@ impl Step<'_> {
         }
     }
 
-    /// Makes room in the row for one more node, by removing an idle learner if necessary. Returns whether there is
-    /// room.
+    /// Makes room in the row for one more node, if necessary by removing a former replica that no longer gets effects.
+    /// Returns whether there is room.
     pub(super) fn make_room_in_row(&mut self) -> bool {
         let unnamed = self.slot.copy_targets().iter().filter(|node| !self.row.has_holder(node)).count();
         if self.row.holders().count() + unnamed < HOLDERS_MAX {
@@ -184,8 +184,8 @@ impl Step<'_> {
         self.out.extend(dropped.into_iter().map(|node| Output::Send(node, Message::Dismiss(self.row.clone(), None))));
     }
 
-    /// Pauses the slot's commands until the replicas have all effects. Then `to` becomes the owner or, if it has sent
-    /// the change list `theirs`, is admitted as a learner.
+    /// Pauses the slot's commands until the replicas have all effects. Then `to` becomes the owner. If `theirs` is set,
+    /// `to` is instead a returning node with that change list, which then starts to catch up.
     pub(super) fn park_for_transfer(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>) {
         assert!(self.slot.is_serving() && (theirs.is_some() || self.row.replicas.contains(&to)));
         let behind = self.row.replicas.clone();
@@ -200,8 +200,8 @@ impl Step<'_> {
         }
     }
 
-    /// Applies the verdict on an owned slot after a freeze. The slot need not be parked while live members are still
-    /// awaited, because the whole node holds its requests then.
+    /// After a freeze, resumes, parks or flushes an own slot, depending on whether its data is known to be current.
+    /// While live members have yet to reply, parking is not needed: the whole node holds back its requests.
     fn apply_freshness_verdict(&mut self) {
         let is_parked = self.owner_state_mut().wait == Some(ParkReason::Proof);
         match self.freshness_verdict() {
@@ -261,7 +261,8 @@ impl Step<'_> {
         match theirs {
             Some(theirs) => {
                 self.record_merged(to, theirs.at);
-                // The node's answer repeats its change list, and `admit_returning_node` then admits it.
+                // Ask the returning node for its change list again. On the reply, `admit_returning_node` starts its
+                // catch-up.
                 self.out.push(Output::Ask(to));
             }
             None => self.out.push(Output::Avoid(to)),
@@ -295,8 +296,8 @@ impl Step<'_> {
         }
         if self.needs_confirmation() {
             let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
-            // After a partition this node rediscovers the members one by one. Do not drop a learner as dead while
-            // another member sees it alive.
+            // Count the vote as no if the sender sees a former replica alive that this node takes for dead. Confirming
+            // would drop that replica, which this node may just not have rediscovered yet after a partition.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
             let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);
@@ -304,7 +305,7 @@ impl Step<'_> {
         }
     }
 
-    /// Dismisses a node that still waits for effects, although this node has stopped sending them.
+    /// Tells `from` to discard its copy of the slot if it expects effects that this owner no longer sends to it.
     pub(super) fn dismiss_unwanted_replica(&mut self, from: Identity, report: &Report) {
         let is_wanted = self.row.has_holder(&from) || self.slot.copy_targets().contains(&from);
         if report.row == *self.row && matches!(report.held.data, Data::Part | Data::Whole) && !is_wanted {
@@ -312,8 +313,8 @@ impl Step<'_> {
         }
     }
 
-    /// Whether the claim stays provisional, so that it loses to data that comes back. That is so for a whole database
-    /// that began empty, and for a cluster that was started again, while a member is missing.
+    /// Whether the claim stays provisional, so that a missing member can win the slot back with its data. This applies
+    /// if the slot began empty, and either holds a whole database or was claimed at a cluster restart.
     fn stays_provisional(&self) -> bool {
         let claim = self.row.claim;
         claim.is_empty && self.context.misses_members && (self.context.is_whole_database || claim.firm == 0)
@@ -336,8 +337,8 @@ impl Step<'_> {
         is_complete && count(Some(false)) == 0 && count(Some(true)) + 1 >= self.context.quorum
     }
 
-    /// Handles a quorum's agreement: removes the learners that get no effects, and makes the claim firm unless
-    /// `stays_provisional` holds. A firm claim wins over any claim that those learners could make from an earlier row.
+    /// Once a quorum agrees, removes the lost replicas from the row, and makes the claim firm unless
+    /// `stays_provisional` holds. A firm claim wins over any failover that those replicas could still attempt.
     fn confirm_claim(&mut self) {
         self.idle_learners().into_iter().for_each(|learner| self.remove_from_row(learner));
         let yields = self.stays_provisional();
@@ -348,7 +349,7 @@ impl Step<'_> {
         (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
     }
 
-    /// The nodes that this owner has to ask. Empty: it waits, but asks no node. `None`: it waits for nothing.
+    /// The nodes to ask for their state of the slot. Empty: only the retry timer is set. `None`: nothing is pending.
     pub(super) fn nodes_awaited_as_owner(&self) -> Option<Vec<Identity>> {
         let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
         match self.slot.owner_state().and_then(|owner| owner.wait.as_ref()) {

@@ -28,7 +28,7 @@ trait AssignableItems {
     fn assign_to(&mut self, item: u32, node: u16);
 }
 
-/// The nodes with room, on a ring of their own.
+/// A hash ring of only those nodes that can take more slots.
 ///
 /// Each node has a *key*, and an item may exclude some keys. The key is the node itself or, if a slot's holders must be
 /// in different zones, its zone.
@@ -38,7 +38,8 @@ struct NodesWithRoom<'a> {
     next: Vec<u32>,
     room: Vec<u32>,
     keys: &'a [u16],
-    /// The different keys of the nodes with room. `key_use` counts these nodes for each key.
+    /// The distinct zones (or nodes, if zones are ignored) that still have room. `key_use` counts each one's nodes with
+    /// room.
     open_keys: Vec<u16>,
     key_use: Vec<u32>,
 }
@@ -66,8 +67,8 @@ impl<'a> NodesWithRoom<'a> {
         self.open_keys.is_empty()
     }
 
-    /// Assigns items, always the one that is nearest to its receiver on the ring. Returns the items that no node can
-    /// take.
+    /// Assigns each queued slot or replica to the next eligible node on the ring, shortest distance first. Returns the
+    /// items that no node can take.
     fn assign_items(&mut self, items: &mut impl AssignableItems, queue: Vec<u32>) -> Vec<u32> {
         if self.is_empty() {
             return queue;
@@ -89,7 +90,8 @@ impl<'a> NodesWithRoom<'a> {
             if !items.needs_move(item) {
                 continue;
             }
-            // Since the item was queued, its receiver may have become full, or a holder of the same slot.
+            // Check the node again: since the item was queued, it may have become full, or got another copy of the same
+            // slot.
             items.excluded_nodes_or_zones(item, &mut excluded);
             let node = self.points[point].node;
             if self.room[usize::from(node)] > 0 && !excluded.contains(&self.keys[usize::from(node)]) {
@@ -113,7 +115,7 @@ impl<'a> NodesWithRoom<'a> {
 
     /// The first point at or after `point`, around the circle, whose node has room and is not excluded.
     fn next_eligible_point(&mut self, point: usize, excluded: &[u16]) -> Option<usize> {
-        // The loop below ends, because at least one node with room has a key that is not excluded.
+        // Return `None` if every node with room is excluded. Otherwise the loop below would never end.
         self.open_keys.iter().find(|key| !excluded.contains(key))?;
         let mut point = self.next_point_with_room(point);
         while excluded.contains(&self.keys[usize::from(self.points[point].node)]) {
@@ -129,7 +131,7 @@ impl<'a> NodesWithRoom<'a> {
         while is_full(self, found) {
             found = self.next[found] as usize;
         }
-        // Shorten the chain, so that later searches skip the full nodes.
+        // Path compression: link the skipped points directly to `found`, so that later searches are faster.
         let mut passed = point;
         while is_full(self, passed) {
             passed = std::mem::replace(&mut self.next[passed], found as u32) as usize;
@@ -207,11 +209,11 @@ impl OwnerAssigner<'_> {
         }
     }
 
-    /// Gives each slot without an owner to a node: to one with a replica, otherwise to the node with room that the slot
-    /// prefers.
+    /// Gives each slot without an owner to a node: to one with a replica, otherwise to the next node with room on the
+    /// ring.
     ///
-    /// Enough of these slots are reserved for nodes below their least share. So these nodes need not take slots from
-    /// living owners.
+    /// Enough of these slots are reserved for nodes below 90 % of their fair share, so that those need not take slots
+    /// from live owners.
     fn assign_ownerless(&mut self) {
         let mut ownerless: Vec<u32> =
             self.all_slots().filter(|slot| self.draft.owners[*slot as usize] == NO_NODE).collect();
@@ -251,8 +253,8 @@ impl OwnerAssigner<'_> {
         }
     }
 
-    /// Moves slots from nodes above a level to `receivers` below another level. A node with a replica comes first,
-    /// because then no data has to move. After that, the ring decides.
+    /// Moves slots from nodes loaded above `donors_above` to `receivers` loaded below `fill_to`. Prefers a node with a
+    /// replica, because then no data has to move, and otherwise the next node on the ring.
     fn move_surplus_slots(&mut self, donors_above: LoadLevel, fill_to: LoadLevel, receivers: impl Fn(usize) -> bool) {
         self.donors_above = donors_above;
         let mut surplus: Vec<u32> = self.all_slots().filter(|slot| self.needs_move(*slot)).collect();
@@ -276,7 +278,7 @@ impl OwnerAssigner<'_> {
         if queue.is_empty() {
             return queue;
         }
-        // Nothing is excluded, so the keys do not matter.
+        // `NodesWithRoom` needs an exclusion key per node. Any values do, because no node is excluded as an owner.
         let keys: Vec<u16> = (0..self.draft.nodes.len() as u16).collect();
         NodesWithRoom::new(&self.draft.ring, self.loads.room_per_node(fill_to, receivers), &keys)
             .assign_items(self, queue)
@@ -307,7 +309,8 @@ enum Separation {
 /// choice.
 const BALANCING_ROUNDS_MAX: usize = 8;
 
-/// How many of an owner's replicas one partner may hold, in percent of an equal split.
+/// An owner spreads its replicas over a few nodes, its partners. Each may hold this percentage of an equal split at
+/// most.
 const PARTNER_SHARE_PERCENT_MAX: u32 = 130;
 
 /// Chooses all replicas. Present replicas stay where they are. Missing ones are added, in other zones if these have
@@ -325,7 +328,7 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     let mut replicas =
         ReplicaAssigner { draft, loads, node_keys, donors_above: LoadLevel::Most, apart: Separation::Nodes };
     replicas.keep_current_replicas();
-    // Choose partners only if replicas must move anyway. Slightly better partners are not worth copying data.
+    // Choose new partners (the few nodes that replicate an owner) only if replicas must move anyway, to avoid copying.
     if replicas.must_change()
         && let Some(partners) = partners::choose(replicas.draft, &owned)
     {
@@ -425,9 +428,9 @@ impl ReplicaAssigner<'_> {
             || (0..SLOTS).any(|slot| self.draft.current_owner(slot) != Some(self.draft.owners[usize::from(slot)]))
     }
 
-    /// Gives each replica to a partner of its slot's owner, and evens out the loads among partners.
+    /// Assigns each replica to one of the few nodes that replicate its owner (`partners`), and evens out their loads.
     fn assign_to_partners(&mut self, partners: &[ReplicaPartners]) {
-        // For each owner, the replicas on each of its partners.
+        // `counts[owner][i]`: how many of the owner's replicas are on `partners[owner].nodes[i]`.
         let mut counts: Vec<Vec<u32>> = partners.iter().map(|of| vec![0; of.nodes.len()]).collect();
         let items = 0..self.draft.replicas.len() as u32;
         let count_max = |owner: usize| (partners[owner].part * PARTNER_SHARE_PERCENT_MAX).div_ceil(100);
@@ -445,8 +448,8 @@ impl ReplicaAssigner<'_> {
         }
         let mut excluded = Vec::new();
         self.apart = Separation::Zones;
-        // Visit the slots in a scattered order; an odd stride reaches each slot once. So the owners take turns, and no
-        // owner fills up the partners that it shares with another.
+        // Visit the slots in a scattered order; an odd stride reaches each slot once. So the owners take turns, and
+        // none fills up a replica node that other owners need too.
         let mixed =
             |at: u32| (at / u32::from(SLOTS)) + (at * 6007 % u32::from(SLOTS)) * self.draft.replica_count as u32;
         let order: Vec<u32> = items.map(mixed).collect();
@@ -489,15 +492,16 @@ impl ReplicaAssigner<'_> {
                 queue = self.assign_items(queue, self.loads.room_per_node(level, |_| true), *apart);
             }
         }
-        // A replica in the wrong place is better than none.
+        // Assign the replicas that are still missing regardless of load and zones: a badly placed replica is better
+        // than none.
         queue.retain(|item| self.draft.replicas[*item as usize] == NO_NODE);
         let no_limit = vec![u32::from(SLOTS); self.draft.nodes.len()];
         self.assign_items(queue, no_limit, Separation::Nodes);
     }
 
-    /// Evens out what the nodes hold. A node may stay too full because every node with room already holds its slots.
-    /// Then slots are first moved between the other nodes, which makes some of them able to take slots from the full
-    /// one.
+    /// Balances the nodes' loads by moving replicas. An overloaded node can be stuck, because every node with room
+    /// already has a copy of its slots. Further rounds then move replicas between the other nodes, to make room
+    /// elsewhere.
     fn even_out(&mut self) {
         self.balance_once();
         for _ in 0..BALANCING_ROUNDS_MAX {
@@ -537,9 +541,8 @@ impl ReplicaAssigner<'_> {
         if !self.draft.has_zones {
             return;
         }
-        // A node gives replicas away only while it is above its least share. The loop ends, because each move leaves
-        // fewer replicas that share a zone. It continues until nothing moves, so that the next placement has nothing
-        // left to change.
+        // Take replicas only from nodes above 90 % of their fair share. Repeat until nothing moves, so that the next
+        // placement has nothing left to change. This ends, because each move leaves fewer replicas that share a zone.
         self.donors_above = LoadLevel::Least;
         for level in [LoadLevel::Fair, LoadLevel::Most] {
             loop {

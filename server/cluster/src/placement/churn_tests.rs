@@ -62,7 +62,7 @@ impl fmt::Display for WorstMetrics {
     }
 }
 
-/// The actual amount in proportion to the necessary one, over many steps.
+/// The maximum and mean, over all steps, of the slots moved divided by the fewest that had to move.
 #[derive(Clone, Copy, Debug, Default)]
 struct RatioStats {
     most: f64,
@@ -189,7 +189,7 @@ impl Churn {
         self.worst = worst;
     }
 
-    /// The nodes are sorted by identity, because each new one has a later generation.
+    /// The node's index. Binary search works, because nodes are appended in the order of their identities.
     fn index(&self, node: Identity) -> Option<usize> {
         self.nodes.binary_search_by_key(&node, |candidate| candidate.identity).ok()
     }
@@ -243,7 +243,8 @@ fn shares_stay_even_and_little_moves() {
             for (lightest, heaviest) in [worst.owners, worst.held] {
                 assert!(lightest >= 0.9 && heaviest <= 1.1, "{size} {kind:?} nodes, seed {seed}: {worst}");
             }
-            // With partners, a slot that gets another owner mostly gets another replica, too.
+            // Allow more copying in larger clusters: each owner replicates to only a few nodes, so replicas move with
+            // the owner.
             let transfers_max = match size {
                 ..5 => 1.1,
                 5..=50 => 1.8,

@@ -135,13 +135,13 @@ impl Draft {
         }
     }
 
-    /// The slot's present owner, if it may keep the slot.
+    /// The slot's present owner, unless it is dead or otherwise excluded from this placement.
     fn current_owner(&self, slot: u16) -> Option<u16> {
         let slot = usize::from(slot);
         self.has_owner[slot].then(|| self.held[slot][0])
     }
 
-    /// The present holders of a slot that may keep it: the owner first, then the replicas.
+    /// The slot's present owner and then its replicas, without nodes that are dead or excluded from this placement.
     fn current_holders(&self, slot: u16) -> &[u16] {
         &self.held[usize::from(slot)]
     }

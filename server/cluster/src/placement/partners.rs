@@ -19,15 +19,15 @@ use super::{
     shares::{LoadLevel, Loads},
 };
 
-/// The least number of partners per owner. With four, the owner's death raises each partner's load by a quarter until
-/// the slots are rebalanced.
+/// The least number of nodes (partners) over which an owner spreads its replicas. With four, the owner's death raises
+/// each one's load by a quarter until the slots are rebalanced.
 const PARTNERS_MIN: usize = 4;
-/// A part moves if its node holds more than `OVERLOADED_PERCENT` of its share, or the receiver less than
-/// `UNDERLOADED_PERCENT`.
+/// An owner's replicas move from one node to another if the first is above `OVERLOADED_PERCENT` of its fair share, or
+/// the second is below `UNDERLOADED_PERCENT`.
 const OVERLOADED_PERCENT: u64 = 107;
 const UNDERLOADED_PERCENT: u64 = 93;
 
-/// The partners of one owner.
+/// The few nodes (partners) that replicate one owner's slots.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplicaPartners {
     pub(super) nodes: Vec<u16>,
@@ -35,15 +35,15 @@ pub(super) struct ReplicaPartners {
     pub(super) part: u32,
 }
 
-/// The partners of each node, for the planned owners and the replicas that were kept. `None`: the cluster is so small
-/// that all nodes are partners. `loads` has the owned slots only.
+/// Chooses for each owner the few nodes that replicate its slots. Returns `None` if the cluster is so small that all
+/// nodes do. `loads` must count owned slots only.
 pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners>> {
     let (count, least) = (draft.nodes.len(), PARTNERS_MIN.max(2 * draft.replica_count));
     if count <= least + 1 {
         return None;
     }
     let mean = usize::from(SLOTS).div_ceil(count);
-    // A heavy owner has more partners, so that its parts fit on any node.
+    // Spread the replicas of an owner with many slots over more nodes, so that its portions fit on any node.
     let wanted = |owned: u32| (least * (owned as usize + mean / 8) / mean).clamp(least, count - 1);
     let wanted: Vec<usize> = loads.load.iter().map(|&owned| wanted(owned)).collect();
     let part = |(owned, wanted): (&u32, &usize)| (owned * draft.replica_count as u32).div_ceil(*wanted as u32);
@@ -80,8 +80,8 @@ impl PartnerChooser<'_> {
         counted.sort_unstable();
         for (Reverse(held), (owner, node)) in counted {
             let ReplicaPartners { nodes, part } = &self.all[usize::from(owner)];
-            // Keep a partner only if it holds at least half a part. Fewer replicas may come from slots that changed
-            // their owner.
+            // Keep `node` as a replica node of `owner` only if it already has half of its portion (`part`). A few
+            // replicas may just be left over from slots that changed their owner.
             if nodes.len() < wanted[usize::from(owner)] && held >= part / 2 && !self.shares_zone(owner, node) {
                 self.add(owner, node);
             }
@@ -97,8 +97,8 @@ impl PartnerChooser<'_> {
         }
     }
 
-    /// Moves a part to the emptiest node that can take one, from a fuller node. Returns whether that was needed and
-    /// possible.
+    /// Improves the balance by replacing one of an owner's replica nodes (partners) with an emptier node. Returns
+    /// whether it replaced one.
     fn replace_one_partner(&mut self) -> bool {
         const RECEIVERS_TRIED: usize = 8;
         let mut receivers: Vec<u16> = (0..self.all.len() as u16).collect();
@@ -149,8 +149,8 @@ impl PartnerChooser<'_> {
         self.draft.zones[usize::from(one)] == self.draft.zones[usize::from(other)]
     }
 
-    /// The penalty for making `node` a partner: 2 in the owner's zone, 1 in a zone whose partners already cover one
-    /// replica of each slot, otherwise 0.
+    /// The penalty for putting `owner`'s replicas on `node`: 2 in the owner's zone, 1 in a zone that already gets one
+    /// replica of each of the owner's slots, otherwise 0.
     fn zone_penalty(&self, owner: u16, node: u16) -> u8 {
         let nodes = &self.all[usize::from(owner)].nodes;
         let in_zone = nodes.iter().filter(|other| self.shares_zone(**other, node)).count();

@@ -38,7 +38,7 @@ impl ShareThresholds {
     }
 }
 
-/// Divides `rounds` × all slots in proportion to the weights, none of which may be 0.
+/// Divides `rounds` copies of every slot among the nodes in proportion to their weights, none of which may be 0.
 ///
 /// No node can hold a slot twice. If a heavy node's share would exceed the number of slots, the other nodes get the
 /// excess.
@@ -82,8 +82,8 @@ impl Loads {
         self.load[usize::from(node)] -= 1;
     }
 
-    /// Lowers the upper bound of each overloaded node to its fair share. A node left at the usual bound would run out
-    /// of memory long before the other nodes, and make them evict.
+    /// Makes each overloaded node shed slots down to its fair share, not just to the usual 110 %. Otherwise it would
+    /// run out of memory long before the other nodes, and make them evict.
     pub(super) fn cap_overloaded_at_fair_share(&mut self) {
         for (load, ShareThresholds(levels)) in self.load.iter().zip(&mut self.share) {
             if *load > levels[LoadLevel::Most as usize] {

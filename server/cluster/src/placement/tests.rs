@@ -86,7 +86,7 @@ fn eligible_nodes(nodes: &[Candidate]) -> Vec<&Candidate> {
     nodes.iter().filter(|node| node.weight > 0 && !node.is_leaving).collect()
 }
 
-/// How many slots each able node owns, and how many it holds as owner or replica.
+/// How many slots each of `nodes` owns, and how many it holds as owner or replica.
 fn owned_and_held_counts(placement: &Holders, nodes: &[&Candidate]) -> (Vec<u32>, Vec<u32>) {
     let (mut owned, mut held) = (vec![0; nodes.len()], vec![0; nodes.len()]);
     let index = |node| nodes.iter().position(|candidate| candidate.identity == node).expect("an able node");

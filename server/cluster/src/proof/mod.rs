@@ -9,7 +9,7 @@
 //! a restart ─── the files of the members ─────┘            └─► Flush: the data is dropped, and the loss is reported
 //! ```
 //!
-//! A node that was only cut off needs no proof. Of two separated nodes, only a frozen one can know that it is behind.
+//! A node that was only cut off is not checked here: unlike a frozen node, it cannot know which side is behind.
 
 #[cfg(test)]
 mod model;
@@ -27,7 +27,7 @@ use crate::{
 pub enum Verdict {
     /// The node may serve the data.
     Serve(FreshnessProof),
-    /// A proof may still arrive.
+    /// It is not known yet whether the data is current. Requests wait for more replies from the members.
     Wait,
     /// The node must not serve the data. Only a whole database in memory is kept: it may hold job queues, which cannot
     /// be reloaded from the origin.
@@ -45,7 +45,7 @@ pub enum FreshnessProof {
     Admitted,
     /// The snapshot is of a planned stop, and no member is known to have served since.
     Restored,
-    /// The operator has asked for old data: by a `dump.rdb`, or by `save`.
+    /// The operator accepts possibly outdated data, by providing a `dump.rdb` or by setting `save`.
     Configured,
 }
 
@@ -74,9 +74,9 @@ pub enum StalenessReason {
 pub enum FreshnessEvidence<'a> {
     /// A slot's data was in memory while the node was frozen.
     Thawed {
-        /// The members, and their answers.
+        /// The members, and which of them have replied since the freeze.
         context: &'a Context<'a>,
-        /// The best row that the node knows.
+        /// The newest slot table row that this node knows for the slot.
         row: &'a Row,
         /// Whether the node is the row's owner and knows no rival, or is its replica and has all keys.
         is_in_sync: bool,
@@ -89,7 +89,7 @@ pub enum FreshnessEvidence<'a> {
         have_all_parked: bool,
         /// Whether the node has no quorum, and a member may only be frozen or unreachable.
         is_cut_off: bool,
-        /// Whether one of the node's own slots is still unproven after a freeze.
+        /// Whether the node was frozen, and does not know yet whether the data of all its own slots is current.
         awaits_proof: bool,
     },
     /// The data is in a file, or was loaded from one.
@@ -122,14 +122,14 @@ pub struct SnapshotFile {
     pub has_save_points: bool,
 }
 
-/// The members' answers since this node's last freeze.
+/// Which members have replied since this node's last freeze. Their rows show whether its slots were taken over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Witnesses {
-    /// The other members that were alive before the freeze. A node that has started since has not seen the whole gap.
+    /// The other members that were alive before the freeze. Newer members may have missed a takeover during it.
     pub known_before: Vec<Identity>,
     /// The members that see this node alive again, and have sent it their rows.
     pub answered: Vec<Identity>,
-    /// The members that were frozen at the same time, and so have not seen the gap either.
+    /// The members that were frozen at the same time, and so may have missed a takeover as well.
     pub also_frozen: Vec<Identity>,
     /// Whether the wait for the silent members has run out.
     pub is_overdue: bool,
@@ -153,13 +153,14 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // A holder starts a failover and a quorum confirms it, so the answers of all holders or of a quorum would
-            // reveal one.
+            // Require replies from the owner, from all nodes in the row, or from a quorum. Each of these would know of
+            // a failover during the freeze.
             let mut holders = row.holders().filter(|node| known_before.contains(node));
             let are_enough = has_answered(&row.owner) || holders.all(has_answered) || has_quorum;
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
-            // Nodes that were frozen together can vouch for each other only if no other node could write meanwhile.
+            // Require a reply from a node that was not frozen too, unless all members have replied or writes need a
+            // quorum.
             let is_gap_covered = known_before.iter().all(has_answered)
                 || known_before
                     .iter()

@@ -45,9 +45,9 @@ struct World {
     value: Option<u64>,
     truth: u64,
     loaded: Option<SnapshotFile>,
-    /// Whether a node has crashed, or was given up.
+    /// Whether losing the key is allowed, because a node has crashed or the cluster restarted without waiting for one.
     may_lose: bool,
-    /// The planted error: a run is not recorded.
+    /// Injects a bug that the check must find: nodes do not record on disk that they have served clients.
     forgets_runs: bool,
 }
 
@@ -66,8 +66,8 @@ impl World {
         self.is_serving && self.value.is_some_and(|value| value != self.truth)
     }
 
-    /// The possible next actions. After restoring an outdated value, the cluster only waits for the late members: see
-    /// the limits in the guarantees.
+    /// The possible next actions. While an outdated snapshot is served (a documented limit), the only action is to
+    /// start the missing nodes.
     fn actions(&self) -> Vec<Action> {
         let (up, down): (Vec<usize>, Vec<usize>) = (0..NODES).partition(|at| self.nodes[*at].run.is_some());
         let mut actions = Vec::from_iter(down.into_iter().map(Action::Start));

@@ -147,7 +147,7 @@ impl Digests {
     }
 }
 
-/// The range of a slot.
+/// The index of the digest range that contains `slot`, in a table of `slots` slots.
 fn range_of(slots: u16, slot: u16) -> usize {
     usize::from(slot) * DIGEST_RANGE_COUNT / usize::from(slots)
 }

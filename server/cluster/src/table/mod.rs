@@ -32,7 +32,7 @@ pub struct Claim {
     pub firm: u64,
     /// How many failovers and disputes there were since the last confirmation. 0: the claim is firm.
     pub provisional: u32,
-    /// Whether the slot has begun empty since the last confirmation.
+    /// Whether an owner has taken the slot without its keys since a quorum last confirmed a claim.
     pub is_empty: bool,
 }
 
@@ -93,7 +93,7 @@ impl Row {
         std::iter::once(&self.owner).chain(&self.replicas).chain(&self.learners)
     }
 
-    /// Whether the node is one of the holders.
+    /// Whether the row names the node as owner, replica or learner.
     #[must_use]
     pub fn has_holder(&self, node: &Identity) -> bool {
         self.holders().any(|holder| holder == node)

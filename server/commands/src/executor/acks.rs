@@ -39,9 +39,9 @@ pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
 }
 
 impl Executor<'_, '_> {
-    /// Checks whether a write may be executed. Its shards must be locked. Returns where to retry it if it must wait for
-    /// a new replica, and gives that replica priority. Fails without a quorum, if a replica is full, or if the write
-    /// cannot wait for enough replicas.
+    /// Checks whether a write may run now (`Ok(None)`). Its shards must be locked. If it must wait for a new replica,
+    /// has that replica made first, and returns where to retry. Fails without a required quorum, if a replica is out of
+    /// memory, or if there are too few replicas and waiting is not possible.
     #[cold]
     pub(super) fn check_write(
         &mut self,
@@ -99,7 +99,8 @@ impl Executor<'_, '_> {
         lacking.iter().for_each(|slot| awaited.insert(*slot));
         match lacking.is_empty() {
             true => Ok(None),
-            // The entry node has sent the command to every owner, and will retry it.
+            // Defer the flush until the replicas exist. The entry node, which sent it to every owner, will retry it
+            // here.
             false if self.terms.caller.is_node() && awaited.possible_replica_count() >= wanted => {
                 Ok(Some(ExecutionTarget::Here))
             }
@@ -135,8 +136,8 @@ impl Executor<'_, '_> {
         if !self.ks.take_invalidation_flag() || !self.terms.is_clustered {
             return false;
         }
-        // Copy long strings into the buffer. The batch's replies now wait for a replica, and only the buffer is kept
-        // meanwhile.
+        // Copy the long strings that the replies only refer to into `out`, because only `out` is kept while the replies
+        // wait for a replica.
         if let Some(long) = self.long.take().filter(|long| !long.is_empty()) {
             long.copy_into(out);
         }
@@ -167,8 +168,9 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Makes the reply of the last write wait for the acknowledgements. The shards must be locked. If `invalidates` is
-    /// set, it waits even with `write-acks 0`, for the slots that have a replica.
+    /// Makes the last write's reply wait for the replicas' acknowledgements. The shards must be locked. With
+    /// `invalidates` (a shielded key was deleted or replaced), it waits even with `write-acks 0`, if the slot has a
+    /// replica.
     #[cold]
     pub(super) fn hold_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
@@ -199,7 +201,8 @@ impl Executor<'_, '_> {
         self.ks.clear_written_slots();
         self.ks.note_retried_write(slot);
         self.record_write_positions(session);
-        // The first attempt may have deleted or replaced a protected key.
+        // With shield rules, wait for a replica even with `write-acks 0`: the first attempt may have changed a
+        // protected key.
         let may_invalidate = self.ks.is_shielding();
         if self.terms.guards_writes || may_invalidate {
             self.hold_reply_for_acks(from..out.len(), may_invalidate);

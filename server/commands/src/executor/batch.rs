@@ -50,7 +50,7 @@ pub(crate) const BATCH_LEN_MAX: usize = 64;
 /// processor's cache.
 const PREFETCHED_KEYS_MAX: usize = 1024;
 
-/// The keys of a command with more arguments are not prefetched, which limits the memory for keys.
+/// Commands with more arguments than this get only their first key prefetched. This bounds the list of hashed keys.
 const PREFETCH_ARGS_MAX: usize = 4096;
 
 /// A batch stops when its replies exceed this many bytes. They are sent before further requests are executed.
@@ -64,7 +64,7 @@ const YIELD_AFTER_MS: u64 = 1;
 pub enum BatchEnd {
     /// All complete requests were executed. More bytes are needed.
     Drained,
-    /// The replies, also those of other nodes, must be sent before the next requests.
+    /// The replies so far, including those from other nodes, must be sent before further requests run.
     Flush,
     /// A command is blocked.
     Blocked(BlockedHandle),
@@ -131,9 +131,10 @@ pub struct Batch {
     requests: Vec<ParsedRequest>,
     /// The keys of requests with several keys.
     keys: Vec<HashedKey>,
-    /// A long argument of the first request in the buffer. The buffer contains an empty string in its place.
+    /// A long argument of the first request, received outside the input buffer. The buffer has an empty string in its
+    /// place.
     pub long: Option<LongArg>,
-    /// The offset in the buffer from which there are only reads. `None`: not determined yet.
+    /// The offset in the input buffer from which all requests are read commands. `None`: not determined yet.
     reads_from: Option<usize>,
 }
 
@@ -216,8 +217,8 @@ impl Batch {
         }
     }
 
-    /// Returns the offset at which the buffer's trailing run of reads begins. Only those reads may wait for another
-    /// client's load, because they delay no other command. Returns `None` if the last parsed request is not a read.
+    /// Returns the offset from which `buf` has only read commands. Only these may wait for another client to load a
+    /// missing key, because they hold up no write. Returns `None` if the last parsed request is not a read.
     fn find_start_of_trailing_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
@@ -236,8 +237,8 @@ impl Batch {
         Some(if at == buf.len() { reads_from } else { buf.len() })
     }
 
-    /// Decides how the request at offset `begin` may wait for another client's load: by blocking, by retries, or not at
-    /// all.
+    /// Decides how the request at offset `begin` may wait while another client loads its key from the origin: by
+    /// blocking, by retries, or not at all.
     fn load_wait_mode(&self, request: &ParsedRequest, begin: usize, buf_len: usize) -> LoadWaitMode {
         let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else {
             return LoadWaitMode::None;
@@ -345,7 +346,7 @@ impl Batch {
                 },
             };
             if session.db != hashed_in {
-                // The slots of the keys may differ after a SELECT.
+                // Discard the precomputed hashes and slots: a SELECT in this batch has changed the database.
                 planned.hashed = HashedKeys::default();
             }
             let patience = self.load_wait_mode(request, begin, buf.len());
@@ -381,8 +382,8 @@ fn is_read(command: u16) -> bool {
     })
 }
 
-/// Executes a request, or adds it to those for other nodes. `raw` contains its bytes if it came as an array. Returns
-/// `None` if the batch continues.
+/// Executes a request, or queues it for another node. `raw` is its RESP encoding, if that can be forwarded as it is.
+/// Returns `None` if the batch continues.
 #[inline(always)]
 fn run_one(
     executor: &mut Executor<'_, '_>,
@@ -392,7 +393,7 @@ fn run_one(
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
-    // A subscriber may react to a message by reading what the pipeline has written before it.
+    // Delay a publish until earlier remote requests have finished, so that a subscriber can read what they wrote.
     if let BatchMode::Collect(remote) = mode
         && planned.index.is_some_and(is_publish)
         && remote.has_requests()
@@ -432,7 +433,8 @@ fn run_one(
             return Some(BatchEnd::Before(DelayReason::Pending(retry_backoff(circumstances.reader.waited_ms))));
         }
         (Outcome::Remote(detour), BatchMode::Collect(remote)) => {
-            // The replies of all nodes are later combined by their offsets in `out`.
+            // Copy referenced long strings into `out`, because remote replies are later inserted by their offsets in
+            // `out`.
             if let Some(long) = executor.long.take().filter(|long| !long.is_empty()) {
                 long.copy_into(out);
             }
@@ -440,7 +442,7 @@ fn run_one(
                 return end;
             }
         }
-        // A single node owns every slot. This happens only at the moment when another node joins.
+        // The batch began on a single node and cannot forward, but a second node has just joined. Reply with an error.
         (Outcome::Remote(_), BatchMode::Alone) => {
             executor.reply_writer(session, out).error(CommandError::from(ForwardFailure::BetweenOwners).to_string());
         }
@@ -544,7 +546,7 @@ fn run_inline(
 
 /// Runs the batches of one thread, and keeps the buffers that they share.
 pub struct Runner {
-    /// The long strings that the replies refer to. `None` if the replies are not sent by a client's connection.
+    /// Long strings that the replies refer to instead of copying them. `None` if the replies go to no client's socket.
     pub long: Option<LongReplies>,
     /// The parsed requests.
     pub batch: Batch,
@@ -639,8 +641,8 @@ pub trait RemoteRequestCollector {
     /// Whether any request has been collected.
     fn has_requests(&self) -> bool;
 
-    /// Adds a request. `raw` contains its bytes if it came as an array. `at` is the offset of its reply among the
-    /// batch's local replies. Returns `None` if the batch continues.
+    /// Queues a request for another node. `raw` is its RESP encoding, if that can be forwarded as it is. `at` is the
+    /// offset at which its reply belongs among the local replies. Returns `None` if the batch continues.
     fn add_request(
         &mut self,
         executor: &mut Executor<'_, '_>,
@@ -669,8 +671,8 @@ impl BatchMode<'_> {
         !matches!(self, Self::Alone)
     }
 
-    /// Whether this node may execute the batch's reads on its replicas. For clients `read_from` decides, and another
-    /// node says so in its request.
+    /// Whether the batch may read slots that this node only replicates. For a client's batch `read_from` decides; a
+    /// forwarded batch carries its own flag.
     pub(crate) fn reads_replicas(&self, read_from: ReadFrom) -> bool {
         match self {
             Self::Alone => false,

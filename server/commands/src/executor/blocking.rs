@@ -84,8 +84,8 @@ pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace
     let settings = node.settings.load();
     let mut tools = ThreadResources::new(fastrand::u64(..));
     let mut executor = Executor::new(node, &settings, ks, &mut tools);
-    // The key may exist again, so the blocked commands may write. They must check that this node owns the slot, and
-    // wait for the replicas.
+    // Enable the ownership and replica checks: an unblocked command may write, if its key has been created again
+    // meanwhile.
     executor.terms.is_clustered = node.cluster.routing.is_clustered();
     executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
     serve_clients_of_ready_keys(&mut executor);
@@ -94,7 +94,7 @@ pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace
 /// Runs the commands that wait for keys which the last command has changed. They may change further keys.
 pub(super) fn serve_clients_of_ready_keys(executor: &mut Executor<'_, '_>) {
     executor.ks.release();
-    // The previous commands may have taken long. Keys that they have written may have expired since.
+    // Advance the time by what the previous commands took, so that keys which expired meanwhile are not served.
     executor.ks.begin_command(CommandContext::background_at(executor.ks.now_ms() + executor.timer.lap_ms()));
     while executor.ks.has_ready_keys() {
         for (db, bytes) in executor.ks.take_ready_keys() {

@@ -165,7 +165,7 @@ impl Executor<'_, '_> {
         Ok(Some(Outcome::Done))
     }
 
-    /// Refuses a transaction that has keys and also changes the session: the keys' owner does not have the session.
+    /// Refuses a transaction that has keys and also changes connection state (like HELLO). It may run on another node.
     fn check_session_change(
         &self,
         session: &mut Session,

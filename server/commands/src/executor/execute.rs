@@ -47,7 +47,7 @@ use crate::handlers::{
 pub(crate) enum Outcome {
     /// The command's reply is written. The next command may run.
     Done,
-    /// The command is blocked. No further command of this connection runs until [`blocking::Blocked`] is resolved.
+    /// The command is blocked, like BLPOP. No further command of this connection runs until it is served or times out.
     Blocked(BlockedHandle),
     /// The command was not executed, because CLIENT PAUSE delays it.
     Paused,
@@ -95,7 +95,8 @@ pub struct Executor<'e, 's> {
     pub(crate) timer: BatchTimer<'e>,
     /// Buffers that commands reuse.
     pub scratch: &'e mut Scratch,
-    /// Long strings in the replies. `None`: they are copied into the buffer, because its bytes are processed further.
+    /// Long strings that the replies refer to instead of copying them. `None`: they must be copied into the reply
+    /// buffer.
     pub(crate) long: Option<&'e mut LongReplies>,
     pub(crate) terms: BatchConditions,
     /// Set if the running command is another node's request.
@@ -261,8 +262,8 @@ impl<'e, 's> Executor<'e, 's> {
         match self.check_and_lock(session, spec, planned, out) {
             Ok(None) => {}
             Ok(Some(outcome)) => return outcome,
-            // An error would tell the client that nothing was executed. But this is a retry, and its first attempt may
-            // have run, here or on another node.
+            // Reply `UNKNOWN` to a retried write. The check's error would imply that nothing was executed, but the
+            // first attempt may have run.
             Err(_) if self.retry_age_ms().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
             Err(error) => return self.reject_before_handler(session, Some(index), error, out),
         }
@@ -325,8 +326,8 @@ impl<'e, 's> Executor<'e, 's> {
         } else if !spec.single_key && !self.terms.is_clustered && !is_redirected {
             self.record_if_cluster_would_refuse(session, spec, planned);
         }
-        // For a script, only make room here. Each of its commands is checked when the script calls it.
-        // Any write to a hash may make a compressed one plain.
+        // Evict before commands that may need memory. That includes scripts (whose commands get the OOM check one by
+        // one) and all hash writes, which may decompress the hash.
         let may_grow =
             || spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) || spec.group == command::Group::Hash;
         if spec.flags.intersects(Flags::WRITE | Flags::DENYOOM | Flags::RUNS_COMMANDS)
@@ -349,7 +350,7 @@ impl<'e, 's> Executor<'e, 's> {
                 return remote(ExecutionTarget::Owner(slot));
             }
         } else if self.terms.is_clustered && session.transaction.is_none() {
-            // Routes change only while their shards are locked, so the result stays valid from here on.
+            // Check the route again now that the shards are locked. It cannot change while they are.
             match self.route_command(spec, planned, reads_replica)? {
                 ExecutionTarget::Here if reads_replica => self.read_as_replica(),
                 ExecutionTarget::Here => {}
@@ -414,7 +415,7 @@ impl<'e, 's> Executor<'e, 's> {
         Outcome::Pending
     }
 
-    /// Discards what a read has found at this node's replica, and lets the owner execute it.
+    /// Discards the reply of a read that ran on this node's copy of the slot, and forwards the read to the owner.
     #[cold]
     fn send_to_owner(
         &mut self,
@@ -480,7 +481,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.select_db(session.db);
         let bytes_before = self.reply_bytes(out);
         let is_repeatable = command.spec.flags.contains(Flags::READONLY) && !waiting.is_in_transaction_or_script();
-        // Limit the memory: one write can unblock thousands of readers before any of their replies is sent.
+        // Fail an unblocked read if replies already use too much memory: one write can unblock thousands of readers.
         if waiting == BlockingContext::Served && is_repeatable && self.node.memory.is_batch_too_large() {
             return (Err(CommandError::ReplyTooLarge), None);
         }
@@ -523,8 +524,8 @@ impl<'e, 's> Executor<'e, 's> {
         (result, blocked)
     }
 
-    /// Remembers the positions of the slots that were just written to, for WAIT. For another node's request, that
-    /// node's connection remembers them.
+    /// Records the replication positions of the slots just written, for a later WAIT. For a forwarded request they are
+    /// collected for the entry node instead.
     #[inline]
     pub(super) fn record_write_positions(&mut self, session: &mut Session) {
         match self.terms.caller.is_node() {
@@ -533,7 +534,7 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Records that a request belongs to another node. Later requests for its slots must wait, too.
+    /// Marks the slot of a deferred request, so that the batch's later requests for that slot cannot overtake it.
     #[cold]
     pub(super) fn defer_later_requests_for_slot(&mut self, place: ExecutionTarget) {
         if let ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot) = place {
@@ -554,7 +555,8 @@ impl<'e, 's> Executor<'e, 's> {
         if self.node.needs_command_checks() {
             self.node.monitor_command(session, command.spec, args);
         }
-        // The transaction may contain CLIENT NO-TOUCH.
+        // Read the no-touch mode again for each command: an earlier one in the transaction may have been CLIENT
+        // NO-TOUCH.
         self.ks.begin_command(CommandContext { touch: !session.modes.no_touch, ..*self.ks.command_context() });
         let result = self.node.check_transaction_memory(self.ks, command.spec.flags);
         let result = result.and_then(|()| {
@@ -680,7 +682,7 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Records the keys that the client is going to read at other nodes, before the request is sent.
+    /// For CLIENT TRACKING, records the keys that a request will read at other nodes, before it is sent.
     #[cold]
     fn track_remote_read_keys(&self, session: &Session, planned: &PreparedCommand<'_>) {
         let Some(command) = planned.index.and_then(registry::by_index) else { return };
@@ -743,8 +745,8 @@ impl<'e, 's> Executor<'e, 's> {
     }
 }
 
-/// Whether a command only reads keys that it names. Commands that visit all keys do not include replicas, and only
-/// owners wake clients that wait for a key.
+/// Whether a replica may execute the command: any read, except those over all keys (they skip replicated slots) and
+/// blocking ones (only owners wake blocked clients).
 fn is_servable_by_replica(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::READONLY) && !spec.flags.intersects(Flags::WHOLE_KEYSPACE | Flags::BLOCKING)
 }
@@ -766,7 +768,7 @@ fn reset_caching_and_deliver_pushes(
 ) {
     let configures =
         |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
-    // CLIENT CACHING applies to one command or transaction. A remote request uses it up when it is collected.
+    // Reset CLIENT CACHING after one command or transaction. For a remote request, the forwarding code resets it.
     if session.transaction.is_none()
         && !is_remote
         && let Some(tracking) = &mut session.pushes.tracking
@@ -774,8 +776,8 @@ fn reset_caching_and_deliver_pushes(
     {
         tracking.caching = false;
     }
-    // Sends messages that the command has caused, or that arrived before the next one. An order to close the connection
-    // is handled later. If the command runs at another node, invalidations must wait until its reply has arrived.
+    // Append pending push messages; a request to close the connection is handled later. Skip this for a remote command,
+    // because invalidations must not overtake its reply.
     if !is_remote && !session.caller.is_node() && session.client.mailbox.has_pending() {
         session.client.mailbox.take(out);
     }
@@ -791,13 +793,12 @@ pub struct ThreadResources {
 }
 
 impl ThreadResources {
-    /// Creates tools whose `seed` determines the commands' random choices. The commands do not count in the node's
-    /// statistics.
+    /// Creates resources whose commands do not count in the node's statistics. `seed` determines their random choices.
     pub fn new(seed: u64) -> Self {
         Self::with_stats(seed, Arc::default())
     }
 
-    /// Creates tools whose commands count in `stats`. `seed` determines their random choices.
+    /// Creates resources whose commands count in `stats`. `seed` determines their random choices.
     pub(crate) fn with_stats(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
         let scratch = Scratch { rng: fastrand::Rng::with_seed(seed), ..Scratch::default() };
         Self { stats, shared_runs: FastCommandRuns::new(), scratch }
@@ -819,7 +820,7 @@ pub struct ForwardedGroupState {
     pub age_ms: u32,
     /// Whether this node may execute the requests on its replica.
     pub reads_replica: bool,
-    /// The remote client's identity and its ability to wait, as the shield needs them.
+    /// For the shield: the remote client's id, and how it may wait while another client loads a missing key.
     pub reader: ReadingClient,
     /// If the replies become longer than this, the remaining requests are not executed, and the entry node sends them
     /// again.

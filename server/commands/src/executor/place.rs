@@ -26,7 +26,8 @@ pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
 pub enum ExecutionTarget {
     /// On this node.
     Here,
-    /// At the owner of this slot. That is another node, or was unknown when an earlier request of the batch was placed.
+    /// At the owner of this slot. That may be this node, if the request must not overtake an earlier one that still
+    /// waits.
     Owner(u16),
     /// At the owner of this slot, as a transaction.
     Unit(u16),
@@ -34,7 +35,7 @@ pub enum ExecutionTarget {
     Units,
     /// Split into one request per slot, as for MGET.
     Split(Split),
-    /// At the owner of the first key that has an element.
+    /// As for BLPOP over several slots: at the owner of the first key that has an element.
     FirstReady,
     /// On every node.
     Everywhere(Merge),
@@ -92,14 +93,15 @@ impl Executor<'_, '_> {
                 Some(_) if runs_here => Ok(ExecutionTarget::Here),
                 Some(split) => Ok(ExecutionTarget::Split(split)),
                 None if spec.spread == Spread::FirstReady => Ok(ExecutionTarget::FirstReady),
-                // The handler returns the error about the number of arguments before it accesses any key.
+                // A key lacks its value, as in `MSET a 1 b`. Run it here, so that the handler returns the arity error.
                 None if spec.lacks_last_value(args.len()) => Ok(ExecutionTarget::Here),
                 None => Err(CROSS_SLOT),
             },
         }
     }
 
-    /// On a single node, records a command that a cluster would refuse. Scripts are recorded separately, by name.
+    /// On a single node, notes a command that a cluster would refuse, to warn the operator. Scripts are noted
+    /// elsewhere.
     #[inline(never)]
     pub(super) fn record_if_cluster_would_refuse(
         &self,
@@ -116,13 +118,13 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Records a command that a cluster refuses, with the cause, for the report of obstacles to clustering.
+    /// Records a command that a cluster refuses, and why. `rondache doctor` reports such commands.
     #[cold]
     pub(super) fn record_cluster_obstacle(&self, session: &mut Session, spec: &CommandSpec, args: &Args<'_>) {
         let mut names_a_database = false;
         spec.databases.for_each_index(args.len(), |index| args.get(index), |_| names_a_database = true);
         let cause = match spec.flags.contains(Flags::WHOLE_KEYSPACE) {
-            // WAIT is refused only for invalid arguments, which has nothing to do with the cluster.
+            // Do not record WAIT: it is refused only for invalid arguments, which has nothing to do with the cluster.
             _ if spec.waits_for_replicas() => return,
             _ if names_a_database => ObstacleCause::NeedsOneNode,
             false => ObstacleCause::SeveralSlots,
@@ -201,7 +203,7 @@ impl Executor<'_, '_> {
         if !spec.single_key && split_of(spec, args).is_none() && slots_of(db, spec, args, |_| {}) == Slots::Many {
             return Err(CROSS_SLOT);
         }
-        // In a transaction, INFO reports on the node that executes it.
+        // Allow INFO although it normally asks all nodes: in a transaction it reports only on the executing node.
         let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
         if may_walk && self.route_keyspace_command(db, spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(

@@ -54,7 +54,7 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
         Route::Mine => return RedirectDecision::Here,
         Route::Parked | Route::Down => return RedirectDecision::Proxied(slot),
         Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
-        // Only the owner wakes clients that wait for a key.
+        // Serve the read from the local replica, unless it can block: only the owner wakes blocked clients.
         Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => {
             return RedirectDecision::OnReplica;
         }
@@ -64,8 +64,8 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
     moved_error_for_owner(node, session, slot).map_or(RedirectDecision::Proxied(slot), RedirectDecision::Refused)
 }
 
-/// `MOVED` to the owner of a slot. `None` if the next owner is not known yet, or has no port with TLS for a client that
-/// uses it.
+/// The `MOVED` error that points to the slot's owner. `None` if no other live node is known to own the slot, or if the
+/// owner has no port of the client's kind (TLS or plain).
 fn moved_error_for_owner(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
     let Route::Peer(peer) = node.cluster.routing.route(slot) else { return None };
     let owner = node.cluster.routing.peer(peer).filter(|peer| !peer.is_dead)?;
@@ -127,7 +127,7 @@ impl Executor<'_, '_> {
             return Ok(None);
         };
         match decide_redirect(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
-            // An earlier request of the batch waits for the slot's owner, and must be executed first.
+            // Defer the command, so that it does not overtake an earlier request of the batch that waits for this slot.
             RedirectDecision::Here | RedirectDecision::OnReplica if self.scratch.refused.contains(slot) => {
                 Ok(Some(slot))
             }
@@ -141,8 +141,8 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Applies the rules to a command that is being queued, or to the whole queue before it runs: all keys must be in
-    /// one slot, which must be on this node. Returns the role in which this node executes them.
+    /// Checks Redis Cluster's rules for a transaction's commands: all keys must be in one slot, which must be on this
+    /// node. Returns whether this node executes them as owner or as replica.
     pub(super) fn check_redirect_queued<'a>(
         &self,
         session: &Session,

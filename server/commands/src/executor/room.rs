@@ -11,9 +11,9 @@ use super::blocking::with_background_keyspace;
 /// The number of bytes that one eviction step makes room for.
 const EVICTION_STEP_BYTES: usize = 128 * 1024;
 
-/// Called before a buffer of this size stops counting as memory in flight. Its content may be in the store now, and the
-/// next write of any client would have to evict for all of it. So the bytes stay charged as in flight, and a task
-/// releases the charge in steps, evicting after each.
+/// Evicts gradually for a large request buffer that is about to be released, and whose content may now be in the store.
+/// Otherwise the next write of any client would have to evict all `bytes` at once. The bytes keep counting as memory in
+/// flight, and a task lowers that count in steps, evicting after each.
 pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     if bytes <= SMALL_BUFFER_BYTES_MAX
         || !node.memory.is_limited()

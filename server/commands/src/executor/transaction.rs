@@ -83,7 +83,8 @@ impl Executor<'_, '_> {
         };
         session.update_is_plain();
         let executed = match self.exec_queue(session, &transaction, out) {
-            // An error would mean that nothing ran, but this is a retry, and its first attempt may have been executed.
+            // Reply `UNKNOWN` to a retry: the error would imply that nothing ran, but the first attempt may have been
+            // executed.
             Err(_) if self.retry_age_ms().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
             executed => executed,
         };
@@ -142,7 +143,7 @@ impl Executor<'_, '_> {
         }
         self.lock_transaction_shards(session, &commands).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if self.terms.is_clustered {
-            // Routes change only while their shards are locked, so the result stays valid from here on.
+            // Check the route again now that the shards are locked. It cannot change while they are.
             match self.route_transaction(session, transaction)? {
                 ExecutionTarget::Here => {}
                 place => return Ok(Outcome::remote(place)),
@@ -160,7 +161,8 @@ impl Executor<'_, '_> {
                 self.read_as_replica();
             }
         }
-        // Keys that are watched at a node that no longer owns them may have changed unnoticed.
+        // Abort if a watched key has changed or expired, or was watched at the slot's former owner, which misses later
+        // changes.
         let is_stale = session.remote.watched != Slots::None
             || session
                 .watch

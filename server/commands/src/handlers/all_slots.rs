@@ -14,13 +14,13 @@ use rondache_store::slots::SlotMask;
 use super::ctx::Ctx;
 
 impl Ctx<'_, '_> {
-    /// The slots that the entry node has named. `None`: the command concerns all slots of this node.
+    /// The slots for which the entry node wants a command such as KEYS to run. `None`: all slots of this node.
     pub(crate) fn slots_requested_by_entry_node(&self) -> Option<SlotMask> {
         SlotMask::from_bytes(&self.session.remote.preface.as_ref()?.slots)
     }
 
-    /// Runs a read with [`Ctx::slots_requested_by_entry_node`], and prepends the mask of the covered slots to its
-    /// reply.
+    /// Runs a read such as KEYS on the slots that the entry node has requested. Prepends a mask of the slots actually
+    /// covered to the reply, so that the entry node can ask again for those that have moved.
     pub(crate) fn read_and_report_covered_slots(&mut self, read: impl FnOnce(&mut Self, Option<&mut SlotMask>)) {
         let Some(mut slots) = self.slots_requested_by_entry_node() else { return read(self, None) };
         self.reply.bulk(slots.as_bytes());

@@ -13,8 +13,8 @@ pub(crate) fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive
     (start <= end).then_some(start..=end)
 }
 
-/// Whether both indexes count from the end, and the first is nearer to it. GETRANGE and BITCOUNT return nothing then.
-/// Without this check a short string would give its first byte, because [`resolve`] clamps both indexes to it.
+/// Whether both indexes are negative and `start` is after `end`. GETRANGE and BITCOUNT treat that range as empty.
+/// [`resolve`] alone would clamp both indexes to 0 for a short string, and select its first byte.
 #[must_use]
 pub(crate) const fn is_reversed_negative_range(start: i64, end: i64) -> bool {
     start < 0 && end < 0 && start > end

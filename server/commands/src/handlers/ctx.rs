@@ -55,7 +55,7 @@ pub struct Ctx<'c, 's> {
 /// The situation in which a blocking command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockingContext {
-    /// The first attempt: earlier waiting clients go first.
+    /// The command's first attempt. It must let clients that already wait for the key go first.
     Arriving,
     /// A repeated attempt: one of its keys has changed, and it is this client's turn.
     Served,
@@ -87,8 +87,8 @@ pub struct BlockSpec {
     /// on the time of its first execution, such as XREAD's `$`, must be replaced, because the command may wait at
     /// another node later.
     pub(crate) resolved: Option<OwnedArgs>,
-    /// Set if the command waits for a value that another client is loading. Anything that the client sends ends such a
-    /// wait.
+    /// Set if the command waits while another client loads its key from the origin. The wait ends early if the waiting
+    /// client sends anything more.
     pub load: Option<WaitGuard>,
     /// Cancelling this token ends the wait early, with the timeout's reply.
     pub until: Option<CancellationToken>,
@@ -105,8 +105,8 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// The strings at the keys from argument `from` on, `None` for a missing key. A contiguous, uncompressed copy may
-    /// need far more memory than the stored string, so callers copy one at a time.
+    /// The strings at the keys from argument `from` on, `None` for a missing key. Callers should call `joined` on one
+    /// at a time, because a decompressed copy may be far larger than the stored string.
     ///
     /// # Errors
     /// A key has another type.
@@ -134,8 +134,8 @@ impl Ctx<'_, '_> {
         self.node.memory.check_value_fits(len, added)
     }
 
-    /// Checks that the memory for kept (never evicted) keys allows moving a key, or one `member` of it, to another name
-    /// or database.
+    /// Checks the memory limit of kept (never evicted) keys before an ordinary key, or one `member` of it, is moved or
+    /// copied to a kept key.
     ///
     /// # Errors
     /// The destination is a kept key, and the memory for kept keys is used up.
@@ -215,8 +215,8 @@ impl Ctx<'_, '_> {
         if is_replica { Err(CommandError::NeedsOwner) } else { Ok(()) }
     }
 
-    /// Whether other clients already wait for `key`, which now has what this blocking command wants. Then the handler
-    /// must treat the key as empty and call [`Ctx::block`]. It will be served in its turn right after.
+    /// Whether other clients are already blocked on `key`, which now has data. If so, the handler must treat the key as
+    /// empty and call [`Ctx::block`]. The blocked clients are then served in their order of arrival.
     ///
     /// This happens when another thread has changed the key, and has not served the waiting clients yet. Without this
     /// check a new client could overtake them.
@@ -258,7 +258,8 @@ impl Ctx<'_, '_> {
         }
         let (reply_from, changes_before) = (self.reply.len(), self.ks.change_count());
         let result = handler(self, args);
-        // Keys that a read has found expired do not count here. Their deletion is a separate effect.
+        // Only a successful write counts as a change. Expired keys that a read has found are deleted by a separate
+        // effect.
         let changed =
             self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.change_count() != changes_before;
         has_run(self);
@@ -296,8 +297,8 @@ impl Ctx<'_, '_> {
     }
 }
 
-/// Records the keys that a command reads, if the client uses tracking. Shards of this node must still be locked after
-/// the read, so that no change is missed. A script's own keys are not recorded, but those that its commands read.
+/// Records the keys that a command reads, for CLIENT TRACKING. Local shards must still be locked, so that no change is
+/// missed. EVAL and FCALL are skipped: the commands that the script calls are recorded instead.
 #[cold]
 pub(crate) fn track_read_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
     let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);

@@ -39,8 +39,8 @@ impl Ctx<'_, '_> {
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
     }
 
-    /// The deadline of a cached value. An absolute time, and a TTL from a script, get no jitter. The command must
-    /// record the result as its effect, so that all replicas have the same deadline.
+    /// The deadline of a cached value, shortened by random jitter unless the time is absolute or comes from a script.
+    /// The caller must put the result into the command's effect, so that all replicas have the same deadline.
     pub(super) fn jittered_deadline_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
         let ttl_ms = match expiry {
             Expiry::After(ttl_ms @ 1..) if self.waiting != BlockingContext::Scripted => ttl_ms.unsigned_abs(),
@@ -48,8 +48,8 @@ impl Ctx<'_, '_> {
         };
         let settings = self.settings;
         let percent = match settings.shield.matching_rule(key.bytes).map(|rule| rule.options.jitter_percent) {
-            // A refresh needs no jitter: the deadlines were spread when the keys were first stored, and shorter TTLs
-            // would only cause more loads.
+            // No jitter when a value is reloaded near its expiry: the deadlines were spread when the keys were first
+            // stored, and shorter TTLs would only cause more loads.
             Some(_) if self.ks.is_being_renewed(key) => 0,
             of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
         };
@@ -61,7 +61,7 @@ impl Ctx<'_, '_> {
         self.now_ms().saturating_add(left_ms)
     }
 
-    /// Gives an existing key a deadline, and records that. If the deadline has passed, deletes the key.
+    /// Sets an existing key's deadline, and replicates it as PEXPIREAT. If the deadline has passed, deletes the key.
     pub(crate) fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
         if deadline_ms <= self.now_ms() {
             self.delete_as_expired(key);

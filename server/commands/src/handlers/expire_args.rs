@@ -17,7 +17,7 @@ pub(crate) enum ExpireForm {
 }
 
 impl ExpireForm {
-    /// The form that an option names, in any case.
+    /// Parses `EX`, `PX`, `EXAT` or `PXAT`, ignoring case.
     #[must_use]
     pub(crate) fn from_option_name(option: &[u8]) -> Option<Self> {
         const OPTIONS: [(&[u8], ExpireForm); 4] = [

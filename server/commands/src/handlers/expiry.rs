@@ -52,7 +52,8 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
             ctx.delete_as_expired(&key);
         } else if condition.allows_deadline(Some(u64::MAX), 0) {
-            // On the other side of a partition the key may exist, and this command could have shortened its TTL.
+            // Add the missing key to the change list: it may exist across a partition, where this could have shortened
+            // its TTL.
             ctx.ks.record_write_to_absent(&key);
         }
         ctx.reply.integer(0);
@@ -72,7 +73,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
 fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let has_deadline = ctx.ks.lookup_uncounted(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
-    // A value that may be outdated keeps the short TTL that the shield gave it. The reply is still 1.
+    // Do not remove a TTL that the shield has capped because the value may be outdated. The reply is still 1.
     if has_deadline && ctx.ks.allowed_deadline_ms(&key, None).is_none() {
         ctx.ks.set_deadline(&key, None);
         ctx.notify_changed(&key, EventClass::GENERIC, "persist");
@@ -138,7 +139,8 @@ fn ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `PTTL key`
 fn pttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    // Report at least 1 ms, even for a stale key. Tools pass the reply to RESTORE, for which 0 means no TTL.
+    // Report at least 1 ms, even for a key served past its deadline. Tools pass the reply to RESTORE, where 0 means no
+    // TTL.
     reply_with_deadline(ctx, args, |deadline_ms, now_ms| deadline_ms.saturating_sub(now_ms).max(1))
 }
 

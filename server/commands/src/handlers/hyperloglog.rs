@@ -89,7 +89,7 @@ fn pfcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The estimate for one HyperLogLog, which caches it until an element changes a register.
+/// Estimates the cardinality of one HyperLogLog. The owner caches the result in the string's header.
 fn estimate_cardinality(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, CommandError> {
     match ctx.ks.read_bytes(key)? {
         None => return Ok(0),

@@ -12,19 +12,19 @@
 //!   `deadline_ms` do not. All of them hide expired keys.
 //! - *Writes.* `put_string`, `put_object`, `object_mut`, `object_or_insert`, `remove`, `set_deadline` and others delete
 //!   an expired key first. After removing members, call `ctx.ks.remove_if_empty::<List>(&key)`.
-//!   A changed collection is stored when its `Edit` is dropped.
-//! - *Events.* After each change call `ctx.changed(&key, EventClass::LIST, "lpush")`. It also aborts transactions that
+//!   A changed collection is stored when its `CollectionMut` is dropped.
+//! - *Events.* After each change call `ctx.notify_changed(&key, EventClass::LIST, "lpush")`. It also aborts transactions that
 //!   watch the key, serves blocked clients, and invalidates clients' caches.
 //! - *Errors.* All checks come before the first change, so that a failed command changes nothing. If a handler returns
 //!   `Err`, what it has written to `ctx.reply` is discarded.
 //! - *Effects.* Replicas execute the command itself. If that is not deterministic (relative TTLs, random choices,
-//!   floating point), or if it writes to several slots, record the result instead: `ctx.ks.effect(&key, &[b"SREM", …])`,
+//!   floating point), or if it writes to several slots, record the result instead: `ctx.ks.record_effect(&key, &[b"SREM", …])`,
 //!   once per slot, with absolute deadlines. `executor/harness.rs` tests effects without a socket.
 //! - *Deadlines.* Read a TTL with `Expiry::parse` (`expire_args`), convert it with `ctx.deadline_ms`, and record
 //!   that deadline in the effect. If the deadline has passed, call `ctx.delete_as_expired`.
 //! - *Blocking.* If there is nothing to return, call `ctx.block(keys, timeout_ms, …)` and return `Ok(())`. The command
 //!   runs again from its start when one of the keys changes. Before a blocking command takes an element, it calls
-//!   `ctx.must_queue_for(&key)`: if other clients wait already, it treats the key as empty.
+//!   `ctx.must_yield_to_earlier_waiters(&key)`: if other clients wait already, it treats the key as empty.
 //! - *Time and randomness* are `ctx.now_ms()` and `ctx.rng`.
 
 pub(crate) mod acl;

@@ -9,7 +9,7 @@ use rondache_request::args::Args;
 
 use super::ctx::Ctx;
 
-/// Records an increment under a name that the first release does not know.
+/// For upgrade tests, replicates INCR and INCRBY as `incr2` and `incrby2`, which only the simulated next release knows.
 pub(super) fn record_next_version_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     if ctx.settings.cluster.version > VERSIONS.1 && ["incr", "incrby"].contains(&ctx.spec.name) {
         let (name, key) = (format!("{}2", ctx.spec.name), ctx.key(args, 1));
@@ -17,8 +17,8 @@ pub(super) fn record_next_version_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>)
     }
 }
 
-/// The index of the command that applies an effect of the simulated release. A replica may get one before it has learnt
-/// of the new version.
+/// For upgrade tests, maps an effect such as `incr2` to its command's index. This works even before the replica learns
+/// that the cluster version has risen.
 pub fn command_index_of_effect(name: &[u8], settings: &Settings) -> Option<u16> {
     static FIRST_ARRIVAL_LOGGED: Once = Once::new();
     let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;

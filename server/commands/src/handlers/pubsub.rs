@@ -78,8 +78,8 @@ fn remove_subscriptions(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Subscripti
     }
     for name in names {
         ctx.session.channels(&ctx.node.hub).unsubscribe(ctx.session.client.id, &mut own, kind, &name);
-        // No further messages of this channel will arrive. Those that are already there must precede the confirmation.
-        // If replies are off, the confirmation goes through the mailbox as well, and so keeps its order.
+        // Write the pending messages first, so that none follows the unsubscribe confirmation. With CLIENT REPLY OFF
+        // that is not needed: the confirmation is queued behind them in the mailbox.
         let writes_here = !ctx.waiting.is_in_transaction_or_script() && ctx.session.modes.reply_mode == ReplyMode::On;
         if writes_here && ctx.session.client.mailbox.has_pending() {
             let mailbox = &ctx.session.client.mailbox;

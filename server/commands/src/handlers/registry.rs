@@ -29,7 +29,7 @@ pub fn by_index(index: u16) -> Option<&'static Command> {
     COMMANDS.get(usize::from(index))?.as_ref()
 }
 
-/// The command with this name, in any case, and its index.
+/// The command with this name, ignoring case, and its index.
 #[must_use]
 pub fn by_name(name: &[u8]) -> Option<(u16, &'static Command)> {
     let index = command::lookup(name)?;

@@ -92,7 +92,7 @@ pub(crate) fn reply_empty_page(reply: &mut ReplyWriter<'_>) {
 pub(crate) fn reply_page(reply: &mut ReplyWriter<'_>, visit: impl FnOnce(&mut ReplyWriter<'_>) -> (u64, usize)) {
     let from = reply.len();
     let (next_cursor, count) = visit(reply);
-    // The cursor precedes the elements in the reply, but is known only after them.
+    // The cursor is known only now. Append the header with it, then rotate the header in front of the elements.
     let elements_end = reply.len();
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(next_cursor).as_bytes());

@@ -25,7 +25,8 @@ pub(crate) struct BatchTimer<'w> {
     is_tracking: bool,
     /// The time of individually measured commands in ns.
     single_ns: u64,
-    /// The commands that share the rest of the batch's time. The worker reuses this buffer.
+    /// The commands that are not timed individually. They split the batch's remaining time evenly. The buffer is
+    /// reused.
     shared: &'w mut FastCommandRuns,
 }
 
@@ -98,7 +99,7 @@ pub(crate) fn report_if_slow(
     let us = ns / 1000;
     let is_slow = us >= settings.slow_log.effective_threshold();
     let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
-    // An administrative command may just have changed the thresholds, so check it against the new ones.
+    // Always pass administrative commands on: CONFIG SET may have changed the thresholds, which `report_slow` reloads.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
         report_slow(node, session, spec, args, us);
     }

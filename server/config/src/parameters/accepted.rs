@@ -55,7 +55,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ignored_switch("crash-memcheck-enabled", "yes"),
     ignored_switch("disable-thp", "yes").startup_only(),
     ignored_switch("dynamic-hz", "yes"),
-    // Members that run release 0.1 use the three `hotkeys-*` parameters, and expect them in the catalog.
+    // The `hotkeys-*` parameters have no effect here, but stay cluster-wide: members on release 0.1 still use them.
     ignored_integer("hotkeys-sampling-percentage", 1, 100, "1").cluster_wide(),
     ignored_integer("hotkeys-top-k", 0, 1000, "0").cluster_wide(),
     ignored_integer("hotkeys-window-seconds", 1, 300, "1").cluster_wide(),
@@ -98,9 +98,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ignored_text("tls-client-key-file-pass", "").hidden(),
     // No supported cipher suite uses Diffie-Hellman parameters from a file.
     ignored_text("tls-dh-params-file", ""),
-    // The node has no TLS session cache: clients keep their session tickets.
+    // Ignored, because the node has no TLS session cache: clients keep their session tickets.
     ignored_count("tls-session-cache-size", "20480"),
-    // Certificate files are always checked for changes every second.
+    // Ignored, because certificate files are always checked for changes every second.
     ignored_count("tls-auto-reload-interval", "0"),
     ignored_integer("max-new-tls-connections-per-cycle", 1, 1000, "1"),
 ];

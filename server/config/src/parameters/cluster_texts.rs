@@ -117,7 +117,7 @@ pub(super) fn read_databases(text: &str) -> Result<WholeDatabases, String> {
     Ok(WholeDatabases::from_bits(bits))
 }
 
-/// The value of `whole-databases`.
+/// Formats the databases as a value of `whole-databases`, such as `1,8-15` or `none`.
 pub fn show_databases(whole: WholeDatabases) -> String {
     let numbers: Vec<usize> = (0..DATABASES).filter(|db| whole.database(*db).whole_slot().is_some()).collect();
     let show = |run: &[usize]| match run {

@@ -129,7 +129,7 @@ impl Parameter {
         self
     }
 
-    /// A secret that `CONFIG GET` hides, too.
+    /// Keeps the parameter's value out of both the logs and `CONFIG GET`.
     const fn hidden(mut self) -> Self {
         self.is_hidden = true;
         self.secret()
@@ -147,7 +147,7 @@ impl Parameter {
         matches!(self.access, Accessors::Accepted { .. })
     }
 
-    /// Whether the user has chosen a value for a parameter without effect, and may rely on it.
+    /// Whether this parameter has no effect but was set to a non-default value, which deserves a warning.
     #[must_use]
     pub fn is_set_without_effect(&self, settings: &Settings) -> bool {
         match self.access {
@@ -168,8 +168,8 @@ impl Parameter {
         }
     }
 
-    /// The value in force, as the catalog has it: a duration is a number of ms. Nodes of all releases compare hashes
-    /// of this text, so its form must not change.
+    /// The current value as text for the cluster's catalog, where durations are plain numbers of ms. The format must
+    /// not change, because nodes of different releases compare hashes of it.
     #[must_use]
     pub fn get_for_catalog(&self, settings: &Settings) -> String {
         let shown = self.get(settings);
@@ -230,7 +230,7 @@ pub fn all() -> impl Iterator<Item = &'static Parameter> {
     SECTIONS.iter().flat_map(|(_, parameters)| parameters.iter())
 }
 
-/// The parameter with this name or alias, in any case.
+/// The parameter with this name or alias, ignoring case.
 #[must_use]
 pub fn lookup(name: &str) -> Option<&'static Parameter> {
     all().find(|parameter| parameter.names().any(|known| known.eq_ignore_ascii_case(name)))

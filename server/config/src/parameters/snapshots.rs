@@ -2,7 +2,7 @@
 
 use super::{Parameter, ValueFormat};
 
-/// The save point (seconds, changes) that replaces an append-only file.
+/// The `save` rule (seconds, changes) that `appendonly yes` adds, because there is no append-only file.
 const APPENDONLY_SAVE_POINT: (u64, u64) = (10, 1);
 
 pub(super) const PARAMETERS: &[Parameter] = &[

@@ -126,7 +126,7 @@ pub(crate) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketA
             host => host,
         };
         let mut found: Vec<SocketAddr> = (host, port).to_socket_addrs().into_iter().flatten().collect();
-        // As in Redis, a name stands for its first address, and IPv4 comes first.
+        // As in Redis, bind only a host name's first address, preferring IPv4.
         found.sort_by_key(SocketAddr::is_ipv6);
         match (found.first(), word.starts_with('-')) {
             (Some(addr), is_optional) if !is_optional || UdpSocket::bind((addr.ip(), 0)).is_ok() => bound.push(*addr),

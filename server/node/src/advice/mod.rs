@@ -1,7 +1,8 @@
 //! Turns the samples of all members into a prediction for other sizes of the cluster, and into advice.
 //!
-//! The miniatures of [`rondache_store::sample`] give the *change* of the misses at another size. It is added to the misses
-//! that were really counted, because the sample's own hit ratio depends on which hot keys it happens to contain.
+//! [`rondache_store::sample`] simulates caches of other sizes on a sample of the keys. Only the *change* in misses is
+//! taken from it, and added to the real misses, because the sample's own hit ratio depends on which hot keys it happens
+//! to contain.
 //!
 //! The change is a difference, not a ratio. With a ratio, one hot key that is always missing would promise gains that
 //! no size brings.
@@ -31,7 +32,7 @@ const MODEL_ERROR_DIVISOR: u64 = 5;
 /// The maximum number of key families (keys with a common prefix) in a report.
 const FAMILIES_MAX: usize = 100;
 
-/// A hypothetical size of the cluster. Each size is simulated by one miniature cache, in this order.
+/// A hypothetical size of the cluster. A cache of each size is simulated on a sample of the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScenarioSize {
@@ -54,7 +55,7 @@ pub enum ScenarioSize {
 }
 
 impl ScenarioSize {
-    /// All sizes, in the order of the miniature caches.
+    /// All sizes, in the order in which `SimulatedMisses` stores their results.
     pub const ALL: [Self; SIMULATED_SIZES] = [
         Self::Quarter,
         Self::Half,
@@ -85,7 +86,7 @@ impl ScenarioSize {
 
 const _: () = assert!(ScenarioSize::Unlimited as usize == sample::UNLIMITED_SIZE_INDEX);
 
-/// The number of nodes that hold keys, and `replicas`.
+/// The number of nodes that hold keys, and the configured number of replicas per slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterShape {
     pub(crate) nodes: usize,
@@ -330,12 +331,13 @@ impl Advice {
             _ => self.is_limited && shape.node_count_at(*size) > 0,
         };
         let sizes = ScenarioSize::ALL.into_iter().filter(exists);
-        // When a failover adds many keys at once, the miniature caches lag behind and evict keys that the real cache
-        // keeps.
+        // Predict no gain from growing if nothing was evicted and under 80 % of the memory is used. The simulation can
+        // show a false gain then: after a failover it evicts keys that the real cache keeps.
         let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
         let change = |size: ScenarioSize| calibration * (simulated(size) - now);
         let scenario = |size: ScenarioSize| {
-            // Noise must not make a larger cache look worse than a smaller one.
+            // Take the largest change among the sizes from the current one to `size`, so that sampling noise cannot
+            // make a larger cache look worse than a smaller one.
             let is_between =
                 |other: &ScenarioSize| (capacity(*other) - 1.0) * (capacity(size) - capacity(*other)) > 0.0;
             let nearer = sizes.clone().filter(is_between).chain([size]).map(change);

@@ -61,8 +61,8 @@ pub struct Client {
     pub(crate) is_plain: AtomicBool,
     /// Whether earlier requests of the client still wait for their replies, for example from other nodes.
     pub awaits_replies: AtomicBool,
-    /// Bits that record whether the client's transaction was ended, opened or broken while a script blocked the worker.
-    /// `net/standin.rs` defines them, and applies them to the session afterwards.
+    /// Changes to the client's MULTI state (ended, opened, failed) from requests that were answered while a script
+    /// blocked its worker. `net/standin.rs` defines the bits, and applies them to the session afterwards.
     pub missed_multi_bits: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
@@ -71,7 +71,8 @@ pub struct Client {
     /// A [`RemoteWait`] as a number: whether the client's command is blocked at another node, and whether CLIENT
     /// UNBLOCK has asked to end that wait.
     pub(crate) remote_wait: AtomicU8,
-    /// Dropped when the wait at another node has ended. No other lock is taken while this one is held.
+    /// The guard given to `hold_during_remote_wait`, dropped when the client's command is no longer blocked at another
+    /// node. No other lock is taken while this one is held.
     wait_guard: Mutex<Option<Arc<DropGuard>>>,
     /// The number of received bytes that were not executed yet, and the size of their buffer.
     pub query: (AtomicUsize, AtomicUsize),
@@ -99,9 +100,9 @@ pub enum ClientClass {
     Normal,
     /// Clients with subscriptions.
     PubSub,
-    /// Replicas of this node. They do not use client connections, so there are none.
+    /// Accepted for compatibility with Redis. It matches no client, because replicas do not use client connections.
     Replica,
-    /// The owner that this node replicates. Never a client connection.
+    /// Accepted for compatibility with Redis. It matches no client, because owners do not use client connections.
     Primary,
 }
 

@@ -16,7 +16,7 @@ use rondache_config::settings::OutputLimit;
 /// [`Mailbox::take`] moves at most about this many bytes. The rest stays here, where it counts against the limit.
 pub(crate) const TAKE_BYTES_MAX: usize = 256 * 1024;
 
-/// A queue that was longer than this is freed when it is empty.
+/// An emptied queue is freed if it has capacity for more messages than this.
 const RETAINED_CAPACITY_MAX: usize = 64;
 
 /// The messages for one connection.
@@ -131,7 +131,7 @@ impl Mailbox {
         self.inner.lock().is_shut
     }
 
-    /// Wakes the connection without a message, because it has something else to check.
+    /// Wakes the connection's task without a message, for example so that it notices CLIENT UNBLOCK.
     pub(crate) fn wake_without_message(&self) {
         let mut inner = self.inner.lock();
         self.armed.store(false, Ordering::Relaxed);
@@ -227,7 +227,7 @@ impl Mailbox {
         self.inner.lock().received
     }
 
-    /// Moves to `out` the messages that are still queued among the connection's first `received` messages.
+    /// Moves to `out` the queued messages that had already arrived when `received_count` returned `received`.
     pub fn take_up_to(&self, received: u64, out: &mut Vec<u8>) {
         self.take_while(out, |inner, _| inner.received - (inner.messages.len() as u64) < received);
     }
@@ -250,7 +250,7 @@ impl Mailbox {
             inner.messages = VecDeque::new();
         }
         self.queued_bytes.fetch_sub(taken, Ordering::Relaxed);
-        // An order to close stays, so that every later call returns it.
+        // Keep `filled` set if the connection must close, so that every later call also returns the reason.
         self.filled.store(inner.close.is_some() || !inner.messages.is_empty(), Ordering::Release);
         inner.close
     }

@@ -41,7 +41,8 @@ impl Pause {
         self.relaxed.notify_waiters();
     }
 
-    /// Whether there is a pause, or one whose end was not noticed yet.
+    /// A cheap check for a pause that needs no clock. It stays `true` after expiry, until `remaining_ms` clears the
+    /// pause.
     #[inline]
     #[must_use]
     pub fn may_be_active(&self) -> bool {

@@ -27,13 +27,13 @@ use rondache_system::os;
 
 use super::Memory;
 
-/// A request or reply of up to this many bytes needs no admission.
+/// A request or reply of up to this many bytes is never delayed or refused by the in-flight memory budget.
 pub const SMALL_BUFFER_BYTES_MAX: usize = 512 * 1024;
 
 /// A request of up to this many bytes is never refused for `maxmemory`, and never waits for a longer one.
 pub const MEDIUM_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The budget is `maxmemory` divided by this.
+/// The budget for in-flight memory is `maxmemory` divided by this.
 const MAXMEMORY_TO_BUDGET_RATIO: u64 = 8;
 /// The minimum budget. Writes that wait for replicas may use all of it.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
@@ -43,7 +43,7 @@ const CONTAINER_TO_BUDGET_RATIO: u64 = 64;
 /// A single request may always be as long as the container's limit divided by this.
 const CONTAINER_TO_REQUEST_RATIO: u64 = 32;
 
-/// The memory that a process needs beside its keys and its budget.
+/// The memory that the process needs apart from its keys and its in-flight buffers.
 pub const PROCESS_OVERHEAD_BYTES: u64 = 16 * 1024 * 1024;
 
 /// How many copies of a large value can be in a standalone node's buffers at once. A cluster member has more, because
@@ -58,7 +58,8 @@ pub(super) const REPLY_SURPLUS_BYTES: usize = 64 * 1024 * 1024;
 pub(super) struct InFlightBudget {
     /// The size of the budget. 0: no limit.
     bytes: AtomicU64,
-    /// One overdraft for requests of up to [`MEDIUM_REQUEST_BYTES_MAX`], and one for longer requests.
+    /// Each lock lets one connection at a time read a request that exceeds the budget. The first is for requests of up
+    /// to [`MEDIUM_REQUEST_BYTES_MAX`], the second for longer ones.
     overdrafts: [Arc<tokio::sync::Mutex<()>>; 2],
 }
 
@@ -66,7 +67,7 @@ pub(super) struct InFlightBudget {
 pub struct OverdraftPermit(tokio::sync::OwnedMutexGuard<()>);
 
 impl OverdraftPermit {
-    /// Whether another connection waits for the overdraft.
+    /// Whether another connection waits for this permit.
     #[must_use]
     pub fn has_waiters(&self) -> bool {
         // The budget and this guard hold one reference each. Any further reference belongs to a waiter.
@@ -149,7 +150,7 @@ impl Memory {
         (1..self.current_usage().queued).contains(&self.budget.bytes.load(Relaxed))
     }
 
-    /// Waits for the overdraft for a request of this length. Connections get it in the order of their calls.
+    /// Waits for the permit to read a request of `len` bytes beyond the budget. Waiters are served in order.
     pub async fn acquire_overdraft(&self, len: usize) -> OverdraftPermit {
         OverdraftPermit(self.budget.overdrafts[usize::from(len > MEDIUM_REQUEST_BYTES_MAX)].clone().lock_owned().await)
     }
@@ -177,7 +178,8 @@ impl Memory {
         self.meters.unpublished_growth_bytes() as usize > self.buffer_len_max()
     }
 
-    /// The length of the longest value for which eviction can make room. Tables and buffers need the last eighth.
+    /// The length of the longest value for which eviction can make room. An eighth of the limit is left for tables and
+    /// buffers.
     fn value_len_max(&self) -> usize {
         let Some(bytes) = self.limit.lock().bytes_for_keys() else { return usize::MAX };
         // A node cannot evict the keys that it holds as a replica, so count on only half of its memory.
@@ -212,7 +214,7 @@ impl Memory {
 /// limit may lower it.
 impl ReplyLimit for Memory {
     fn len_max(&self) -> usize {
-        // This thread's allocations since its batch began are not published yet, so the reply itself does not count.
+        // The reply being built cannot raise its own limit: the meters do not yet include this batch's allocations.
         let data_bytes = self.meters.sum().dataset_bytes();
         let bytes = match self.client_bytes_max.load(Relaxed) {
             0 => data_bytes,

@@ -98,7 +98,7 @@ impl Memory {
         let Some(mut limit) = self.limit.try_lock() else { return };
         let Some(mut resident) = os::private_bytes() else { return };
         if let Some(allocator) = self.allocator.get().filter(|_| resident > ceiling) {
-            // A huge page is resident as a whole, also if only a part of it is in use.
+            // Turn huge pages off, because a partly used one counts as resident in full.
             os::allow_huge_pages(false);
             allocator.return_free_pages(true);
             resident = os::private_bytes().unwrap_or(resident);

@@ -43,7 +43,7 @@ const DEFRAGMENT_FROM_PERCENT: u64 = 102;
 const FRAGMENTED_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Clients that send much data are throttled while resident memory exceeds this percentage of `maxmemory`.
 const THROTTLE_FROM_PERCENT: u64 = 105;
-/// A connection that receives fewer bytes in one turn is never throttled.
+/// A connection that receives fewer bytes than this at a time is never paused to let defragmentation catch up.
 pub const THROTTLED_READ_BYTES_MIN: u64 = 4096;
 /// The longest pause of a throttled connection.
 const THROTTLE_MS_MAX: usize = 20;
@@ -52,10 +52,10 @@ const RSS_GROWTH_SLACK_BYTES: u64 = 1024 * 1024;
 /// Huge pages are turned off if resident memory exceeds allocations plus fragmentation by this much plus 1/32 of
 /// `maxmemory`.
 const UNEXPLAINED_RSS_BYTES_MAX: u64 = 12 * 1024 * 1024;
-/// Each moved byte earns credit to scan this many more bytes, because moving one small block can free many pages.
+/// Defragmentation may scan this many more bytes for each byte it moves: moving one small block can free many pages.
 const SCAN_CREDIT_PER_MOVED_BYTE: u64 = 1000;
-/// The cap on the scan credit of defragmentation. When the credit runs out, the remaining fragmentation is tolerated
-/// for `DEFRAG_RETRY_DELAY_MS`.
+/// The most bytes that defragmentation scans without moving a block. It then gives up, and tolerates the remaining
+/// fragmentation for `DEFRAG_RETRY_DELAY_MS`.
 const DEFRAG_SCAN_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const DEFRAG_STEP_BASE_COST_MAX: u64 = 16 * 1024;
 const DEFRAG_RETRY_DELAY_MS: u64 = 10_000;
@@ -63,11 +63,11 @@ const DEFRAG_RETRY_DELAY_MS: u64 = 10_000;
 /// Each byte that compression saves or samples earns credit to scan this many bytes at full speed, up to one pass over
 /// the store.
 const SCAN_CREDIT_PER_SAVED_BYTE: u64 = 40;
-/// Compression gets credit for another full pass when the keys have grown by the limit divided by this.
+/// Compression may scan the whole store again when the keys' memory has grown by the memory limit divided by this.
 const RESCAN_GROWTH_DIVISOR: u64 = 64;
 /// A step counts as at least this many visited bytes.
 const STEP_COST_BYTES_MIN: u64 = 64;
-/// Without scan credit, the compactor sleeps this many times as long as it has worked.
+/// When its scans no longer save memory, the compactor sleeps this many times as long as it has worked.
 const NO_GAIN_SLEEP_FACTOR: u32 = 200;
 /// The longest sleep. A cap is needed because the measured working time includes preemption by other threads.
 const SLEEP_MAX: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ const WORKERS_PER_COMPACTOR_CORE: u32 = 2;
 pub struct CompactionStatus {
     /// Whether compression may still make room. `false` without a compactor.
     pub may_free_memory: AtomicBool,
-    /// Whether compression has been behind for longer than [`TRANSFER_PAUSE_MS_MAX`].
+    /// Whether slot transfers to this node have waited too long for compression to free memory, and so resume.
     has_pause_timed_out: AtomicBool,
     /// Whether blocks are being moved out of half-empty pages.
     pub is_defragmenting: AtomicBool,
@@ -87,7 +87,8 @@ pub struct CompactionStatus {
     throttles_clients: AtomicBool,
     /// The compactor's thread. It is unparked when keys are evicted, because the process may be growing.
     pub thread: OnceLock<Thread>,
-    /// How often the compactor has published its state.
+    /// How often the compactor has chosen a task and updated these flags. A waiting thread uses it to detect fresh
+    /// flags.
     decisions: AtomicU64,
     /// The blocks that were moved since the start.
     pub moved_blocks: AtomicU64,
@@ -174,7 +175,7 @@ pub struct CompactionPolicy {
     accepted_resident_bytes: u64,
     /// Fragmented bytes that could not be reclaimed, and until when they are tolerated (ms).
     tolerated_gaps: (u64, u64),
-    /// When the compressor fell behind (ms).
+    /// Since when the node has been so full that slot transfers to it should wait for compression.
     behind_since_ms: Option<u64>,
 }
 
@@ -241,7 +242,7 @@ impl CompactionPolicy {
         };
         let throttles_clients = self.plan_defragmentation(process_bytes, allowed, gaps, now_ms);
         state.throttles_clients.store(throttles_clients, Relaxed);
-        // Holding a reserve evicts keys, so wait until compression can make no more room.
+        // Lower the memory limit to give defragmentation room. That evicts keys, so let compression finish first.
         if throttles_clients && !state.may_free_memory.load(Relaxed) {
             memory.limit.lock().hold_defrag_reserve();
         }

@@ -31,7 +31,7 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 pub(super) struct KeptKeysUsage {
     tally: Mutex<KeptKeysMeter>,
     bytes: AtomicU64,
-    /// The written bytes for which the scan has not advanced yet.
+    /// Bytes written to never-evicted keys. The scan that measures those keys has yet to advance in proportion.
     unscanned_bytes: AtomicU64,
 }
 
@@ -40,7 +40,7 @@ fn exceeds_kept_keys_limit(settings: &Settings, bytes: u64) -> bool {
 }
 
 impl Memory {
-    /// The memory of the kept keys in bytes, those of replicas included. 0 without `maxmemory`.
+    /// The memory of the keys that `keep` protects from eviction, replicas included. 0 without `maxmemory`.
     pub fn kept_bytes(&self) -> u64 {
         self.kept.bytes.load(Relaxed)
     }
@@ -91,7 +91,7 @@ impl Memory {
     /// Checks a write that adds `bytes` to the kept keys, and counts these bytes towards the next scan steps.
     ///
     /// # Errors
-    /// The kept keys would exceed their share and the reserve.
+    /// The never-evicted keys would exceed half of `maxmemory` plus a small reserve.
     pub fn check_kept_growth(&self, settings: &Settings, bytes: usize) -> CommandResult {
         self.kept.unscanned_bytes.fetch_add(bytes as u64, Relaxed);
         let reserve_bytes = settings.maxmemory_bytes / MAXMEMORY_TO_RESERVE_RATIO;

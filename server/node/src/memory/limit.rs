@@ -35,7 +35,7 @@ const SMALL_MAXMEMORY_BYTES: u64 = 24 * 1024 * 1024;
 /// The limit never falls below this percentage of `maxmemory`.
 const LIMIT_FLOOR_PERCENT: u64 = 70;
 
-/// The excess is averaged over about this many measurements.
+/// The amount by which resident memory exceeds its tolerated size is averaged over about this many measurements.
 const SMOOTHING_TICKS: u64 = 16;
 
 /// The reserve for defragmentation is `maxmemory` divided by this. It is held for `DEFRAG_RESERVE_TICKS` measurements.
@@ -58,7 +58,8 @@ pub(super) struct Limit {
     tolerated_bytes: u64,
     excess_bytes: u64,
     reserve_ticks: u32,
-    /// Whether the node is still evicting for a lower `maxmemory`. A bonus would then stay in use for good.
+    /// Whether the node is still evicting for a lowered `maxmemory`. Meanwhile the limit is not raised for rebalancing,
+    /// because keys would keep the extra memory.
     is_lowered: bool,
     bonus_bytes: u64,
     bonus_ticks: u32,
@@ -73,7 +74,8 @@ impl Limit {
         self.tolerated_bytes = self.tolerated_bytes.max(self.tolerated_bytes_min());
     }
 
-    /// Sets `maxmemory`. A new value resets the excess and the bonus, and tolerates the memory that is resident now.
+    /// Sets `maxmemory`. A new value resets the limit's adjustments for fragmentation and rebalancing, and tolerates
+    /// the memory that is resident now.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
             self.is_lowered = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
@@ -83,8 +85,8 @@ impl Limit {
         }
     }
 
-    /// Updates the smoothed excess from a measurement of resident memory, and counts down the reserve's time. Called
-    /// once per tick.
+    /// Updates the moving average of resident memory beyond the tolerated size, and counts down how long memory stays
+    /// reserved for defragmentation. Called once per tick.
     pub(super) fn record_resident(&mut self, resident_bytes: u64) {
         self.resident_bytes = resident_bytes;
         self.reserve_ticks = self.reserve_ticks.saturating_sub(1);
@@ -119,12 +121,12 @@ impl Limit {
         }
     }
 
-    /// Whether a temporary bonus or reserve is active, which further ticks will end.
+    /// Whether the limit is temporarily raised for rebalancing, or lowered for defragmentation.
     pub(super) fn has_timed_adjustment(&self) -> bool {
         self.bonus_ticks > 0 || self.reserve_ticks > 0
     }
 
-    /// Counts down the time of the bonus. Once that is over, takes back its unused part. Called with each measurement.
+    /// Counts down how long the limit stays raised for rebalancing. Afterwards, takes back the unused extra memory.
     pub(super) fn tick_rebalance_bonus(&mut self, needed_bytes: u64) {
         self.bonus_ticks = self.bonus_ticks.saturating_sub(1);
         self.shrink_expired_bonus(self.uncapped_bytes().saturating_sub(needed_bytes));

@@ -55,7 +55,7 @@ pub(super) struct Meters {
     shared: CachePadded<MeterCell>,
     /// The memory of the replication streams' queues.
     pub(super) backlog: Arc<Backlog>,
-    /// The memory of other in-flight buffers: see [`Charge`](super::budget::InFlightCharge).
+    /// The memory of other in-flight buffers: see [`InFlightCharge`](super::budget::InFlightCharge).
     in_flight_buffer_bytes: AtomicUsize,
 }
 
@@ -70,7 +70,7 @@ struct JemallocCounters {
 enum Meter {
     /// The thread lives as long as the node, and has its own entry in `Meters::places`.
     Own { place: usize, counters: JemallocCounters },
-    /// The thread adds its new allocations to `Meters::shared` each time it publishes.
+    /// The thread has no entry of its own. It adds the changes of its memory use to `Meters::shared`.
     Shared { counters: JemallocCounters },
 }
 

@@ -109,7 +109,7 @@ pub struct Memory {
     peak_bytes: AtomicU64,
     /// Whether huge pages are to be enabled once the node uses enough memory.
     awaits_huge_pages: AtomicBool,
-    /// Not set if the node shares its process.
+    /// The process's allocator. Not set if the node is embedded in another program.
     allocator: OnceLock<&'static dyn Allocator>,
     /// The state of compression and defragmentation.
     pub compaction: CompactionStatus,
@@ -329,7 +329,7 @@ impl Memory {
         let mut limit = self.limit.lock();
         limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::margin_bytes(held.dataset_bytes()));
         limit.record_resident(held.dataset_bytes() + gap_bytes);
-        // A lower limit takes effect in steps: see `lower_limit`.
+        // Only raise the effective limit here. `lower_limit` lowers it, in small steps.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
 
@@ -396,12 +396,12 @@ impl Memory {
             return false;
         }
         if self.pressure.has_incoming_streams() {
-            // Take one step per tick, smaller than the margin, so that the owners of this node's replicas evict their
-            // shares too.
+            // Lower the limit once per tick, by less than the headroom kept for replicated writes. That gives the
+            // owners of this node's replicas time to evict their shares, too.
             let (margin, used) = (pressure::margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
-            // Cap the step. On a large node the owners need many ticks to evict half a margin, and the next local write
-            // would have to evict in their place.
+            // Cap the step. On a large node the other owners need many ticks to free `margin / 2` bytes here, and the
+            // next local write would have to evict in their place.
             let next = next.max(now.min(used).saturating_sub(2 * LIMIT_STEP_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;

@@ -56,7 +56,7 @@ pub(super) struct Pressure {
     demand: watch::Sender<EvictionDemand>,
     /// No other lock is taken while it is held.
     balance: Mutex<PendingEvictions>,
-    /// The keys that writes have evicted since the last round, because the margin was used up.
+    /// How many keys local writes had to evict since the last eviction round. They count towards this node's share.
     evicted_by_writes: AtomicU64,
     has_full_replica: AtomicBool,
 }
@@ -191,8 +191,8 @@ impl Memory {
         rng: &mut fastrand::Rng,
     ) -> bool {
         let Some(scope) = eviction_scope(settings.maxmemory_policy) else { return false };
-        // Eviction chooses better victims among all keys. But an owner with free memory evicts only from the slots of
-        // the full replica.
+        // If this node has free memory, evict only from the slots of the full replica. Otherwise choose among all keys,
+        // which finds better victims.
         let limit_bytes = self.limit_bytes.load(Relaxed);
         let has_room =
             limit_bytes == 0 || self.current_usage().dataset_bytes() < limit_bytes / 100 * NEARLY_FULL_PERCENT;

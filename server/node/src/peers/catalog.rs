@@ -37,8 +37,8 @@ const TOMBSTONES_MAX: usize = 1024;
 /// The setting with the shield rules. Each rule is a separate catalog item.
 pub const SHIELD_RULES: &str = "shield-rules";
 
-/// The parameters that list items of a kind. The names in such a list count as a configured value, too. So an item is
-/// deleted when all members have removed it from their lists.
+/// The settings that list shield rules or users. The catalog also tracks which names each list contains, so that a rule
+/// or user is deleted once all members have removed it from their configuration.
 const LIST_PARAMETERS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
 
 /// The kinds of items. Libraries and scripts are *code*. A separate task applies them, because they must be compiled.
@@ -72,7 +72,8 @@ pub(crate) type ItemKey = (Kind, String);
 /// Decides which of two changes wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// Unix time in ms, but later than every change that the node knew. 1: the configuration of the first node.
+    /// Unix time in ms, raised if needed to exceed that of every known change. Values from the configuration of the
+    /// cluster's first node have the time 1.
     pub time: u64,
     /// The node on which the change was made.
     pub node: NodeId,
@@ -175,8 +176,8 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
-/// The key of the entry that stores the version of the newest dropped tombstone of `kind`. The entry is sent only
-/// together with all users and rules. Release 0.1 forwards it unchanged.
+/// The key of the entry that records up to which version the tombstones of `kind` were discarded. Peers use it to infer
+/// deletions, so it is sent only together with all users and rules. Release 0.1 forwards it unchanged.
 fn tombstone_mark_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
@@ -193,8 +194,8 @@ pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> 
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
-/// The key of the entry that keeps the hash of the default user's configuration after its removal, so that one node can
-/// restore the password.
+/// The key of the entry that keeps a hash of the default user's settings after they were removed from the
+/// configuration. A single node that configures the same again thereby restores the password.
 fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }
@@ -274,8 +275,9 @@ impl Catalog {
         self.remembered = Some(remembered);
     }
 
-    /// Called when the node has joined or started a cluster. Drops a saved catalog of another cluster. A founder fills
-    /// the catalog from the saved one and from its configuration. Returns the items that have to be applied.
+    /// Called when the node has joined or started a cluster. Drops a saved catalog of another cluster. If this node
+    /// started the cluster, fills the catalog from the saved one and from its configuration. Returns the items to
+    /// apply.
     pub(super) fn on_cluster_entered(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<ItemKey> {
         self.remembered.take_if(|remembered| remembered.cluster != cluster);
         self.formerly_configured.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
@@ -334,7 +336,8 @@ impl Catalog {
         values.into_iter().map(|(item, value)| self.set(item, value, now_ms)).collect()
     }
 
-    /// Gives an item the value of this node's configuration. For a list, deletes the items that it no longer has.
+    /// Gives an item the value from this node's configuration. If the item is the list of users or shield rules,
+    /// deletes those that were removed from that list.
     fn set_from_own_config(&mut self, item: &ItemKey, now_ms: u64) -> Vec<Change> {
         let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
         let values = match LIST_PARAMETERS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
@@ -406,8 +409,8 @@ impl Catalog {
         changes
     }
 
-    /// Applies each new configured value that all `others` have too, and returns the changes. A removed password of the
-    /// default user is restored without agreement, because a single node can also cause its removal.
+    /// Applies each newly configured value that all other members (`others`) have configured too, and returns the
+    /// changes. Exception: one node alone can restore the default user's removed password, as one node can remove it.
     pub(crate) fn apply_agreed_config(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
         let is_undo = |(item, hash): &(ItemKey, u64)| {
             let is_open = *item == default_user_key()
@@ -457,8 +460,8 @@ impl Catalog {
         items
     }
 
-    /// Removes deleted items whose tombstones are gone, from this catalog and from `theirs`. An item counts as deleted
-    /// if the other side lacks it, and has dropped a newer tombstone. Returns the removed items.
+    /// Removes items whose deletion one side has missed, from this catalog and from the peer's (`theirs`), and returns
+    /// them. An item counts as deleted if the other side lacks it, and has discarded a tombstone newer than the item.
     fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
         let (mark, mut dropped) = (tombstone_mark_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
@@ -485,8 +488,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind, and advances the marks for users and rules. All
-    /// nodes drop the same ones, so that they do not send them to each other again.
+    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind. For users and rules, records the newest dropped
+    /// version. All nodes drop the same ones, so that they do not send them to each other again.
     pub(super) fn limit_tombstones(&mut self) {
         let tombstones = self.entries.values().filter(|change| change.value.is_none());
         let mut tombstones: Vec<_> =
@@ -563,9 +566,8 @@ impl Catalog {
         }
     }
 
-    /// Adds this node's configured password to the default user's rules. During a rolling restart with a new password,
-    /// a restarted node thus requires a password and accepts both. This ends when the user is changed after the node's
-    /// start.
+    /// Adds this node's configured password to the default user's rules. So during a rolling restart a restarted node
+    /// accepts both the old and the new password. This ends when the user is changed after the node's start.
     fn with_own_password(&self, item: &ItemKey, rules: &str) -> String {
         let is_pending =
             *item == default_user_key() && self.unagreed_config_items().any(|(pending, _)| pending == item);

@@ -53,7 +53,7 @@ pub struct Cluster {
     pub routing: Routing,
     /// Which replicas serve reads.
     pub read_routes: ReadRoutes,
-    /// Whether this node may execute requests.
+    /// Holds back requests after this node was frozen, until it knows that it still owns its slots.
     pub guard: FreezeGuard,
     /// The latest cluster status for users and operators.
     pub status: StatusCell,

@@ -44,12 +44,12 @@ impl ObstacleCause {
     }
 }
 
-/// The obstacles since the node's start, or since `CONFIG RESETSTAT`. The map's key is the database, and whether the
-/// cause is `NeedsOneNode`.
+/// The commands seen since the node's start or `CONFIG RESETSTAT` that a cluster refuses. They are grouped by database,
+/// and by whether the cause is `NeedsOneNode`.
 #[derive(Debug, Default)]
 pub struct Obstacles(Mutex<BTreeMap<(usize, bool), ObstacleGroup>>);
 
-/// The obstacles of one database that have the same remedy.
+/// Commands of one database that a cluster refuses, and that have the same remedy.
 #[derive(Debug, Default)]
 struct ObstacleGroup {
     /// Each command with its clients. The most recent is last.
@@ -77,7 +77,7 @@ impl Obstacles {
         }
     }
 
-    /// Reports all recorded obstacles as problems. Called when a second node has joined.
+    /// Reports the recorded commands that a cluster refuses as problems. Called when a second node has joined.
     pub fn report_all_as_problems(&self) {
         self.0.lock().iter_mut().for_each(|((db, _), group)| group.report_as_problem(*db));
     }

@@ -33,7 +33,7 @@ pub enum CatalogMessage {
     Compare {
         /// The sender's digest.
         digest: u64,
-        /// The sequence number of the sender's quorum read.
+        /// Numbers the sender's attempts to sync with a quorum. The reply repeats it.
         round: u64,
     },
     /// Ends the reply to `Compare`.
@@ -71,10 +71,11 @@ struct State {
     /// When each live member was first seen, by the boot clock. `library_changed_ms` has the times of recent library changes.
     first_seen_ms: BTreeMap<Identity, u64>,
     library_changed_ms: BTreeMap<ItemKey, u64>,
-    /// The number of the latest quorum read that a command has requested. `sent_round` is the latest that was sent.
+    /// Incremented each time a command needs the catalog synced with a quorum. `sent_round` is the latest number for
+    /// which the members were asked.
     round: u64,
     sent_round: u64,
-    /// Each member's last answer: its round, and the member's configuration.
+    /// Each member's last `Compared` reply: the number of the sync that it answers, and the member's configured items.
     answers: BTreeMap<Identity, (u64, ConfiguredHashes)>,
     /// How many members make a quorum, and how many are alive, this node included.
     quorum: usize,
@@ -121,7 +122,7 @@ impl SharedCatalog {
         self.state.lock().catalog.stash_saved_catalog(remembered);
     }
 
-    /// Records that the node has joined or started a cluster. A founder also fills the catalog, and applies it.
+    /// Records that the node is in a cluster. If it has started that cluster, also fills the catalog and applies it.
     pub fn on_cluster_entered(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
         let mut state = self.state.lock();
         state.is_founder = is_founder;
@@ -208,7 +209,7 @@ impl SharedCatalog {
         self.has_changed.notify_one();
     }
 
-    /// Takes the messages for all other members: the unsent changes, and the request of a new quorum read.
+    /// Takes the messages for all other members: the unsent changes, and a sync request if a command waits for one.
     pub fn take_outgoing(&self) -> Outbox {
         let state = &mut *self.state.lock();
         let mut news: Outbox = split_into_messages(state.unsent.values())
@@ -298,7 +299,7 @@ impl SharedCatalog {
         let has_heard_all = others.len() + 1 >= view.quorum_population();
         let mut changes =
             if has_heard_all { state.catalog.apply_agreed_config(&others, clock::unix_ms()) } else { Vec::new() };
-        // A member that has left may only be restarting, with the item still in its configuration.
+        // Reset nothing while a former member is away. It may only be restarting, and still configure the item.
         if view.members.values().all(|member| view.live().any(|live| live.info.dir_id == member.info.dir_id))
             && has_heard_all
         {

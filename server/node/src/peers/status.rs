@@ -256,7 +256,7 @@ impl Rebalancing {
 pub struct FailoverCounts {
     /// Failovers with a quorum.
     pub firm: u64,
-    /// Failovers without a quorum. They lose to failovers with a quorum.
+    /// Failovers without a quorum. If another node took the same slot with a quorum, that node keeps it.
     pub provisional: u64,
     /// Slots that failed over with no replica left.
     pub cold: u64,
@@ -594,7 +594,7 @@ pub struct MemberReport {
     pub lag_ms: u64,
     /// The bytes that it has sent to fill replicas, since its start.
     pub copied_bytes: u64,
-    /// Whether the member's change lists have dropped some clients' writes. A cluster merge relies on those lists.
+    /// Whether the member's change lists are incomplete. A merge of two clusters needs them to find outdated keys.
     pub has_dropped_changes: bool,
     /// The member's clock (Unix time in ms).
     pub now_ms: u64,
@@ -617,7 +617,7 @@ pub struct ReplicationStats {
     pub refused: AtomicU64,
     /// Replicas that were found to differ from their owner.
     pub diverged: AtomicU64,
-    /// Keys that were deleted because a node that came back had replaced or deleted them.
+    /// Keys deleted here as stale, because a node that was cut off had replaced or deleted them in the meantime.
     pub outdated_keys: AtomicU64,
     /// Effects applied here.
     pub applied: AtomicU64,

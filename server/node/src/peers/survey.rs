@@ -21,7 +21,7 @@ pub struct RecentTraffic {
     pub loads_saved: u64,
     /// The median and the 99th percentile of the commands' execution times. `None`: none was timed.
     pub latency_ns: Option<[u64; 2]>,
-    /// The results of the member's samples.
+    /// What the member has measured on its sample of the keys.
     pub observed: NodeObservation,
 }
 
@@ -43,7 +43,7 @@ pub enum SurveyMessage {
 pub struct MemberDetails {
     /// The member's name.
     pub name: String,
-    /// The results of its samples.
+    /// What the member has measured on its sample of the keys.
     pub observed: NodeObservation,
     pub(crate) families: Vec<Family>,
     /// The member's most read keys.

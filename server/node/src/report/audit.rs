@@ -233,7 +233,7 @@ impl Audit {
             }
             let (path, text) = (self.path.lock().clone(), lines.concat());
             lines.clear();
-            // Disks may be slow, and this thread accepts connections.
+            // Write on another thread, so that a slow disk does not keep this one from accepting connections.
             let written = tokio::task::spawn_blocking(move || write(&path, &text)).await;
             let error = match written {
                 Ok(Ok(())) => None,

@@ -18,7 +18,7 @@ use tracing_subscriber::{Registry, filter::LevelFilter, layer::SubscriberExt, re
 
 use super::log_queue;
 
-/// The level in force. Global, because the process has only one subscriber.
+/// Changes the log level at run time. Global, because the process has only one `tracing` subscriber.
 static LEVEL_RELOAD_HANDLE: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
 /// Writes log lines to `logfile`, or else to a standard stream. The caller must run the returned closure on a new
@@ -108,7 +108,7 @@ fn level_filter(level: usize) -> LevelFilter {
     }
 }
 
-/// The kinds of incidents.
+/// The kinds of client misbehaviour that are logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Incident {
     ForeignRequest,

@@ -7,9 +7,9 @@ pub enum Caller {
     Client(PortKind),
     /// The service that embeds this node. The service routes requests for other nodes' slots by itself.
     Embedding,
-    /// A node that acts for one client. The client's own session checks its requests and delivers its push messages.
+    /// An entry node, on behalf of one of its clients. That node checks the requests, and delivers push messages.
     Node,
-    /// Another node on behalf of all its clients that have no state here.
+    /// An entry node, on behalf of all its clients that need no session of their own at this node.
     Link,
     /// The owner of a slot that this node replicates.
     Replication,

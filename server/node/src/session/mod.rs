@@ -108,7 +108,7 @@ pub struct PushState {
     pub subscriptions: Option<Box<Subscriptions>>,
     /// CLIENT TRACKING
     pub tracking: Option<Box<TrackingState>>,
-    /// For a remote request with CLIENT TRACKING: the client whose entry node must learn which keys the request reads.
+    /// During a remote request of a client with CLIENT TRACKING: that client. The keys read are tracked for it.
     pub tracked_by: Option<GlobalClientId>,
 }
 
@@ -119,12 +119,12 @@ pub struct RemoteState {
     pub watched: Slots,
     /// The slots that the connection has written to, for WAIT. `None`: none, or the node never had other members.
     pub written: Option<Box<WrittenSlots>>,
-    /// The reply of WAIT inside the running transaction.
+    /// The number of replicas that a WAIT inside the running transaction replies with.
     pub acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
     pub is_held: bool,
-    /// The context (client address and queue position) of the running requests, if they come from another node or were
-    /// blocked at an earlier owner.
+    /// Extra data for the running requests: the address of a client at another node, and a blocked command's queue
+    /// position at the slot's previous owner.
     pub preface: Option<Arc<Preface>>,
 }
 
@@ -134,10 +134,10 @@ pub struct RemoteState {
 pub struct ReadWait {
     /// When the first read began to wait (Unix time in ms).
     pub since_ms: Option<u64>,
-    /// Whether the reads must stop waiting: the client holds a lease that other clients may wait for, or has sent more
-    /// requests.
+    /// Whether reads must no longer wait for other clients' loads, because this client has to load a key itself, or has
+    /// sent more requests.
     pub is_over: bool,
-    /// Whether the last batch has left received requests for the next one.
+    /// Whether the pipeline continues in the next batch, because the last one did not execute all received requests.
     pub continues: bool,
 }
 
@@ -262,7 +262,8 @@ impl Session {
             && self.pushes.tracking.is_none()
             && self.pushes.tracked_by.is_none();
         self.is_plain = is_plain && self.transaction.is_none();
-        // A session that runs on behalf of a client shares its `Client`, and must not overwrite this flag.
+        // Only the client's own session publishes the flag. A node's session for that client may share the same
+        // `Client`.
         if !self.caller.is_node() {
             self.client.is_plain.store(is_plain, Ordering::Relaxed);
         }

@@ -23,7 +23,7 @@ pub struct Transaction {
     pub users_version: u64,
     /// In a cluster: whether a command has keys.
     pub has_keys: bool,
-    /// Whether a queued command changes how the connection works. Such a command cannot be combined with `has_keys`.
+    /// Whether a queued command changes the connection's state. In a cluster, the transaction must then use no keys.
     pub changes_session: bool,
     /// Whether a command could not be queued. EXEC will fail then.
     pub is_broken: bool,

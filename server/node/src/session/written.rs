@@ -19,8 +19,7 @@ pub struct WrittenSlots {
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// One bit per slot. Every write of a busy connection sets a bit, without checking it first, so that the processor does
-/// not wait for memory.
+/// One bit per slot. A bit is set without testing it first, so that no branch has to wait for a memory read.
 #[derive(Debug)]
 struct SlotBitmap([u64; SLOTS as usize / WORD_BITS]);
 

@@ -27,11 +27,12 @@ use tokio::{
 
 use super::Node;
 
-/// The time between two rounds. With exactly a second, work that is due after a second would often miss its round.
+/// The interval ("round") at which an idle node's threads wake up. It is just over a second, so that work scheduled a
+/// second ahead is not missed by a hair.
 pub const IDLE_ROUND_MS: u64 = 1_020;
 
-/// A node becomes idle after this many rounds without activity. By then the coordinator and the mover have visited each
-/// slot.
+/// A node becomes idle after this many rounds of about a second without activity. That is long enough for the
+/// coordinator and the mover to visit each slot.
 const QUIET_ROUNDS_UNTIL_IDLE: u8 = 7;
 
 const _: () = assert!(rondache_store::expire::EXPIRES_SOON_MS > 2 * IDLE_ROUND_MS, "a round may skip a locked shard");
@@ -39,25 +40,27 @@ const _: () = assert!(rondache_store::expire::EXPIRES_SOON_MS > 2 * IDLE_ROUND_M
 /// Whether a node is idle.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The rounds since the last activity, up to [`QUIET_ROUNDS_UNTIL_IDLE`]. Requests write it once in a round.
+    /// The rounds (of about a second) since the last activity, up to [`QUIET_ROUNDS_UNTIL_IDLE`]. Only the first
+    /// request in a round has to reset it.
     quiet_rounds: AtomicU8,
     /// When the node last ceased to be idle, by the boot clock.
     woken_ms: AtomicU64,
-    /// A request wakes only [`Node::run_idle_timer`], and leaves the other threads to that task.
+    /// Notified when activity ends the idle state. [`Node::run_idle_timer`] then wakes all threads, which spares the
+    /// request that work.
     woken: Notify,
     rounds: watch::Sender<()>,
-    /// Bound: one entry for each thread.
+    /// Bound: one entry for each thread that sleeps in `park_if_idle`.
     parked: Mutex<Vec<Thread>>,
 }
 
 impl Activity {
-    /// Whether the node is idle, so that its background timers tick only once per round.
+    /// Whether the node is idle, so that its background timers tick only about once a second.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.quiet_rounds.load(Acquire) == QUIET_ROUNDS_UNTIL_IDLE
     }
 
-    /// Whether there was no activity in the present round.
+    /// Whether there was no activity since the idle timer last fired, which it does about once a second.
     #[inline]
     #[must_use]
     pub fn is_quiet_this_round(&self) -> bool {
@@ -78,7 +81,7 @@ impl Activity {
         IdleAwareInterval { activity: self, rounds: self.rounds.subscribe(), interval }
     }
 
-    /// If the node is idle, parks the thread until the next round or activity, and returns `true`.
+    /// If the node is idle, parks the thread for up to about a second or until there is activity, and returns `true`.
     pub fn park_if_idle(&self) -> bool {
         let (mut parked, me) = (self.parked.lock(), thread::current());
         if !self.is_idle() {
@@ -91,7 +94,7 @@ impl Activity {
         true
     }
 
-    /// Must be called every [`IDLE_ROUND_MS`].
+    /// Counts towards becoming idle, or gives an idle node's threads one tick. Call it every [`IDLE_ROUND_MS`].
     pub fn begin_round(&self) {
         let count = |rounds: u8| (rounds < QUIET_ROUNDS_UNTIL_IDLE).then_some(rounds + 1);
         if self.quiet_rounds.fetch_update(AcqRel, Acquire, count).is_err() {
@@ -142,8 +145,8 @@ impl Node {
     fn mark_active(&self) {
         let activity = &self.activity;
         if activity.is_idle() {
-            // Changes get the time of the coordinator's last tick. It must be current before any thread sees the node
-            // awake, or a write could lose against an earlier one after a partition.
+            // Refresh the clock that timestamps the change lists, before any thread sees the node awake. It lags while
+            // the node is idle, so a write could lose against an older one after a partition.
             let now_ms = clock::boot_ms();
             self.store.changes().tick(now_ms, 0);
             activity.woken_ms.store(now_ms, Relaxed);
@@ -153,7 +156,8 @@ impl Node {
         }
     }
 
-    /// Records a heartbeat for the frozen-node guard. After a freeze, requests wait for the coordinator's ticks.
+    /// Records a heartbeat for the frozen-node guard. If the guard holds requests back, keeps the node awake so that
+    /// the coordinator can release them soon.
     pub fn record_freeze_guard_heartbeat(&self) {
         let now_ms = clock::boot_ms();
         self.cluster.guard.record_heartbeat(now_ms);
@@ -162,7 +166,8 @@ impl Node {
         }
     }
 
-    /// Begins rounds until the node shuts down, and leaves the node awake. Its thread must never wait for a shard.
+    /// Runs the timer that lets the node become idle and wakes its threads. Wakes them all at shutdown. Its thread must
+    /// never wait for a shard.
     pub async fn run_idle_timer(&self) {
         loop {
             tokio::select! {

@@ -46,13 +46,13 @@ pub const UNBLOCKED_ERROR: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBL
 pub struct BlockedCommand {
     /// The client that waits.
     pub client: Arc<Client>,
-    /// The context of the command's first attempt. A retry of a remote request finds the reply by the write id in it.
+    /// The context in which the command first ran. Its write id lets a retried remote request find the reply.
     pub circumstances: CommandContext,
     /// The command's position among blocked clients: see [`BlockedCommands::assign_queue_position`].
     pub turn: u64,
     /// The protocol version of its reply.
     pub resp: RespVersion,
-    /// The client, if it caches what the command reads.
+    /// The client's id, if it has CLIENT TRACKING on for this command's reads.
     pub tracked_by: Option<GlobalClientId>,
     /// The command's index in the table.
     pub command: u16,
@@ -66,7 +66,7 @@ pub struct BlockedCommand {
     pub wakes_on_delete: bool,
     /// The reply if no key is ready in time.
     pub on_timeout: TimeoutReply,
-    /// Set if the command waits for another client's load.
+    /// Set if the command waits for another client to load its key from the origin.
     pub load: Option<WaitGuard>,
     /// Cancelling this token ends the wait as if it had timed out. It has no effect on a wait without a timeout.
     pub until: Option<CancellationToken>,
@@ -104,7 +104,7 @@ pub struct BlockedReply {
     pub unacked: Vec<UnackedWrite>,
     /// The command's writes, for WAIT.
     pub written: Vec<WrittenSlot>,
-    /// The mailbox's message count when the command ran. These messages must be sent before the reply.
+    /// How many push messages had been queued for the client when the command ran. They must precede the reply.
     pub messages_before: u64,
 }
 
@@ -241,7 +241,8 @@ impl BlockedCommands {
         waiting: &BlockedCommand,
         write: impl FnOnce(&mut ReplyWriter<'_>),
     ) -> bool {
-        // The caller may be in a transaction and hold shards that the serving thread waits for. So never wait here.
+        // Use `try_lock` to avoid a deadlock: the lock's holder may wait for shards that the caller's transaction
+        // holds.
         let Some(sender) = waiting.answer.try_lock().and_then(|mut answer| answer.take()) else { return false };
         self.unregister_and_reply(ticket, waiting, sender, BlockedReply::default(), write);
         true
@@ -262,7 +263,7 @@ impl BlockedCommands {
         mut answer: BlockedReply,
         write: impl FnOnce(&mut ReplyWriter<'_>),
     ) {
-        // The client may block again as soon as it has the reply, so remove everything before.
+        // Unregister before replying, because the client may block again as soon as it has the reply.
         self.by_ticket.remove(&ticket);
         self.by_client.remove(&waiting.client.id);
         waiting.client.facts.lock().is_blocked = false;

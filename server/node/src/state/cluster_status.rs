@@ -107,7 +107,8 @@ impl Node {
             && self.cluster.may_write()
             && self.cluster.catalog.read(Catalog::is_initialized)
             && !self.snapshots.is_loading()
-            // Report ready while waiting for members: an orchestrator may start them only after this node is ready.
+            // Waiting for other members after a restart counts as ready: an orchestrator may start them only
+            // afterwards.
             && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
 }

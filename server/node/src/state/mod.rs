@@ -69,7 +69,7 @@ pub struct Node {
     pub clients: Clients,
     /// All blocked commands.
     pub blocked: BlockedCommands,
-    /// The running INVALIDATEs by their requests, each with the time of its last step.
+    /// The running INVALIDATE commands, keyed by their request's id, each with the time of its last step.
     ///
     /// Bound: one for each connection of the cluster, plus the INVALIDATEs that were abandoned in the last minute.
     pub invalidations: DashMap<(u64, u64), (PrefixInvalidation, u64)>,
@@ -85,7 +85,7 @@ pub struct Node {
     pub snapshots: snapshots::Snapshots,
     /// Whether the node is idle.
     pub activity: CachePadded<activity::Activity>,
-    /// Background work.
+    /// The state of the background sweep for expired keys.
     pub housekeeping: ExpirySweepState,
     /// Whether the workers make progress.
     pub progress: progress::WorkerProgress,
@@ -198,8 +198,8 @@ impl Node {
     /// Records that a cluster refuses a client's command in a database, or would refuse it.
     #[cold]
     pub fn record_cluster_incompatibility(&self, session: &mut Session, db: usize, name: &str, cause: ObstacleCause) {
-        /// The maximum number of distinct obstacles recorded per client and second. Duplicates and further ones are
-        /// skipped, to avoid a shared lock.
+        /// The most distinct commands that are recorded per client and second. Repeats and further ones are skipped,
+        /// because recording takes a shared lock.
         const REPORTS_PER_SECOND_MAX: usize = 32;
         let ((second, noted), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
         if std::mem::replace(second, now_s) != now_s {
@@ -244,7 +244,7 @@ impl Node {
     #[cold]
     pub fn monitor_command(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
         if spec.connection == ConnectionEffect::Resets {
-            // For RESET, MONITOR's line would be written after the reply, where the client expects the next reply.
+            // End the client's MONITOR now. Otherwise it would get the line for its own RESET after RESET's reply.
             self.hub.monitors.remove(&session.client);
         }
         let flags = named_subcommand(spec, args).flags;

@@ -82,7 +82,7 @@ impl StallWatch {
         self.seen.resize(workers.len(), ([0; 2], 0));
         let mut looks_max = 0;
         for (stats, (seen, looks)) in workers.iter().zip(&mut self.seen) {
-            // Check the commands, too: under load, a runtime may execute many of them before it handles its timers.
+            // Executed commands count as progress, too: under load, a worker's heartbeat timer may fire late.
             let now = [stats.beats.get() + progress.script_beats.load(Relaxed) + evictions, stats.executed.get()];
             *looks = if now == *seen { *looks + 1 } else { 0 };
             *seen = now;
@@ -96,8 +96,8 @@ impl StallWatch {
 
     /// Checks the workers. While one is stalled, blocks the calling thread and all its tasks, unless `replicas` is 0.
     pub fn block_while_stalled(&mut self, node: &Node) {
-        // Skip the check while the node is idle: workers then send only one heartbeat per round, and a missed one wakes
-        // the node.
+        // Skip the check while the node is idle, because worker heartbeats then slow to one a second. A missed one
+        // wakes the node, and the checks resume.
         if node.activity.is_idle() {
             return self.seen.clear();
         }
@@ -108,7 +108,7 @@ impl StallWatch {
             !node.shutdown.is_cancelled()
                 && self.check_for_stall(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)
         };
-        // Without replicas a failover would lose the node's keys, which is worse than a slow command.
+        // Without replicas, keep gossiping despite a stall: a failover would lose this node's keys.
         if !is_stalled() || settings.cluster.replicas == 0 {
             return;
         }

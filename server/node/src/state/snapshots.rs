@@ -23,7 +23,7 @@ pub struct Snapshots {
     pub is_wanted: Notify,
     /// Locked while a file is written. Lock order: before all others.
     pub saving: Mutex<()>,
-    /// Locked while the `.run` file is written.
+    /// Locked while the `.run` file, which identifies the node's latest run, is written.
     pub recording: Mutex<()>,
     /// Whether a file is being loaded.
     pub is_loading: AtomicBool,
@@ -35,7 +35,7 @@ pub struct Snapshots {
     pub keys_total: AtomicU64,
     /// The progress of the running save.
     pub keys_saved: AtomicU64,
-    /// Whether the files from before the start may still be needed. No snapshot may replace them then.
+    /// Whether the node may still need its snapshot from before the restart. No save may replace that file meanwhile.
     pub is_restarting: AtomicBool,
     /// Whether the cluster waits for members that may have snapshots.
     pub awaits_members: AtomicBool,
@@ -66,11 +66,12 @@ pub struct State {
     pub loaded_keys: u64,
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
-    /// The run that the `.run` file recorded at startup. The file still has this run if it cannot be written.
+    /// The node's previous run, as read from the `.run` file at startup. If writing that file fails, it still names
+    /// this run.
     pub run_at_start: Option<NodeRun>,
     /// `Some(true)` after a SHUTDOWN that saves, `Some(false)` after SHUTDOWN NOSAVE, and otherwise `None`.
     pub saves_at_end: Option<bool>,
-    /// How the node has left its cluster.
+    /// Whether the node has left a running cluster, or has stopped together with all members.
     pub parting: Option<ClusterExit>,
     /// For each client that waits for a save: the save's number, and when the client last polled. Bound: the
     /// connections.

@@ -38,8 +38,8 @@ const DETAILS_CACHED_FOR: Duration = Duration::from_millis(1500);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
 /// A lookup waits this long for its key's shard. The shard of a hot key is often locked.
 const SHARD_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
-/// The statistics for the advice cover the current period and the one before. The first periods are short, so that the
-/// misses of a cold start soon stop counting.
+/// Bounds of the length of a statistics period. `rondache advise` uses the current period and the one before. The first
+/// periods are short, so that the misses of a cold start soon stop counting.
 const STATS_PERIOD_MIN: Duration = Duration::from_mins(5);
 const STATS_PERIOD_MAX: Duration = Duration::from_mins(30);
 /// The messages that may wait for the admin thread. Further ones are dropped.
@@ -62,7 +62,7 @@ pub struct Survey {
     round: Mutex<Option<(Instant, DetailsByMember)>>,
     /// Key lookups that wait for their owner's reply. Bound: one for each connection of the admin port.
     lookups: Mutex<HashMap<u64, oneshot::Sender<Option<KeyFacts>>>>,
-    /// The beginnings of the current period, of the one before, and of the first.
+    /// The counters at the start of three statistics periods: the current one, the previous one, and the very first.
     periods: Mutex<Option<[CountersAt; 3]>>,
     /// This node's latest traffic figures.
     pub pulse: Mutex<RecentTraffic>,
@@ -147,7 +147,7 @@ impl Node {
         *periods = Some([mark; 3]);
     }
 
-    /// Returns this node's statistics for the advice. Begins a new period if one is due.
+    /// Returns this node's statistics for `rondache advise`. Starts a new measuring period if the current one is over.
     pub fn collect_advice_stats(&self) -> NodeObservation {
         let (now, settings) = (self.current_counters(), self.settings.load());
         let mut periods = self.survey.periods.lock();

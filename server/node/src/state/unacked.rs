@@ -26,11 +26,10 @@ const REPLICA_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a reply waits for a best-effort acknowledgement: see `UnackedWrite::is_optional`.
 const OPTIONAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The streams of a slot's replicas. The number is a position in the stream: a replica that has acknowledged it has the
-/// write.
+/// For each replica of a slot: its replication stream, and the position that it must acknowledge to have the write.
 type ReplicaAckTargets = Vec<(Arc<Outgoing>, u64)>;
 
-/// A write whose reply is delayed.
+/// A write whose reply waits for replicas to acknowledge it.
 #[derive(Debug)]
 pub struct UnackedWrite {
     /// The slot, and its position after the write.
@@ -57,8 +56,8 @@ impl UnackedWrite {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
     }
 
-    /// Marks the write as confirmed in the store if enough replicas have it. Returns `false` if they do not, or if this
-    /// node has already reported the write to a competing owner as unconfirmed.
+    /// Marks the write as confirmed in the store if enough replicas have it. Returns `false` if they do not, or if it
+    /// is too late: another node that claims the slot was already told that the write is unconfirmed.
     fn confirm_if_acked(&self, node: &Node) -> bool {
         let slots = || std::iter::once(&self.written).chain(&self.others);
         let has_all =

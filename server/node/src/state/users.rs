@@ -66,7 +66,8 @@ impl Node {
         if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Checks that these settings still admit other members, if there are any. Tests only the loopback address.
+    /// Checks that new settings would not lock out the other live members, if any. Only loopback is tried as their
+    /// address.
     ///
     /// # Errors
     /// The reason why the members would be refused.
@@ -85,7 +86,7 @@ impl Node {
         self.cluster.catalog.record_and_broadcast(&changed, &self.settings);
         changed.iter().for_each(|(_, name)| self.audit_user_change(session, name, users.get(name)));
         self.enforce_acl_on_connections(before);
-        // Further commands of the same batch have the new permissions, too.
+        // Reload the caller's own user now, so that the rest of its batch runs with the new permissions.
         session.reload_user_if_acl_changed(&users);
     }
 

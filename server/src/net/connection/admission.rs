@@ -15,11 +15,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{BatchEnd, Connection, READ_BUF_LEN};
 
-/// How often a waiting request checks the memory budget, and how often the overdraft's holder checks its receive rate.
+/// How often a large request that waits checks the memory budget, and one that is read beyond the budget checks its
+/// rate.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The minimum receive rate of the overdraft's holder while other clients wait. A holder that falls behind by more than
-/// [`STALL_MAX`] is disconnected.
+/// A client whose request is read beyond the memory budget must send this fast while others wait for that right. It is
+/// disconnected if it falls behind by more than [`STALL_MAX`].
 const RECEIVE_BYTES_PER_MS_MIN: usize = 256;
 const STALL_MAX: Duration = Duration::from_secs(2);
 
@@ -45,8 +46,9 @@ impl Connection {
         }
     }
 
-    /// Waits until the incomplete request may be read further. Sets `refusal` if the request is too large for this
-    /// node. Returns `false` if the connection must be closed, because it stalls while it holds the overdraft.
+    /// Waits until the incomplete request may be read further. Sets `refusal` if it is too large for this node. Returns
+    /// `false` if the connection must be closed, because it was allowed to exceed the memory budget and sends too
+    /// slowly.
     pub(super) async fn wait_for_read_budget(&mut self) -> bool {
         let ((received, missing), memory) = (self.received_and_missing_bytes(), &self.node.memory);
         if received + missing <= SMALL_BUFFER_BYTES_MAX || self.has_more || self.refusal.is_some() {

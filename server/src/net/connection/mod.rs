@@ -56,7 +56,7 @@ use crate::remote::{
 /// If a connection's own read buffer is larger than this, it is freed when it is empty.
 const READ_BUFFER_RETAINED_MAX: usize = 16 * 1024;
 
-/// If a worker's reply buffer is larger than this, it is freed after the turn.
+/// If a worker's reply buffer is larger than this, it is freed after the batch.
 const REPLY_BUFFER_RETAINED_MAX: usize = 4 * 1024 * 1024;
 
 /// After publishing this many bytes, a client waits for the other nodes to catch up.
@@ -65,16 +65,16 @@ const PUBLISH_THROTTLE_BYTES: usize = 32 * 1024;
 /// A client's connection.
 pub(crate) struct Connection {
     node: Arc<Node>,
-    /// Shared with [`standin`], which reads from it only while this thread runs a script.
+    /// The socket. Shared with [`standin`], which replies `BUSY` on it while a long script holds up this thread.
     transport: Arc<Transport>,
     session: Session,
     parser: RequestParser,
     /// Received bytes that were not executed yet: an incomplete request, or requests after a blocked command.
     pending: Vec<u8>,
-    /// Input that follows `pending`, in chunks of `READ_BUF_LEN`. Bound: `client-query-buffer-limit`, and the budget for
-    /// memory in flight.
+    /// Input after `pending` that was read while the client took no replies, in chunks of `READ_BUF_LEN`. Bound:
+    /// `client-query-buffer-limit`, and the budget for memory in flight.
     read_ahead: VecDeque<Vec<u8>>,
-    /// A long argument of the first request in `pending`.
+    /// A long argument of the first request in `pending`. It was received into separate blocks, to avoid a copy.
     long_arg: Option<LongArg>,
     /// A long argument that is being received.
     incoming: Option<IncomingArg>,
@@ -111,7 +111,8 @@ impl Connection {
         if let Transport::Unix(_) = &*transport {
             client.facts.lock().unix_socket = Some(settings.unix_socket.as_str().into());
         }
-        // If the node has only TLS ports, advertise those to a client of the Unix socket, too.
+        // The flag selects which ports are advertised to the client. Without a plain port, even a Unix client gets the
+        // TLS ports.
         client.uses_tls.store(uses_tls || !settings.has_plain_port, Ordering::Relaxed);
         let session = Session::for_new_connection(client, purpose, &settings.users);
         session.client.is_redirecting.store(session.caller.is_redirected(), Ordering::Relaxed);
@@ -211,8 +212,8 @@ impl Connection {
         }
     }
 
-    /// One turn: takes messages, reads once, executes the complete requests, and sends the replies. Pending if there is
-    /// neither input nor a message.
+    /// Takes the client's push messages, reads once, executes the complete requests, and sends the replies. Pending if
+    /// there is neither input nor a message.
     fn poll_serve_batch(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<BatchEnd> {
         let mut out = std::mem::take(&mut worker.out);
         let mut read_buf = std::mem::take(&mut worker.read_buf);
@@ -247,7 +248,7 @@ impl Connection {
             });
             return turn;
         }
-        // Messages that the commands have caused follow their replies.
+        // Append the push messages that the commands have caused, after their replies.
         if let Some(reason) = self.drain_mailbox(out) {
             return Poll::Ready(self.begin_close(worker, reason, out));
         }
@@ -258,7 +259,7 @@ impl Connection {
         }
         match turn {
             Poll::Pending if !self.unsent.is_empty() => Poll::Ready(BatchEnd::Drained),
-            // The mailbox had more messages than one turn takes, so run another turn.
+            // Push messages are left in the mailbox. Return `Ready`, so that the caller polls again at once.
             Poll::Pending if self.session.client.mailbox.has_pending() => Poll::Ready(BatchEnd::Drained),
             // No need to register again: the mailbox keeps this task's waker until it wakes the task.
             Poll::Pending if self.session.client.mailbox.has_waker() => Poll::Pending,
@@ -285,7 +286,8 @@ impl Connection {
             return self.receive_arg(cx, worker, read_buf, out);
         }
         let is_fresh = self.pending.is_empty();
-        // TLS input is copied anyway, so a short first read would save nothing.
+        // After a long argument, read only a little, so that the next one can go straight into its own blocks. With TLS
+        // that saves nothing, because the input is copied anyway.
         let has_direct_reads = !matches!(*self.transport, Transport::Tls(_));
         let read_buf =
             if self.had_long_arg && has_direct_reads { &mut read_buf[..READ_LEN_AFTER_LONG_ARG] } else { read_buf };
@@ -301,7 +303,7 @@ impl Connection {
         let mut from = 0;
         let turn = self.execute(worker, &read_buf[..len], &mut from, out);
         self.buffer_unexecuted_input(worker, &read_buf[from..len]);
-        // A long argument has arrived in a single read, and was copied. The next one will be received without a copy.
+        // If a long argument came whole in this read and had to be copied, shorten the next read to avoid another copy.
         self.had_long_arg |=
             from == len && len > COPIED_ARG_LEN_MAX && worker.runner.batch.is_single_long_request(COPIED_ARG_LEN_MAX);
         Poll::Ready(turn)
@@ -369,8 +371,8 @@ impl Connection {
     }
 
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> BatchEnd {
-        // Mark the client as busy. If a script holds up one of these commands, `standin` must not reply to the client's
-        // later requests first.
+        // Mark the client as awaiting replies. Otherwise, while a script holds up these commands, `standin` could reply
+        // `BUSY` to its later requests out of order.
         self.session.client.awaits_replies.store(true, Ordering::Relaxed);
         worker.runner.settings.refresh(&self.node.settings);
         self.session.reload_user_if_acl_changed(&worker.runner.settings.users);
@@ -414,7 +416,7 @@ impl Connection {
         tracing::debug!(client = self.session.client.id, ?reason, "closing a connection");
         self.unsent.append(out, worker.runner.long.as_mut());
         if reason == CloseReason::Shutdown {
-            // Commands that were executed get their replies. The worker waits for that, up to a limit.
+            // Still send the replies of the executed commands. The worker waits for that until the shutdown timeout.
             self.is_draining = true;
             return BatchEnd::Close;
         }
@@ -472,7 +474,7 @@ impl Connection {
     #[inline]
     fn update_buffer_stats(&mut self) {
         self.session.client.mailbox.set_unsent(self.unsent.len());
-        // Checking `pending` also covers long arguments, because the start of their request stays there.
+        // A long argument needs no condition of its own: the start of its request is always in `pending`.
         if self.counted_bytes > 0
             || self.pending.capacity() > 0
             || !self.unsent.is_empty()

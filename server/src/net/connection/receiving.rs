@@ -21,14 +21,15 @@ use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 use super::Connection;
 use crate::remote::worker::Worker;
 
-/// The size of the first read if the client's last request had a long argument. Another one is likely, and its bytes
-/// should not go through the read buffer, from which they would have to be copied.
+/// The size of the next read after a request with a long argument. It is small, so that another long argument can be
+/// received straight into its own blocks, and need not be copied from the read buffer.
 pub(super) const READ_LEN_AFTER_LONG_ARG: usize = 1024;
 
 /// Up to this length, copying an argument from the read buffer takes less time than another read.
 pub(super) const COPIED_ARG_LEN_MAX: usize = 32 * 1024;
 
-/// The lowest index of an argument that may get its own blocks. Earlier arguments are command names and keys.
+/// The lowest index of an argument that may be received straight into the store's blocks. Earlier arguments are command
+/// names and keys.
 const LONG_ARG_INDEX_MIN: usize = 2;
 
 /// A long argument that is being received.
@@ -38,7 +39,7 @@ pub(super) struct IncomingArg {
 }
 
 impl Connection {
-    /// Whether the incomplete request ends in an argument that is long enough for its own blocks.
+    /// Whether the incomplete request ends in an argument that is long enough to be received into separate blocks.
     pub(super) fn ends_in_long_arg(&self, worker: &Worker) -> bool {
         !self.has_more
             && self.long_arg.is_none()

@@ -29,15 +29,15 @@ use crate::remote::{
 struct RemoteWaitInterrupts {
     /// Whether the command may take long. Then the client gets its messages meanwhile, and may be unblocked or killed.
     is_blocking: bool,
-    /// Whether reads wait for other clients' loads, until the client sends more.
+    /// Whether more input from the client ends the wait. That applies to reads that wait for another client's load.
     ends_on_client_input: bool,
-    /// Whether the owner was told that the client is killed.
+    /// Whether the client was killed, and the slot's owner was already asked to unblock its command.
     is_killed: bool,
 }
 
 impl Connection {
-    /// Waits until every request of the batch has its reply, and sends the replies. Returns `false` if the connection is
-    /// closed. If a blocking command comes to wait at this node, that becomes the batch's `end`.
+    /// Waits until every request of the batch has its reply, and sends the replies. Returns `false` if the connection
+    /// is closed. If a command ends up blocked at this node instead, sets `end` to `Blocked`.
     pub(super) async fn wait_for_remote(&mut self, key: RemoteBatchKey, end: &mut BatchEnd) -> bool {
         let mut interruptions = with_worker(|worker| {
             let remote = worker.links.batch_mut(key)?;
@@ -82,8 +82,8 @@ impl Connection {
         (self.unsent.is_empty() || self.write_unsent().await) && !self.session.modes.closes
     }
 
-    /// Drives the remote requests. [`Progress::Waiting`]: there is input or a message for a blocked client. `None`: the
-    /// client was killed.
+    /// Drives the remote requests. Returns [`Progress::Waiting`] if the caller has to handle input or a push message of
+    /// the blocked client, and `None` if the client was killed.
     fn poll_remote(
         &mut self,
         cx: &mut Context<'_>,
@@ -97,8 +97,8 @@ impl Connection {
         // Register first, then check. Otherwise an event in between would be missed.
         let has_mail = interruptions.is_blocking && self.session.client.mailbox.register_waker(cx.waker());
         if has_mail && self.session.client.mailbox.is_killed() {
-            // The connection stays until the owner has ended the wait, so that an element which it has popped meanwhile
-            // still reaches the client.
+            // Close at once only if no owner has the command. Otherwise unblock it there and await the reply, so that
+            // an element that was just popped still reaches the client.
             if worker.links.batch_mut(key).is_none_or(|remote| remote.has_unsent_requests()) {
                 return Poll::Ready(None);
             }
@@ -171,7 +171,7 @@ impl Connection {
             return false;
         }
         let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.batch_mut(key)) else { return false };
-        // A command that may block is the only one of its batch.
+        // Parse only the first request: a command that may block is alone in its batch.
         let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
         let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
         let args =
@@ -190,8 +190,8 @@ impl Connection {
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
         if remote.may_take_long() && remote.items.first().is_some_and(|pop| pop.is_write) {
-            // Send queued messages before the reply. This is safe for invalidations, because no client caches a popped
-            // element.
+            // Send all queued push messages before the reply of a blocking pop. An invalidation may safely overtake
+            // that reply, because no client caches a popped element.
             self.queue_push_messages(u64::MAX);
         }
         let are_replies_in_order = remote.are_replies_in_order();

@@ -18,7 +18,8 @@ use tokio::time::{Instant, interval_at};
 use super::{BatchEnd, Connection};
 use crate::remote::worker::{READ_BUF_LEN, Worker, with_worker};
 
-/// A client that has taken no reply for this long is stalled. One that is merely slow is held back by its full socket.
+/// If a client takes no reply for this long, the node reads its further requests into a buffer. Otherwise a client that
+/// writes a whole pipeline before reading would deadlock.
 const STALLED_AFTER: Duration = Duration::from_millis(200);
 
 impl Connection {
@@ -56,7 +57,8 @@ impl Connection {
             if let Poll::Ready(ready) = self.transport.poll_writable(cx) {
                 return Poll::Ready(ready.is_ok());
             }
-            // The later ticks check whether the memory budget has room again.
+            // The first tick marks the client as stalled. Later ticks retry reading ahead, in case memory is free
+            // again.
             let ticks = ticks.get_or_insert_with(|| interval_at(Instant::now() + STALLED_AFTER, STALLED_AFTER));
             while ticks.poll_tick(cx).is_ready() {
                 is_stalled = true;

@@ -59,7 +59,7 @@ impl Connection {
         match unblocked {
             Unblocked::Answered(answer) => self.send_unblocked_reply(answer, blocked.is_silent).await,
             Unblocked::Moved => {
-                // The command waits at the new owner for the remaining time.
+                // Put the command back into the input with its remaining timeout, so that it is sent to the new owner.
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
                 self.pending.splice(0..0, blocked.encode_request(rest_ms));
@@ -107,7 +107,7 @@ impl Connection {
             DelayReason::Thaw => self.node.cluster.guard.wait_open().await,
             DelayReason::Pending(pause) => tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                // Any input from the client ends its reads' wait for other clients' loads.
+                // If the client sends more, its reads stop waiting for other clients to load their keys.
                 () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if !reads.is_over => reads.is_over = true,
             },
         }

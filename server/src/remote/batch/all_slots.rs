@@ -21,7 +21,7 @@ pub(crate) struct AllSlots {
     /// The original request. Each node gets a copy of it.
     request: RemoteRequest,
     missing: SlotMask,
-    /// The number of parts from earlier rounds.
+    /// How many of the batch's requests belong to earlier rounds of asking the nodes, and are already handled.
     earlier_parts: usize,
     /// The slots assigned to each node in this round.
     pub(super) shares: Vec<(Target, SlotMask)>,
@@ -40,8 +40,8 @@ impl RemoteBatch {
         self.request_missing_slots(routing);
     }
 
-    /// Takes the replies of a round, and begins the next. Returns whether the finished round has covered any slot.
-    /// `None`: there is no next round.
+    /// Records which slots the nodes' replies cover, and asks again for the rest. Returns whether these replies have
+    /// made progress. `None`: the command is complete, or has failed.
     pub(crate) fn next_all_slots_round(&mut self, routing: &Routing) -> Option<bool> {
         let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
         let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);
@@ -65,8 +65,8 @@ impl RemoteBatch {
                         self.replies.extend(reply.bytes());
                     }
                 }
-                // An error ends the command. So does a read's reply from a node of release 0.1: it does not name the
-                // covered slots, so another round would list the same keys again.
+                // The reply names no covered slots: it is an error, or a read's reply from release 0.1. Stop asking,
+                // because another round could list the same keys again.
                 None => is_last = true,
             }
             self.items.push(item);

@@ -15,7 +15,7 @@ use rondache_request::{
 
 use super::{Kind, NewRequest, RemoteBatch, State, write_failure};
 
-/// The pause between two rounds is a quarter of the time waited so far, within these limits.
+/// Bounds of the pause before all keys are polled again. The pause is a quarter of the time waited so far.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(1);
 const PROBE_PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -24,13 +24,13 @@ const PROBE_PAUSE_MAX: Duration = Duration::from_millis(50);
 pub(crate) struct CrossSlotBlockingPop {
     db: Database,
     args: OwnedArgs,
-    /// The argument index of the key that is being probed.
+    /// The argument index of the key that is being polled with a non-blocking pop.
     key: usize,
-    /// When the first probe returned.
+    /// When the first attempt to pop returned. The timeout counts from then.
     since: Option<Instant>,
     /// The command's timeout. `None`: no limit.
     timeout: Option<Duration>,
-    /// The reply after CLIENT UNBLOCK, unless the running probe takes an element.
+    /// Set by CLIENT UNBLOCK: the reply to send, unless the pop that is under way returns an element.
     stopped_with: Option<&'static [u8]>,
     new_request: NewRequest,
 }
@@ -46,7 +46,7 @@ impl CrossSlotBlockingPop {
         self.args.as_args()
     }
 
-    /// The reply of a probe that found nothing, and of the command at its timeout.
+    /// The reply of a pop that found nothing, and of the whole command at its timeout.
     fn null_reply(&self) -> &'static [u8] {
         if self.new_request.manner.is_resp3 { b"_\r\n" } else { b"*-1\r\n" }
     }
@@ -65,7 +65,7 @@ impl CrossSlotBlockingPop {
 }
 
 impl RemoteBatch {
-    /// Adds the probe of the current key.
+    /// Adds a request that tries to pop from the current key. It is wrapped in MULTI and EXEC, so that it cannot block.
     pub(crate) fn push_probe(&mut self) {
         let Kind::FirstReady(waiting) = std::mem::take(&mut self.kind) else { return };
         let args = waiting.args();
@@ -78,7 +78,7 @@ impl RemoteBatch {
         self.kind = Kind::FirstReady(waiting);
     }
 
-    /// Takes the result of a probe. Returns the time of the next one. `None` if the command has its reply now.
+    /// Handles the reply to a non-blocking pop. Returns when to try the next key, or `None` if the command is finished.
     pub(crate) fn handle_probe_reply(&mut self, now: Instant) -> Option<Instant> {
         let Kind::FirstReady(mut waiting) = std::mem::take(&mut self.kind) else { return None };
         let mut reply = Vec::new();
@@ -99,7 +99,7 @@ impl RemoteBatch {
         None
     }
 
-    /// Ends the wait (CLIENT UNBLOCK). A probe that is on its way is awaited, or its element would be lost.
+    /// Ends the wait (CLIENT UNBLOCK). A pop that was already sent is awaited, or its element would be lost.
     pub(crate) fn stop_probing(&mut self, with_error: bool) {
         let Kind::FirstReady(waiting) = &mut self.kind else { return };
         waiting.stopped_with = Some(if with_error { UNBLOCKED_ERROR } else { waiting.null_reply() });

@@ -58,12 +58,12 @@ pub(crate) struct RemoteBatch {
     pub(crate) gathers: Vec<SplitCommand>,
     /// The number of requests that have neither a reply nor a failure.
     pub(crate) unresolved: usize,
-    /// Writes on this node that replicas must confirm before any reply is sent. If `nth` is set, it is an index into
-    /// `items`.
+    /// Writes that ran on this node, and that replicas must confirm before any reply is sent. A write's `nth` field, if
+    /// set, is the index of its request in `items`.
     pub(crate) unacked: Vec<UnackedWrite>,
-    /// The slots' positions after the requests' writes.
+    /// The replication position of each written slot, for a later WAIT.
     pub(crate) written: Vec<WrittenSlot>,
-    /// The limit for `replies`. It is determined when they first exceed [`BUFFERED_REPLY_BYTES_MAX`].
+    /// The size limit for `replies`. It is computed only once they exceed [`BUFFERED_REPLY_BYTES_MAX`].
     pub(crate) replies_len_max: Option<usize>,
     pub(crate) schedule: RetrySchedule,
     pub(crate) kind: Kind,
@@ -80,12 +80,13 @@ pub(crate) struct RetrySchedule {
     pub(crate) began: Instant,
     /// The end of all attempts. `None`: no limit (blocking commands).
     pub(crate) deadline: Option<Instant>,
-    /// Whether the deadline was extended once for reads that were queued behind writes that failed for lack of
-    /// replicas.
+    /// Whether the deadline was already extended. That happens once, so that reads can still run after the writes
+    /// before them have timed out waiting for replicas.
     pub(crate) is_extended: bool,
     /// When rejected requests are sent again, unless routes change earlier.
     pub(crate) retry_at: Option<Instant>,
-    /// The pause before the next attempt, if an owner has replied that a request is pending.
+    /// The pause before the next attempt. Set if an owner has no reply yet, and has asked for the request to be
+    /// repeated.
     pub(crate) pause: Option<Duration>,
     /// How often requests were rejected or lost. Determines the pause before the next attempt.
     pub(crate) tries: u32,
@@ -93,7 +94,7 @@ pub(crate) struct RetrySchedule {
     pub(crate) frames: u16,
     /// The counter of route changes at the last dispatch.
     pub(crate) seen_changes: u64,
-    /// This batch's contribution to `Links::parked_bytes`.
+    /// The request bytes that this batch has added to `Links::parked_bytes`, the total that waits for slot owners.
     pub(crate) parked_bytes: usize,
     pub(crate) waker: Option<std::task::Waker>,
 }
@@ -143,7 +144,7 @@ pub(crate) enum Kind {
     Everywhere,
     /// A command on all keys, such as KEYS or FLUSHALL.
     AllSlots(Box<AllSlots>),
-    /// A transaction that spans slots, selects a database, or keeps its watch.
+    /// A transaction that spans slots, contains SELECT, or needs the client's local WATCH until it has run.
     Transaction(Transaction),
 }
 
@@ -156,7 +157,8 @@ impl Default for Kind {
 /// The state of [`Kind::Plain`].
 #[derive(Debug, Default)]
 pub(crate) struct PlainBatchState {
-    /// Set if there are reads that may wait for other clients' loads. Anything that the client sends ends that wait.
+    /// Set if reads of the batch may wait for other clients to load their keys. Any input from the client ends that
+    /// wait.
     pub(crate) reads: Option<WaitingReads>,
     /// Whether there is a WATCH of a client that watched no keys at other nodes before.
     pub(crate) begins_watch: bool,
@@ -165,9 +167,9 @@ pub(crate) struct PlainBatchState {
 /// The state of a batch's reads that may wait for other clients to load their keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitingReads {
-    /// How long the client had waited before the batch began (ms).
+    /// How long the client had already waited for such loads before this batch began.
     pub(crate) waited_before_ms: u32,
-    /// Whether an owner has let one of the reads wait.
+    /// Whether an owner has made one of the reads wait for another client's load.
     pub(crate) has_waited: bool,
     /// Whether the reads must not wait any longer.
     pub(crate) is_over: bool,
@@ -236,7 +238,8 @@ impl RemoteBatch {
         Some(Preface { turn, client: self.client.clone(), slots })
     }
 
-    /// Drops the requests that are addressed to dead nodes. For a WAIT they fail instead, which counts as no replica.
+    /// Fails the waiting requests that are addressed to dead nodes. A command on all nodes or all keys drops them
+    /// instead.
     pub(crate) fn drop_dead_targets(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
         for index in (0..self.items.len()).rev() {
             let item = &self.items[index];
@@ -263,7 +266,7 @@ impl RemoteBatch {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
-    /// Records that the owner has reported a request as pending, and sets the pause before it is sent again.
+    /// Records that the owner has no reply to a request yet, and sets the pause before the request is sent again.
     pub(crate) fn mark_pending(&mut self, index: usize, now: Instant) {
         self.set_request_state(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
@@ -282,7 +285,8 @@ impl RemoteBatch {
         u32::try_from(now.saturating_duration_since(self.schedule.began).as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// Stops the reads from waiting for other clients' loads: the client has got a lease, or has sent more.
+    /// Stops the reads from waiting for other clients' loads: this client must load a key itself, or has sent more
+    /// requests.
     pub(crate) fn end_read_wait(&mut self) {
         let Some(reads) = self.waiting_reads_mut().filter(|reads| !reads.is_over) else { return };
         reads.is_over = true;
@@ -425,11 +429,13 @@ pub(crate) struct RemoteRequest {
     /// The sequence number in the request's write id. Assigned when the request is first sent or run.
     pub(crate) number: u64,
     pub(crate) state: State,
-    /// The slot's route at the last attempt. While it is the same, an early retry is useless.
+    /// The slot's route at the last attempt. The request is retried before its backoff ends only if the route has
+    /// changed.
     pub(crate) seen: Option<Route>,
     /// Whether a node that did not reply may have executed the request.
     pub(crate) may_have_run: bool,
-    /// The command's index, if the request may share a reply with identical reads. Only a first attempt may.
+    /// The index in the command table, if this read may share one reply with identical reads. Cleared after its first
+    /// attempt.
     pub(crate) mergeable_as: Option<u16>,
     /// The last two peers that received the request and did not reply. Not recorded for a blocking request, which may
     /// outlast any number of owners.
@@ -472,8 +478,8 @@ pub(crate) struct NewRequest {
 }
 
 impl RemoteBatch {
-    /// Fails the writes that wait for replicas, and the writes behind them on the same slots. Returns whether reads
-    /// waited behind these writes and can run now.
+    /// Fails the writes whose slots have too few replicas, and all other waiting writes to those slots. Returns whether
+    /// reads were queued behind them, and can run now.
     pub(crate) fn fail_lacking_replicas(&mut self) -> bool {
         let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_replicas;
         let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
@@ -585,13 +591,13 @@ impl RemoteBatch {
         }
     }
 
-    /// Replaces the local replies of unconfirmed writes with errors: these writes have no id that another owner could
-    /// check.
+    /// Replaces the replies of unconfirmed writes in `local` with errors. These writes have no write id, so they cannot
+    /// safely be retried at another owner.
     fn reject_unconfirmed_local(&mut self, unconfirmed: &[UnackedWrite]) {
         let local = unconfirmed.iter().filter(|write| write.nth.is_none() && !write.reply.is_empty());
         let mut ranges: Vec<_> = local.map(|write| (write.reply.clone(), write.failure())).collect();
         ranges.sort_unstable_by_key(|(range, _)| range.start);
-        // A command that wrote to several slots is listed once for each.
+        // Replace each reply only once, although a command that wrote to several slots has an entry for each.
         ranges.dedup_by(|(one, _), (other, _)| one == other);
         // Replace from back to front, so that the earlier ranges stay valid.
         for (range, failure) in ranges.into_iter().rev() {

@@ -30,13 +30,13 @@ use rondache_request::{
 use super::{Kind, NO_SLOT, NewRequest, RemoteBatch, Target};
 use crate::remote::merge::{SplitCommand, is_success_reply, may_have_run};
 
-/// The reply to commands whose stage was not started.
+/// The reply to commands of a cross-slot transaction that were not sent, because an earlier part of it failed.
 const STAGE_SKIPPED_ERROR: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
 
 /// The state of [`Kind::Transaction`].
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    /// The transaction's units, one per slot. Set only if it spans several slots.
+    /// The transaction's commands, grouped by slot. Set only if it spans several slots.
     pub(crate) units: Option<Box<CrossSlotTransaction>>,
     /// The database that the connection uses from now on, if the transaction is executed.
     pub(crate) selects: Option<usize>,
@@ -45,12 +45,13 @@ pub(crate) struct Transaction {
 }
 
 impl RemoteBatch {
-    /// The units of a transaction over several slots.
+    /// The transaction's commands grouped by slot, if the batch is a transaction over several slots.
     pub(super) fn cross_slot_transaction(&self) -> Option<&CrossSlotTransaction> {
         if let Kind::Transaction(transaction) = &self.kind { transaction.units.as_deref() } else { None }
     }
 
-    /// Starts the next stage of a transaction over several slots. Returns `false` if there is none, or if it must not run.
+    /// Queues the next group of per-slot parts of a cross-slot transaction. Returns `false` if none is left, or if an
+    /// earlier part has failed.
     pub(crate) fn start_stage(&mut self) -> bool {
         let mut kind = std::mem::take(&mut self.kind);
         let has_started = match &mut kind {
@@ -67,7 +68,8 @@ impl RemoteBatch {
     }
 }
 
-/// The stages of a cross-slot transaction, in the order in which their units run.
+/// The order in which the per-slot parts of a cross-slot transaction run. A stage starts when all earlier ones have
+/// succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Watched,
@@ -87,12 +89,12 @@ struct SlotUnit {
     requests: Vec<u8>,
     /// The number of commands.
     len: u32,
-    /// The database that its next command would use.
+    /// The database that is selected after the commands in `requests`.
     db: usize,
     is_write: bool,
 }
 
-/// The location of a command's reply: an element of a unit's EXEC reply.
+/// Where a command's reply is: in which slot's EXEC reply (`unit`), and at which index of that array.
 #[derive(Clone, Copy, Debug)]
 struct ReplyLocation {
     unit: u32,
@@ -108,17 +110,18 @@ struct Command {
     is_write: bool,
 }
 
-/// A transaction over several slots, and its progress. It is the only command of its [`RemoteBatch`], whose requests
-/// are its units.
+/// A transaction over several slots, and its progress. Each slot's commands form a *unit*: one MULTI … EXEC request in
+/// a [`RemoteBatch`] that holds nothing else.
 ///
 /// Bound: the client's query buffer limit, which has limited the queued commands.
 #[derive(Debug)]
 pub(crate) struct CrossSlotTransaction {
-    /// The units, sorted by stage. A started unit is empty, because its commands have moved into a remote request.
+    /// The commands of each slot, in the order in which the slots run. Starting one moves its bytes into a remote
+    /// request.
     units: Vec<SlotUnit>,
     commands: Vec<Command>,
     new_request: NewRequest,
-    /// The client id under which the first unit's owner holds the WATCH. `Some(0)`: the entry node holds it.
+    /// The client id under which the watched slot's owner holds the WATCH. `Some(0)`: the entry node holds it.
     watch: Option<u64>,
 }
 
@@ -202,7 +205,7 @@ impl CrossSlotTransaction {
         self.sort_by_stage();
     }
 
-    /// Puts the units into the order of their stages.
+    /// Sorts the per-slot parts into their order of execution, and updates the commands' references to them.
     fn sort_by_stage(&mut self) {
         let mut order: Vec<u32> = (0..self.units.len() as u32).collect();
         order.sort_by_key(|index| self.units[*index as usize].stage);
@@ -214,12 +217,13 @@ impl CrossSlotTransaction {
         }
     }
 
-    /// The slots of all units.
+    /// The slots that the transaction uses.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u16> {
         self.units.iter().map(|unit| unit.slot).filter(|slot| *slot != NO_SLOT)
     }
 
-    /// Adds the requests of the next stage to `remote`, if the stages before it have succeeded. Returns whether it did.
+    /// Adds one MULTI … EXEC request to `remote` for each slot that runs next, if all earlier requests have succeeded.
+    /// Returns whether it added any.
     pub(crate) fn start_stage(&mut self, remote: &mut RemoteBatch) -> bool {
         let started = remote.items.len();
         let Some(stage) = self.units.get(started).map(|unit| unit.stage) else { return false };
@@ -282,8 +286,8 @@ impl CrossSlotTransaction {
     }
 }
 
-/// Whether the reply shows that the unit was executed. Otherwise the reply is an error, or null because a watched key
-/// has changed.
+/// Whether a reply of EXEC shows that the commands ran. Otherwise it is an error, or null because a watched key has
+/// changed.
 pub(super) fn is_exec_success(reply: &[u8]) -> bool {
     reply.starts_with(b"*") && !reply.starts_with(b"*-")
 }
@@ -295,7 +299,7 @@ fn write_part(part: Result<&[u8], ForwardFailure>, reply: &mut ReplyWriter<'_>) 
     }
 }
 
-/// The replies to a unit's commands, or the error that the unit got instead.
+/// Splits a reply of EXEC into the replies of its commands. Returns it whole as `Err` if the transaction did not run.
 fn split_exec_reply(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     if !is_exec_success(reply) {
         return Err(reply);
@@ -310,13 +314,13 @@ fn split_exec_reply(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     Ok(elements)
 }
 
-/// Whether the command is DEL or UNLINK. They are the only split writes whose replies are summed.
+/// Whether the command is DEL or UNLINK, recognised as the only writes that are split by slot and sum their replies.
 fn deletes_keys(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) && matches!(spec.spread, Spread::Split(Merge::Sum))
 }
 
-/// The earliest stage in which a command may run. Commands that wake a consumer run after the writes that the consumer
-/// may look for.
+/// How early a command may run in a cross-slot transaction. Publishing and writes to queues come late, so that the
+/// consumer they wake finds the transaction's other writes.
 fn earliest_stage(spec: &CommandSpec) -> Stage {
     match spec.group {
         Group::PubSub => Stage::Publishing,

@@ -29,9 +29,11 @@ use smallvec::SmallVec;
 use super::{Link, Links, RemoteBatchKey};
 use crate::remote::batch::{RemoteBatch, State};
 
-/// The size of a link's table of latest reads, which is indexed by slot modulo this.
+/// The number of buckets in which a link remembers its latest queued reads, to find duplicates. Indexed by slot modulo
+/// this.
 const LEADER_BUCKETS: usize = 16;
-/// The longest reply that is shared. Sharing longer ones would bypass the owner's limit on reply bytes per frame.
+/// The longest reply that identical reads may share. Longer ones would bypass the owner's limit on reply bytes per
+/// frame.
 const SHARED_REPLY_LEN_MAX: usize = 64 * 1024;
 
 /// A queued read whose reply identical reads may share.
@@ -45,8 +47,8 @@ struct ShareableRead {
     place: (u64, usize),
 }
 
-/// The requests of one batch that share the reply of one queued read. They get a frame number, although no frame is
-/// sent for them.
+/// The requests of one batch that are not sent, but get a copy of an identical queued read's reply. `frame` is a dummy
+/// frame number by which they are found in their batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MergedReads {
     key: RemoteBatchKey,
@@ -54,14 +56,15 @@ pub(super) struct MergedReads {
     nth: usize,
 }
 
-/// All requests that share the replies of one frame's reads. Bound: one for each waiting batch and read.
+/// The requests that get copies of one frame's replies. Bound: one entry for each waiting batch and read.
 pub(super) type FrameMergedReads = SmallVec<[MergedReads; 4]>;
 
 /// The latest reads in a link's queue.
 #[derive(Debug, Default)]
 pub(super) struct ShareableReads([ShareableRead; LEADER_BUCKETS]);
 
-/// The merged reads that were not counted yet. Their owners have not seen them, so the entry node counts them.
+/// Pending statistics of reads that got a copy of an identical read's reply. They never reach the slot's owner, so the
+/// entry node counts them.
 #[derive(Debug, Default)]
 pub(super) struct MergedReadStats {
     /// The number of merged reads, by command and by hit or miss.
@@ -70,7 +73,7 @@ pub(super) struct MergedReadStats {
     samples: [HotKeySample; 16],
 }
 
-/// One read that was drawn to stand for several (reservoir sampling).
+/// A key that was picked at random from `reads` reads, and is credited with all of them (reservoir sampling).
 #[derive(Debug, Default)]
 struct HotKeySample {
     db: u8,
@@ -147,8 +150,7 @@ impl Link {
         frame
     }
 
-    /// Resets the requests that share replies of a discarded frame, so that they are sent again. They all belong to
-    /// `remote`.
+    /// Marks the requests that awaited copies of the discarded frame's replies as unsent. They all belong to `remote`.
     pub(super) fn requeue_merged_reads(&mut self, id: u64, remote: &mut RemoteBatch) {
         self.leaders.clear();
         self.followers
@@ -183,8 +185,8 @@ impl Links {
                     continue;
                 }
                 command = item.mergeable_as.take().unwrap_or(command);
-                // Do not share a miss. The shield must see each reader of a missing key, because a FETCH may be loading
-                // it.
+                // If the shield is in use (`reader != 0`), send the read itself instead of copying a miss. The owner
+                // must see each reader of a missing key, because a FETCH may be loading it.
                 let state = match bytes.filter(|bytes| item.manner.reader == 0 || !is_miss(bytes)) {
                     Some(bytes) => State::Done { from, len: bytes.len() },
                     None => State::Waiting,

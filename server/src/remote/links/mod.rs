@@ -52,13 +52,13 @@ pub(crate) struct Links {
     #[expect(clippy::vec_box, reason = "the boxes themselves are what is reused")]
     spare: Vec<Box<RemoteBatch>>,
     decided: SlotDecisions,
-    /// Bytes of requests that wait for owners.
+    /// The bytes of all requests that wait for a retry, for example because their slot has no reachable owner.
     parked_bytes: usize,
     /// Peers whose links need a task.
     to_start: Vec<PeerIndex>,
-    /// Maps a client's id to the nodes that hold state for that client.
+    /// Maps a client's id to the nodes that hold state for it, such as a WATCH or a blocked command.
     holders: HashMap<u64, Vec<PeerIndex>>,
-    /// Whether the worker's timer task ([`timer`](super::socket)) runs.
+    /// Whether the worker's timer task (`run_timer`) has been started.
     pub(crate) has_timer: bool,
     /// When the timer task runs next.
     next_tick: Instant,
@@ -142,8 +142,8 @@ impl Links {
         }
     }
 
-    /// Sends a message about a client to a node that keeps state for it. If there is no connection, nothing is sent,
-    /// because that node has already dropped the state.
+    /// Sends a message to a node that holds state for a client, such as a WATCH. Sends nothing if the link is down,
+    /// because the node drops that state when the connection ends.
     fn send_to_state_holder(&mut self, peer: PeerIndex, kind: u8, payload: &[u8]) {
         let link = self.link(peer);
         if link.state == LinkState::Running {
@@ -190,7 +190,8 @@ impl Links {
         }
     }
 
-    /// Counts the memory of the queues that have grown, so that no keys are evicted for it.
+    /// Counts the send queues' capacity beyond `QUEUE_BYTES_KEPT` as in-flight memory, so that no keys are evicted for
+    /// it.
     pub(crate) fn count_memory(&mut self, memory: &Memory) {
         let bytes = self.links.iter().map(|link| link.out.capacity()).sum::<usize>().saturating_sub(QUEUE_BYTES_KEPT);
         if bytes != self.counted_bytes {
@@ -273,18 +274,19 @@ struct Link {
     queued: u64,
     /// The part of `queued` that the socket has accepted.
     written: u64,
-    /// Frames without a reply, and where in the byte stream each ends.
+    /// Maps the id of each frame that awaits a reply to its end offset in the link's byte stream.
     in_flight: HashMap<u64, u64>,
     leaders: ShareableReads,
-    /// Requests that share replies, by the id of the frame in `in_flight` that they wait for.
+    /// Reads that were not sent because an identical read was queued, by the id of the frame whose reply they will
+    /// copy.
     followers: HashMap<u64, FrameMergedReads>,
     waker: Option<std::task::Waker>,
     /// Batches that wait for room in `out`.
     wants_room: Vec<RemoteBatchKey>,
     is_dead: bool,
-    /// Whether the peer was asked, over the current connection, to report changes of its keys.
+    /// Whether the peer was asked, over the current connection, to report changed keys for client-side caching.
     reports_changes: bool,
-    /// When the first frame after the last reply was queued.
+    /// Since when requests have waited without any reply from the peer.
     silent_since: Option<Instant>,
 }
 
@@ -336,8 +338,8 @@ impl RemoteBatchKey {
 struct BatchCell {
     generation: u32,
     remote: Option<Box<RemoteBatch>>,
-    /// A lower bound for the write id numbers of this batch. `None` if the batch may block indefinitely, so that it
-    /// does not keep owners from forgetting later write ids.
+    /// The lowest write id number that this batch may still retry. `None` for a batch that may block indefinitely,
+    /// which would otherwise force owners to remember all later writes.
     write_number_min: Option<u64>,
 }
 
@@ -389,7 +391,7 @@ impl Links {
         let mut remote = place.remote.take()?;
         (place.generation, place.write_number_min) = (key.next_generation(), None);
         self.free.push(key.index);
-        // Cleared, so that the bytes are subtracted only once.
+        // Reset the batch's count while subtracting it, so that a reused batch does not subtract it again.
         self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
         Some(remote)
     }
@@ -428,8 +430,8 @@ pub(crate) enum RoutingDecision {
     Peer(PeerIndex),
 }
 
-/// The routing decision for each slot during one dispatch. Few requests of a batch share a slot, so the set answers
-/// most lookups and the list is rarely searched.
+/// Where each slot's requests go during one `dispatch` call. `slots` quickly rules out slots without a decision, which
+/// is the usual case, so `list` is rarely searched.
 #[derive(Debug, Default)]
 pub(crate) struct SlotDecisions {
     slots: SlotSet,
@@ -458,7 +460,7 @@ impl SlotDecisions {
     }
 }
 
-/// While a script blocks a peer, no further requests are sent over a link on which it has not replied for this long.
+/// If a peer runs a long script and has not replied on a link for this long, new requests for it fail with `BUSY`.
 const BUSY_PEER_SILENCE_MAX: Duration = Duration::from_millis(100);
 
 /// A frame that is being written.
@@ -494,7 +496,8 @@ impl Links {
         self.decided.clear();
         let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
-        // The slots of the requests that share the replies of other reads.
+        // The slots in which a read awaits a copy of another read's reply. Later requests for them must not overtake
+        // it.
         let mut following = SmallVec::<[u16; 4]>::new();
         for index in 0..remote.items.len() {
             let item = &mut remote.items[index];
@@ -516,8 +519,8 @@ impl Links {
                 _ if remote.items[index].was_lost_at_two_dead_peers(routing) => {
                     remote.fail_if_unsent(index, ForwardFailure::TwoDeaths);
                 }
-                // Fail with BUSY, except for SCRIPT KILL. The kill also travels through the cluster thread, and its
-                // request gets a reply once the script has ended.
+                // Fail with BUSY if a script holds up the peer. Still send SCRIPT KILL (`Merge::AnyOk`): a separate
+                // control message ends the script, and then the peer replies.
                 RoutingDecision::Peer(peer)
                     if self.is_peer_blocked_by_script(peer, routing, now)
                         && !remote.gathers.iter().any(|gather| gather.merge == Merge::AnyOk) =>
@@ -585,7 +588,8 @@ impl Links {
                 self.decided.set(item.slot, decision);
                 return decision;
             }
-            // An earlier request of the slot went to another node. Its reply must arrive first.
+            // Hold the request if an earlier one for its slot waits or went to another node, so that they stay in
+            // order.
             (Target::Replica(peer), Some(decision)) => {
                 return if is_for(decision, peer) { decision } else { RoutingDecision::Hold };
             }
@@ -698,7 +702,8 @@ impl Links {
             encoder.finish(&mut link.out);
             if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
                 link.requeue_merged_reads(id, remote);
-                // Send an empty preface, so that the dropped frame's preface does not apply to the next frame.
+                // The frame was too long and is dropped. Cancel the context (`PREFACE`) queued for it with an empty
+                // one, or the peer would apply it to the next frame.
                 put_small_frame(&mut link.out, kind::PREFACE, &[]);
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
@@ -754,7 +759,7 @@ fn assign_replies(
         let (status, len) = items.next().ok_or(BadReply::WrongCount)?;
         has_any = true;
         match status {
-            // This request ran after a lost write of the same slot and saw its effect, so it is lost as well.
+            // Retry this request, too: it ran after a write to the same slot that a change of owner has lost.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
             Status::Done | Status::Leased => {
                 answered.has_progress = true;
@@ -789,7 +794,7 @@ fn assign_replies(
     match items.next() {
         None => Ok(Some(answered)),
         Some(_) if has_any => Err(BadReply::WrongCount),
-        // An outdated reply to an earlier poll of a WAIT.
+        // No request awaits this frame, as with a late reply to an earlier poll of a WAIT. Ignore it.
         Some(_) => Ok(None),
     }
 }
@@ -810,7 +815,7 @@ impl Links {
             self.reply_to_merged_reads(peer, reply.id, Some(&reply));
         }
         let (key, frame) = RemoteBatchKey::of_frame(reply.id);
-        // The client may be gone, or may have got an error at its deadline.
+        // Ignore the reply if its batch has ended, because the client has left or the deadline has passed.
         let Some(remote) = self.batch_mut(key) else { return Ok(()) };
         let Some(answered) = assign_replies(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let ReplySummary { has_progress, is_refused, lacks_replicas } = answered;
@@ -931,8 +936,8 @@ impl Links {
         }
     }
 
-    /// Schedules a retry of requests that an owner has reported as pending. That reply shows that the owner is alive,
-    /// so the deadline restarts. The owner limits how long a read may wait.
+    /// Schedules a retry of requests for which the owner has no reply yet, such as reads that wait for a load. Restarts
+    /// the deadline, because the owner is alive and limits that wait itself.
     pub(crate) fn schedule_pending_retry(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
         let Some(remote) = self.batch_mut(key) else { return };
         let Some(pause) = remote.schedule.pause.take() else { return };
@@ -960,7 +965,8 @@ impl Links {
     /// Parks requests that could not be sent, until a route changes or the backoff ends. Fails them instead if that
     /// would exceed `PARKED_BYTES_MAX`.
     fn park_batch(&mut self, remote: &mut RemoteBatch, now: Instant) {
-        // A transaction over several slots grows with each stage.
+        // Count only the bytes added since the batch was last parked: a cross-slot transaction adds requests as it
+        // runs.
         let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
         if new_bytes > 0 {
             if self.parked_bytes + new_bytes > PARKED_BYTES_MAX {
@@ -992,7 +998,7 @@ impl Links {
     }
 
     /// Wakes the batches whose retry or deadline is due, or whose slots have other routes. Also follows changes of the
-    /// peers, shrinks idle queues, and advances the low-water mark of write ids.
+    /// peers, shrinks idle queues, and updates the lowest write id that may still be retried.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
         let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);

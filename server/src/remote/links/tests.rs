@@ -295,7 +295,7 @@ fn waiting_bytes_are_subtracted_exactly_once() {
         let ended = links.remove(key).unwrap();
         links.recycle_batch(ended);
         assert_eq!(links.parked_bytes, 0);
-        // The same `RemoteBatch` again, this time without waiting.
+        // Reuse the recycled batch for a request that is not parked. Its old bytes must not be subtracted again.
         let key = insert_write_batch(&mut links, &[2]);
         links.dispatch(key, &routing, now, &mut Vec::new());
         let ended = links.remove(key).unwrap();

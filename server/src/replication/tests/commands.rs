@@ -4,7 +4,8 @@ use rondache_protocol::command::{self, Flags};
 
 use super::*;
 
-/// Commands on one type, separated by commas. [`expand_pattern`] explains the capital letters.
+/// Comma-separated command templates, one string per data type. [`expand_pattern`] replaces capital letters with random
+/// arguments.
 const PATTERNS_BY_TYPE: [&str; 6] = [
     "set K M, set K M px T, set K N nx get, set K M ifeq M, set K M keepttl, getex K px T, getex K persist, \
      getex K pxat 1, getdel K, psetex K T M, msetex 2 K M K M px T, msetnx K M K N, delifeq K M, delex K, \
@@ -87,7 +88,7 @@ fn replica_equals_its_owner_after_every_command() {
             now_ms += rng.u64(..3);
             let patterns: Vec<_> = if rng.u8(..5) == 0 { PATTERNS_FOR_ANY_TYPE } else { family }.split(", ").collect();
             let line = expand_pattern(patterns[rng.usize(..patterns.len())], &mut rng, now_ms);
-            // No command blocks inside a transaction.
+            // Wrap the command in a transaction, so that a blocking command returns at once.
             for line in ["MULTI", &line, "EXEC"] {
                 world.0[0].run_at(now_ms, line);
             }

@@ -31,7 +31,7 @@ impl StepTimings {
         result
     }
 
-    /// Prints the steps so far, and forgets them. Returns whether they were short enough.
+    /// Prints a summary of the recorded times, and clears them. Returns whether none exceeded `STEP_CPU_TIME_MAX`.
     fn report_and_check_limit(&mut self, what: &str) -> bool {
         let steps = std::mem::take(&mut self.0);
         let (longest, slow) = (steps.iter().max(), steps.iter().filter(|step| **step > STEP_CPU_TIME_MAX).count());
@@ -87,7 +87,7 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     assert!(is_fast);
 }
 
-/// For each type: the command that adds the element `#`, and writes that move elements.
+/// For each type: the command that adds an element, and further writes. `#` is replaced with a number.
 const COLLECTION_COMMANDS: [(&str, &[&str]); 6] = [
     ("HSET {t}hash # v#", &["HDEL {t}hash #", "HPEXPIRE {t}hash 9# FIELDS 1 #", "PEXPIRE {t}hash 9999#"]),
     ("SADD {t}set m#", &["SPOP {t}set", "SMOVE {t}set {t}few m#"]),
@@ -128,7 +128,7 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
             assert!(world.0[0].replication.get_or_open_stream(replica, slot).lag(0).bytes < 64 * 1024);
             (0..rng.u64(..=seed)).for_each(|_| write_to_a_collection(&mut world, &mut rng));
             world.deliver_all_frames();
-            // A failover at this moment must not show half a list.
+            // During the copy the replica must have the whole list or none of it, because a failover could expose it.
             let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::background_at(NOW_MS));
             let key = ks.key(b"{t}list");
             ks.hold_shard(key.shard());
@@ -186,7 +186,7 @@ async fn worker_serves_others_while_it_receives_a_large_slot() {
         (world.0[0].replication.get_or_open_stream(replica, slot), Vec::new(), Vec::new());
     stream.take_frames(&mut frames, usize::MAX);
     frames.iter().for_each(|taken| frame::encode(&mut bytes, link::KIND_RECORDS, 0, &taken.bytes, 1 << 20).unwrap());
-    // A connection that never makes its reader wait.
+    // All input is ready at once, so other tasks run only if `receive` yields by itself.
     let connection = tokio::io::join(&bytes[..], Vec::new());
     tokio::select! {
         biased;

@@ -14,7 +14,7 @@ use tokio::{
 use super::*;
 use crate::replication::{inbound::CHECKS_UNTIL_ABANDONED, link};
 
-/// Each connection carries this many bytes more than the one before it, so that every frame arrives in the end.
+/// Each new connection breaks this many bytes later than the previous one, so that every frame arrives in the end.
 const EXTRA_BYTES_PER_CONNECTION: u64 = 1500;
 
 /// Connects the first node's streams to the second. Connection number `n` breaks after `len_max(n)` bytes. Returns the

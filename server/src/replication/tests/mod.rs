@@ -46,7 +46,7 @@ use super::{
 /// The time at which the tests begin.
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// A database that is whole by default.
+/// A database that by default has all its keys in one slot.
 const WHOLE_DB: usize = 8;
 
 struct TestNode {
@@ -266,7 +266,8 @@ impl World {
         self.assert_nothing_to_merge(slot, from, to);
     }
 
-    /// If one of two nodes that are in sync came back to the other, its change list must delete nothing there.
+    /// Asserts that neither node's change list would delete a key of the other, if they were merged as after a
+    /// partition.
     fn assert_nothing_to_merge(&self, slot: u16, a: usize, b: usize) {
         let [a, b] =
             [a, b].map(|at| self.0[at].node.store.with_slot_control(slot, |control| control.changes(usize::MAX, 0)));

@@ -29,7 +29,8 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
         11 | 12 => format!("RENAME {a} {b}"),
         13 => format!("RENAMENX {a} {b}"),
         14 => format!("COPY {a} {b} REPLACE"),
-        // Avoid commands that use another database, whose keys would be in another slot.
+        // In a whole database, replace COPY … DB, MOVE and SELECT with UNLINK: other databases' keys are in other
+        // slots.
         15 | 16 | 46 if db == WHOLE_DB => format!("UNLINK {a}"),
         15 => format!("COPY {a} {b} DB 1"),
         16 => format!("MOVE {a} 1"),
@@ -83,7 +84,7 @@ fn add_filler_keys(node: &mut TestNode) {
     }
 }
 
-/// Nodes of which the first owns the returned slot. With an odd seed it is the slot of a whole database.
+/// Creates the nodes, and returns a slot that the first one owns. With an odd seed it is the slot of a whole database.
 fn world_with_owned_slot(nodes: usize, seed: u64) -> (World, u16) {
     let (mut world, db) = (World::new(nodes, seed), if seed.is_multiple_of(2) { 0 } else { WHOLE_DB });
     world.0.iter_mut().for_each(|node| node.session.db = db);

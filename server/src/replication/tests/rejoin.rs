@@ -132,7 +132,7 @@ fn loser_gets_only_the_keys_that_differ() {
     let mut world = split_brain_world(&Vec::from_iter(common.iter().map(String::as_str)));
     world.0[1].run("SET {t}1 w");
     world.0[1].run("XADD {t}stream 1-1 f v");
-    // Besides the two keys the loser gets the winner's change list, with 22 bytes for each entry.
+    // Only the two changed keys may be transferred, plus the new owner's change list at 22 bytes per entry.
     assert!(heal_partition(&mut world) < 1_000 + 22 * common.len());
     world.assert_same(slot(), 1, 0, "after the heal");
 }
@@ -172,7 +172,7 @@ fn write_that_no_replica_has_confirmed_outdates_nothing() {
 fn refusal_of_an_earlier_record_does_not_end_a_rejoin() {
     let mut world = split_brain_world(&["SET {t}old 1"]);
     let loser = world.id(0);
-    // The loser still owns the slot, and refuses the start of this epoch.
+    // Provoke a refusal: node 0 still believes that it owns the slot, so it refuses the record that starts epoch 3.
     world.0[1]
         .storage
         .execute_order(slot(), Order::Own { epoch: 3, start: EpochStartData::Continued, replicas: vec![loser] });

@@ -176,7 +176,7 @@ async fn a_write_that_waits_for_a_replica_is_confirmed_once_its_slot_is_handed_o
     let mut before = unacked();
     unacked::wait_for_replica_acks(&world.0[0].node, &mut before, ACK_TIMEOUT).await;
     assert_eq!(before.len(), 1, "there is no replica");
-    // The replica is made and becomes the owner between two checks, so this node never sees it as a replica.
+    // Copy the slot and hand it off while the write is not polling, so that it never sees node 1 as a replica.
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
     let mut after = unacked();
@@ -249,7 +249,7 @@ fn a_replica_is_counted_though_its_slot_is_written_to_all_the_time() {
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].record_last_write_position();
     let written = world.0[0].written.clone();
-    // The first count fixes the stream position that the replica must acknowledge. Later writes do not move it.
+    // The first `confirming_replica_count` fixes the stream position to wait for. Later writes must not move it.
     world.0[0].run(&format!("INCR {KEY}"));
     assert_eq!(world.0[0].confirming_replica_count(&written), 0);
     world.deliver_all_frames();

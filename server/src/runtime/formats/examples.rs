@@ -10,7 +10,8 @@ use serde::de::{
 /// The number of generated values. It is enough to reach all variants of the most deeply nested enum.
 const GENERATED_VALUE_COUNT: usize = 2000;
 
-/// Examples of a type, each with the names of the variants that no earlier one has. The first has the name "".
+/// Example values of a type, each with the enum variants that it is the first to contain. The first value also gets the
+/// name "", which stands for the type itself.
 pub(super) fn covering_all_variants<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
     let (mut source, mut seen, mut examples) = (ExampleDeserializer::default(), BTreeSet::new(), Vec::new());
     for _ in 0..GENERATED_VALUE_COUNT {
@@ -27,7 +28,7 @@ pub(super) fn covering_all_variants<T: DeserializeOwned>() -> Vec<(T, BTreeSet<S
 #[derive(Default)]
 struct ExampleDeserializer {
     number: u8,
-    /// How often each enum has occurred.
+    /// How often each enum was generated, so that its variants are chosen in turn.
     turns: BTreeMap<&'static [&'static str], usize>,
     used: BTreeSet<String>,
 }

@@ -68,7 +68,8 @@ use super::{
 };
 use crate::replication::link::{KIND_ACKS, KIND_RECORDS};
 
-/// Commands that are rewritten for replication, and DUMP, whose payloads fill new replicas and snapshots.
+/// Commands whose output must stay stable across releases: writes whose effects are rewritten for replicas, and DUMP,
+/// whose format slot copies and snapshots use.
 const GOLDEN_COMMANDS: &str = "SET s v EX 100, SET s v KEEPTTL GET, SETEX s 100 v, PSETEX s 100 v, GETEX s EX 50, GETEX s PERSIST, DUMP s, \
     EXPIRE s 100, EXPIRE s -1, SETNX s 1, GETSET s 2, INCRBYFLOAT s 0.5, GETDEL s, MSET {t}a 1 b 2, MSETNX {t}c 1, \
     MSETEX 1 {t}d 1 EX 100, DELIFEQ b 2, DELEX {t}d, INCREX n EX 100, UNLINK n, RENAME {t}a {t}e, COPY {t}e {t}f, MOVE {t}f 1, \
@@ -100,7 +101,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|half| char::from_digit(half.into(), 16)).collect()
 }
 
-/// Adds an example for each variant within a type. An example from the golden file is decoded, and encoded again.
+/// Adds an encoded example of `T` for each nested enum variant. If the golden file has one, decodes and re-encodes that
+/// one instead, so that a changed format shows.
 fn add_message_examples<T: Serialize + DeserializeOwned>(
     lines: &mut ExamplesByFormat,
     stored: &ExamplesByFormat,
@@ -122,8 +124,8 @@ fn add_message_examples<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// Adds a JSON example for each variant within a file's type. A stored example only has to be readable, so a field with
-/// a default may be added.
+/// Adds a JSON example of `T` for each nested enum variant. An example from the golden file only has to parse, so a new
+/// field with a default is allowed.
 fn add_json_file_examples<T: Serialize + DeserializeOwned>(
     lines: &mut ExamplesByFormat,
     stored: &ExamplesByFormat,

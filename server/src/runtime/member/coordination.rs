@@ -52,7 +52,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(20);
 const TICKS_PER_STREAM_CHECK: u64 = 5;
 /// The interval, in ticks, of the heartbeats on idle streams, and of other work that is due once a second.
 pub(super) const TICKS_PER_HEARTBEAT: u64 = 50;
-/// The interval, in ticks, at which the replicas that serve reads are chosen again, and losses are reported.
+/// The interval, in ticks, at which the replicas that serve reads are chosen again, and data loss is reported.
 const TICKS_PER_READ_ROUTE_UPDATE: u64 = 10;
 /// The interval, in ticks, at which the catalog is compared with that of a random member.
 const TICKS_PER_CATALOG_SYNC: u64 = 50;
@@ -65,9 +65,9 @@ const COMMANDS_PER_S_HALVING_HANDOFFS: usize = 16;
 /// is in handoff.
 const HANDOFFS_PER_TICK_WHEN_BUSY: usize = 12;
 
-/// Something that the caller has to do, in the order given.
+/// An action that `Coordination` leaves to its caller, because it does no I/O. Actions must be carried out in order.
 pub(crate) enum Output {
-    /// Send a message to these members. A lost message is sent again later.
+    /// Send a message to these members. Delivery may fail: `Coordination` repeats the message if needed.
     Send(Vec<Identity>, Control),
     /// Change what this node gossips about itself.
     Change(Box<dyn FnOnce(&mut MemberInfo) + Send>),
@@ -87,7 +87,7 @@ pub(crate) struct Coordination {
     pub(super) departure: Option<Departure>,
     pub(super) restart: Restart,
     pub(super) stop: ClusterStop,
-    /// This node's directory id and generation. Needed until the view contains this node.
+    /// This node's directory id and generation. Kept here because the member list does not contain this node at first.
     run: Option<NodeRun>,
     pub(super) counted: LossCounts,
     whole_sizes: WholeDatabaseSizes,
@@ -101,7 +101,7 @@ pub(crate) struct Coordination {
     started: Instant,
     pub(super) view: Arc<View>,
     pub(super) ticks: u64,
-    /// The end of the latest freeze that the coordinator knows of, by the boot clock.
+    /// When this process last resumed from a freeze that the coordinator was notified of, by the boot clock.
     gap_end_ms: u64,
     /// Whether `enter_cluster` has applied the cluster's parameters. The cluster thread may have joined earlier.
     pub(crate) has_entered: bool,
@@ -159,7 +159,8 @@ impl Coordination {
         this
     }
 
-    /// Applies the cluster's parameters and begins the restart, once the node has joined or started a cluster.
+    /// Once the node has joined or started a cluster, adopts its hash seed and whole databases, and begins to restore
+    /// from snapshots if needed.
     pub(crate) fn enter_cluster(&mut self, joined: JoinedCluster, view: Arc<View>) {
         self.has_entered = true;
         let whole = joined.facts.whole_databases;
@@ -173,7 +174,7 @@ impl Coordination {
             });
         }
         if !self.node.store.reseed(joined.facts.hash_seed, whole) {
-            // Until now no slot was served, so the store should be empty.
+            // Reseeding fails only if the store has keys. That should not happen, because no slot was served yet.
             tracing::error!("the node held keys before it was in a cluster; a SCAN may miss some of them");
         }
         let store = &self.node.store;
@@ -242,8 +243,8 @@ impl Coordination {
         self.outputs.push(Output::Send(receivers, message));
     }
 
-    /// Applies a new membership view. The routes are updated first, because the coordinator's orders refer to their
-    /// peers.
+    /// Applies a new member list. The routing learns the peers before the coordinator does, because the coordinator may
+    /// route slots to them at once.
     pub(crate) fn view_changed(&mut self, view: Arc<View>) {
         let before = std::mem::replace(&mut self.view, view.clone());
         if Arc::ptr_eq(&before, &view) {
@@ -347,7 +348,7 @@ impl Coordination {
     fn apply_catalog_changes(&mut self, before: &Arc<NodeSettings>) {
         self.node.cluster.catalog.raise_version_if_due(&self.view, &self.node.settings);
         let cluster = &self.node.settings.load().cluster;
-        // The cluster version may have been raised while this node was joining.
+        // Check compatibility again, because the cluster version may have been raised while this node was joining.
         if let (1.., Err(reason)) = (cluster.version, version::check_compatible(cluster.version, cluster.versions)) {
             tracing::error!("{reason}");
             self.node.cluster.control.loss.get_or_init(|| reason);
@@ -400,7 +401,7 @@ impl Coordination {
     }
 
     pub(crate) fn tick(&mut self) {
-        // An idle node has one tick a second, in which everything is due.
+        // An idle node ticks only once a second. Round the counter up, so that all periodic work runs in that tick.
         self.ticks =
             (self.ticks + 1).next_multiple_of(if self.node.activity.is_idle() { TICKS_PER_HEARTBEAT } else { 1 });
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
@@ -410,8 +411,8 @@ impl Coordination {
         let awaited = self.node.cluster.awaited.slots();
         self.with_coordinator(|coordinator, io| coordinator.prioritize_replication(io, &awaited));
         self.with_coordinator(|coordinator, io| coordinator.tick(io));
-        // A node that found no cluster at its seeds may have missed one. Keep all its changes, which a later merge
-        // would need.
+        // Do not trim the change lists of a node that has seeds but is alone. It may have missed an existing cluster,
+        // and merging into that needs all its changes.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
         self.storage.maintain_change_lists(self.coordinator.is_stable() && !may_merge);
         if self.ticks.is_multiple_of(TICKS_PER_STREAM_CHECK) {

@@ -21,12 +21,12 @@ use rondache_system::clock;
 
 use super::coordination::{Coordination, Output};
 
-/// A leave gives up if no slot and no byte has moved for this long.
+/// A leaving node stops waiting for its slots to be handed off if no slot and no byte has moved for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The load balancer is assumed to have noticed the leave once no client has connected for this long.
 const DRAIN_QUIET_PERIOD: Duration = Duration::from_secs(2);
-/// A load balancer that polls `/readyz` must also have seen this many failed checks. That is the default of HAProxy and
-/// Kubernetes.
+/// A leaving node whose `/readyz` is polled waits for this many failed checks. By default HAProxy and Kubernetes stop
+/// sending clients after that many.
 const READYZ_FAILURE_THRESHOLD: u64 = 3;
 /// The longest wait for the load balancer, counted from the start of the leave.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,13 +44,15 @@ impl<T: PartialEq> WatchedCount<T> {
     }
 }
 
-/// The state of a leave.
+/// The progress of this node's leaving its cluster.
 #[derive(Debug)]
 pub(super) struct Departure {
     began: Instant,
-    /// The number of slots that need this node, and the bytes that members have sent to new replicas.
+    /// Detects stuck handoffs: the slots that still need this node, and the bytes that members have copied to new
+    /// replicas.
     progress: WatchedCount<(usize, u64)>,
-    /// The number of accepted connections, and of failed `/readyz` checks up to `READYZ_FAILURE_THRESHOLD`.
+    /// Detects that the load balancer has stopped sending clients: the accepted connections, and the failed `/readyz`
+    /// checks up to `READYZ_FAILURE_THRESHOLD`.
     visits: WatchedCount<(u64, u64)>,
 }
 
@@ -69,7 +71,7 @@ impl Coordination {
         } else {
             tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
         }
-        // With at most `replicas + 1` nodes, the other nodes already hold every key.
+        // With at most `replicas + 1` nodes the others already hold every key, so they need no extra memory.
         let needs_room = self.view.live().count() > self.node.settings.load().cluster.replicas + 1;
         if let Some(bytes) =
             self.reports.memory_shortfall_without(self.node.cluster.identity).filter(|_| needs_room && !stops_all)
@@ -96,7 +98,8 @@ impl Coordination {
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
         let stayed: Vec<_> =
             self.view.live().filter(|member| stays(member)).map(|member| NodeRun::of(&member.info)).collect();
-        // A member that is frozen or cut off may come back, and needs this node's changes then.
+        // Do not stop at once as the last member while others are frozen or cut off: they may return and need its
+        // changes.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
         let checks = self.node.cluster.control.readyz_refusals.load(Relaxed).min(READYZ_FAILURE_THRESHOLD);

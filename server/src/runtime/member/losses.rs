@@ -7,7 +7,7 @@ use rondache_node::peers::problems::DataLossKind;
 
 use super::coordination::Coordination;
 
-/// The loss counters at the last check, and at the last report.
+/// The counters of failovers and lost data, as they were at the last check and at the last report.
 #[derive(Debug, Default)]
 pub(super) struct LossCounts {
     seen: [u64; 6],
@@ -15,7 +15,7 @@ pub(super) struct LossCounts {
 }
 
 impl Coordination {
-    /// Reports the counts once they have stopped changing, or at once if the node ends.
+    /// Reports new failovers and data loss once their counters have stopped growing, or at once if `is_last` is set.
     pub(super) fn report_losses(&mut self, is_last: bool) {
         let Failovers { firm, provisional, cold, unproven, lost } = self.coordinator.failovers();
         let outdated_keys = self.replication.stats.outdated_keys.load(Relaxed);

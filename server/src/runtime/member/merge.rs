@@ -1,6 +1,6 @@
 //! Merges two clusters that should have been one: a first start on a slow network can make several.
 //!
-//! The cluster with the lower [rank](Introduction::merge_priority) merges into the other. Each of its nodes
+//! The smaller cluster, or else the younger one, merges into the other. Each of its nodes
 //!
 //! 1. stops serving,
 //! 2. sends its change lists to the other cluster, which deletes the strings and hashes that they outdate,
@@ -37,7 +37,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// The pause that lets a message reach the other members. Also the pause between two rounds of sending changes.
+/// How long a node waits before it shuts down, so that its notice of the merge reaches the other members. Also the
+/// pause between two attempts to send its change lists.
 const MERGE_MESSAGE_DELAY: Duration = Duration::from_millis(200);
 /// A node gives up if the other cluster accepts none of its changes for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,8 +46,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const SLOTS_PER_MESSAGE_MAX: usize = 256;
 const CHANGES_PER_MESSAGE_MAX: usize = 50_000;
 
-/// Handles merge events from the cluster thread. The winning side deletes outdated keys. The losing side notifies its
-/// members, and shuts this node down.
+/// Handles the merge of two clusters. If this node's cluster stays, deletes the keys that the other one has changed. If
+/// it is absorbed, notifies its members, and shuts this node down.
 pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Receiver<ClusterMergeStep>) {
     while let Some(merge) = merges.recv().await {
         match merge {
@@ -102,8 +103,8 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
     slots
 }
 
-/// Sends a stopped node's change lists to the winning cluster, and saves that cluster as the node's own. The caller
-/// restarts the node.
+/// Sends a stopped node's change lists to the cluster that absorbs its own, and saves that cluster as the one to join.
+/// The caller restarts the node.
 ///
 /// # Errors
 /// The file in which the node saves its cluster cannot be replaced.
@@ -139,7 +140,7 @@ pub(super) fn switch_to_winning_cluster(
         dir_id: None,
         members: members.collect(),
     };
-    // Without a `.cluster` file the node has no catalog file either, and finds the other cluster by its seeds.
+    // Without a `.cluster` file there is nothing to replace: the node will find the other cluster by its seeds.
     if !path.exists() {
         return Ok(());
     }
@@ -148,8 +149,8 @@ pub(super) fn switch_to_winning_cluster(
     saved.write(&path)
 }
 
-/// Sends the changes to each member in turn, and removes from `left` the slots that the member owns. Each round
-/// refreshes the member list, because nodes that merged earlier join meanwhile and get slots.
+/// Sends the change lists in `left` to each member of the other cluster, and removes the slots that a member has
+/// handled as their owner. Refreshes the member list each time, because other merging nodes join and get slots.
 async fn send_changes_to_winner(
     left: &mut Vec<(u16, Vec<Change>)>,
     hash_seed: u64,

@@ -115,7 +115,7 @@ fn refusal_audit_callback(node: &Node) -> OnRefusal {
 
 fn gossip_settings(settings: &ClusterSettings) -> GossipSettings {
     let forget_after = match settings.forget_after_ms {
-        // 0 means never. A year is longer than a node runs.
+        // 0 means never, which is approximated as one year.
         0 => Duration::from_secs(365 * 24 * 3600),
         ms => Duration::from_millis(ms),
     };

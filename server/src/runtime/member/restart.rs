@@ -40,41 +40,41 @@ use crate::runtime::snapshots::{
     loading::LoadError,
 };
 
-/// The interval at which a node broadcasts its offer, which lists the slots in its snapshot.
+/// How often a restarting node announces to the members which slots its snapshot contains.
 const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a node waits for former members if it knows of no snapshot, because they may have started at the same time.
-/// Also the delay before it reports a longer wait, and before it sends `Opened`.
+/// How long a restarting node waits for former members that may be starting too, if it knows of no snapshot. Also the
+/// delay before it reports a longer wait, and before it announces that all slots have owners.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
-/// How long to keep waiting for slots with outdated keys. A slot may move here before its previous owner has deleted
-/// those keys.
+/// If loaded snapshots prove outdated, how long this node goes on cleaning slots that move to it. Their previous owner
+/// may not have deleted the stale keys yet.
 const OUTDATED_SLOT_WAIT: Duration = Duration::from_secs(10);
 
 const REFUSED_SNAPSHOT_HINT: &str =
     "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
 
-/// The state of a restart.
+/// The state of a node from its start until every slot has an owner, including the loading of its snapshot.
 #[derive(Debug)]
 pub(super) struct Restart {
     remains: LastRunFiles,
     /// Whether this node has made a new cluster.
     is_founder: bool,
-    /// The snapshot offers of the live members, including this node.
+    /// What each live member, including this node, has announced about its snapshot and its last run.
     offers: BTreeMap<Identity, Offer>,
     offered: Option<Instant>,
-    /// When the last new offer came.
+    /// When a member last announced its snapshot for the first time. The wait for missing members counts from here.
     last_offer_at: Instant,
     /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
     /// The shutdown snapshot that this node has loaded.
     loaded: Option<SnapshotFile>,
-    /// Set if the loaded snapshots have proved outdated: the slots that this node has not flushed, and when it flushed
-    /// the last one.
+    /// Set if the loaded snapshots have proved outdated: the slots whose strings and hashes this node has not deleted
+    /// yet, and when it last did so for a slot.
     outdated: Option<(BTreeSet<u16>, Instant)>,
-    /// The generations of all members since the start. Bound: one per peer in `Routing`.
+    /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
-    /// The run recorded in the `.run` file, and whether the file marks it as having no quorum.
+    /// What was last written to the `.run` file: the id of this node's current run, and whether it lacked a quorum.
     recorded: Arc<Mutex<Option<(NodeRun, bool)>>>,
 }
 
@@ -138,13 +138,12 @@ impl Coordination {
         }
     }
 
-    /// Whether a stop has to wait for the end of the restart. All snapshots become outdated once any member serves, so
-    /// this node must load its keys and save them again.
+    /// Whether a requested shutdown must wait until the restart is complete. Once any member serves, the existing
+    /// snapshots become unusable, so this node has to load its keys and save them anew.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
         let has_keys = restart.remains.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
-        // Another member may have begun to serve without this node knowing. No member begins while the cluster waits
-        // for a missing one.
+        // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
         restart.phase == Phase::Vacant && has_keys && may_have_begun
     }
@@ -161,8 +160,8 @@ impl Coordination {
         self.restart.offers.remove(&from);
     }
 
-    /// Checks whether a late member has served clients on its own since the stop. If so, the loaded snapshots are
-    /// outdated, and all members begin to delete their strings and hashes.
+    /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, they
+    /// are outdated, and all members begin to delete their strings and hashes.
     fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
@@ -191,12 +190,12 @@ impl Coordination {
         self.delete_outdated_keys();
         let restart = &mut self.restart;
         restart.generations.extend(self.view.live().map(|member| member.info.identity.generation));
-        // A node that ends before it has served keeps its snapshot.
+        // Do not go on with the restart if the node is leaving before it has served. Its snapshot then stays valid.
         if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
             return;
         }
-        // A standalone node loads all slots from its dump.rdb, which an offer cannot describe. It sends no offer, so
-        // that a joining node waits.
+        // Do not announce the snapshot while a standalone node has all slots to load: the message cannot describe its
+        // dump.rdb. Without an announcement, a joining node waits and claims no slots.
         let has_all =
             restart.remains.has_standalone_dump_to_load() || restart.remains.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;
@@ -297,8 +296,8 @@ impl Coordination {
         self.node.snapshots.is_loading.store(self.restart.is_alone(), Relaxed);
     }
 
-    /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports refused
-    /// snapshots and empty slots as losses. `has_keys`: the slots were loaded from a snapshot.
+    /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports unusable
+    /// snapshots and slots that start empty as data loss. `has_keys`: the slots were loaded from a snapshot.
     fn claim_vacant_slots(&mut self, slots: &SlotBits, has_keys: bool) {
         let (count, remains) = (slots.iter().count() as u64, &mut self.restart.remains);
         let problems = self.node.cluster.problems.clone();
@@ -335,7 +334,8 @@ impl Coordination {
         self.restart.offers.clear();
         self.node.snapshots.awaits_members.store(false, Relaxed);
         self.discard_snapshot_if_unsafe(false);
-        // Do not count a refused snapshot as a loss here: other members have its keys, or have reported the loss.
+        // Report an unusable snapshot as a problem, not as data loss: other members have its keys, or have reported the
+        // loss.
         for refusal in self.restart.remains.refusals.drain(..) {
             self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
         }
@@ -351,8 +351,8 @@ impl Coordination {
         self.outputs.extend(job.map(|job| Output::Job(Box::new(job))));
     }
 
-    /// The job that updates the `.run` file. `None` if the file is up to date, the node does not serve, or an earlier
-    /// job still runs, which may be for as long as a disk hangs.
+    /// Returns a job that records in the `.run` file that this node serves. `None` if the file is up to date, the node
+    /// does not serve, or an earlier job still runs (a disk may hang).
     fn run_file_update_job(&mut self) -> Option<impl FnOnce() + Send + use<>> {
         let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
         let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
@@ -375,8 +375,8 @@ impl Coordination {
         })
     }
 
-    /// Makes the snapshot of the last stop unusable for a later start. If that fails, the node ends before it serves,
-    /// so that the snapshot stays valid.
+    /// Invalidates the snapshot of the last stop, which serving will make outdated. If that fails, the node shuts down
+    /// without serving, so that the snapshot stays correct.
     fn begin_serving(&mut self) {
         if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
             return;
@@ -401,7 +401,8 @@ impl Coordination {
         }
     }
 
-    /// Discards the snapshot if it can no longer be proved safe to load.
+    /// Gives up loading the snapshot if the members' announcements show that it may be outdated, or if no slot needs
+    /// it.
     fn discard_snapshot_if_unsafe(&mut self, awaits_members: bool) {
         let Restart { remains, offers, phase, .. } = &mut self.restart;
         let Some(found) = remains.snapshot.take() else { return };
@@ -439,8 +440,8 @@ impl Coordination {
     }
 }
 
-/// Loads `slots` from the snapshot, and returns whether that succeeded. A node that is alone exits if its `dump.rdb`
-/// cannot be loaded, or if it would have to drop keys that its policy keeps.
+/// Loads `slots` from the snapshot, and returns whether that succeeded. A standalone node exits if its `dump.rdb`
+/// cannot be loaded, or if the keys do not fit into memory and `maxmemory-policy` forbids dropping them.
 fn load_slots_from_snapshot(node: &Arc<Node>, found: &FoundSnapshot, slots: &SlotBits) -> bool {
     let Err(error) = loading::load(node, found, slots) else {
         if found.load_scope() == LoadScope::InPart {

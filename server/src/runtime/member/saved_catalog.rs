@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 pub(in crate::runtime) struct Content {
     /// The cluster's version when the file was written.
     cluster_version: u16,
-    /// The configuration, when it was last applied.
+    /// Hashes of the node's configured values when they last took effect. The next start detects edits by them.
     configured: ConfiguredHashes,
     changes: Vec<Change>,
 }
@@ -90,10 +90,11 @@ impl CatalogFile {
     pub(crate) fn restore(&mut self, node: &Node) {
         let Some(remembered) = self.remembered.take() else { return };
         let Ok(()) = node.settings.update(|settings| {
-            // An old default user without a password must not admit clients that the configuration keeps out.
+            // Apply the saved users only if the configuration requires no login. Otherwise a saved default user without
+            // a password could let clients in.
             if settings.users.allow_everything_without_login() {
                 let users = remembered.changes.iter().filter(|change| change.item.0 == Kind::User);
-                // The error is logged when the catalog applies the user.
+                // Ignore errors here. They are logged later, when the catalog applies the same users.
                 users.for_each(|user| drop(put_user(settings, &user.item.1, user.value.as_deref())));
             }
             Ok::<(), std::convert::Infallible>(())

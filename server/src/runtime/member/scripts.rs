@@ -15,7 +15,7 @@ use tracing::field;
 /// How often a node with a long-running script sends `Control::Busy`.
 const TICK: Duration = Duration::from_millis(100);
 
-/// A member counts as busy for this long after its last message.
+/// A member counts as running a long script for this long after its last `Control::Busy`.
 const BUSY_NOTICE_TTL: Duration = Duration::from_millis(500);
 
 /// Exchanges `Busy` and `Kill` messages, and marks busy members in the routing. Runs as long as the cluster thread.

@@ -45,8 +45,8 @@ pub(super) struct StatusPublisher {
     rebalancing: Option<RebalanceStart>,
     /// When each member was first seen (Unix time in ms).
     first_seen_ms: HashMap<Identity, u64>,
-    /// The number of slots without an owner at the last status. `orphans_logged` is the last number that two updates in
-    /// a row have seen.
+    /// The number of slots without an owner at the last status update. `orphans_logged` is its last stable value, seen
+    /// twice in a row. Only an increase of that is logged.
     orphans_seen: usize,
     orphans_logged: usize,
 }
@@ -59,7 +59,7 @@ struct RebalanceStart {
     placement: u64,
 }
 
-/// The result of a walk over all slots.
+/// Counts and ranges that are computed from the whole slot table, and cached between status updates.
 #[derive(Debug, Default)]
 struct SlotSummary {
     ranges: Vec<SlotRange>,
@@ -226,8 +226,8 @@ impl StatusPublisher {
         }
         let placement = self.shown_versions.2;
         let begun = self.rebalancing.get_or_insert(RebalanceStart { at: Instant::now(), slots: slots_left, placement });
-        // Restart the count with each new placement: while the old one was outdated, all slots counted as still to
-        // move.
+        // Reset the total of slots to move when a new placement arrives. Until then all slots were counted, which is
+        // too many.
         let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;
@@ -322,14 +322,13 @@ fn slots_left_to_rebalance(coordinator: &Coordinator, view: &View) -> u32 {
     };
     let counts = |info: &rondache_cluster::member::MemberInfo| !info.is_leaving && info.weight > 0;
     if view.live().any(|member| counts(&member.info) && !placement.includes_node(&member.info.identity)) {
-        // The placement that assigns slots to this member does not exist yet.
+        // The placement does not include a new member yet, so count all slots as still to move.
         return u32::from(SLOTS);
     }
     coordinator.placement_diff().slots_left() as u32
 }
 
-/// Whether this dead member was restarted at the same address. If the later run has died too, the status shows only
-/// that run.
+/// Whether this member is dead, and a newer node (alive or dead) has started at the same address.
 fn has_successor(view: &View, member: &Member) -> bool {
     let is_later = |other: &Member| {
         other.info.addrs.bus == member.info.addrs.bus

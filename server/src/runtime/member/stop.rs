@@ -26,26 +26,26 @@ use rondache_system::clock;
 
 use super::coordination::Coordination;
 
-/// How long a node waits for the others in each step.
+/// During a stop of the whole cluster, how long a node waits for each step before it goes on anyway.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which the current step's message is repeated.
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the node stays after parking, so that its last message is sent.
+/// How long the node keeps running after it has announced that its slots are parked, so that the message gets out.
 const LINGER_AFTER_PARKING: Duration = Duration::from_millis(100);
 
-/// The state of a stop.
+/// This node's progress in a coordinated stop of the whole cluster.
 #[derive(Debug, Default)]
 pub(super) struct ClusterStop {
     /// This node's step, and when it began.
     step: Option<(Step, Instant)>,
     sent: Option<Instant>,
-    /// Whether the node was cut off when it parked its slots. Recorded then, because members that exit later change the
-    /// quorum.
+    /// Whether the node lacked a quorum, with members unreachable, when it stopped serving. Recorded at that moment,
+    /// because the quorum changes as members exit.
     is_cut_off: bool,
-    /// Set if the node had no quorum when it parked: the members whose processes had ended. They may have served
-    /// without this node before.
+    /// Set if the node had no quorum when it stopped serving: the members whose processes had already ended. They may
+    /// have accepted writes that this node lacks.
     ended: Option<Vec<NodeRun>>,
-    /// The members that are ready, and whether each has parked.
+    /// The members that are ready to stop, and whether each has already stopped serving (parked its slots).
     ready_members: BTreeMap<Identity, (Option<NodeRun>, bool)>,
     /// The final replication positions of the other members' slots.
     positions: BTreeMap<u16, SlotPosition>,
@@ -83,7 +83,8 @@ impl Coordination {
         }
     }
 
-    /// Does the next step. Returns whether the node may end.
+    /// Advances the stop of the whole cluster if the current step is done or has timed out. Returns whether the node
+    /// may end.
     pub(super) fn tick_stop(&mut self) -> bool {
         let (me, now) = (self.node.cluster.identity, clock::instant());
         let (step, began) = *self.stop.step.get_or_insert((Step::Settling, now));
@@ -137,8 +138,8 @@ impl Coordination {
         true
     }
 
-    /// Records which members have stopped together, so that the node saves a snapshot. Only logs a warning if that
-    /// snapshot could be outdated.
+    /// Records which members have stopped together, which makes the node save a snapshot when it ends. If that snapshot
+    /// could be outdated, logs a warning instead.
     fn record_stop_outcome(&mut self, have_all_parked: bool) {
         let (is_cut_off, awaits_proof) = (self.stop.is_cut_off, self.coordinator.awaits_proof());
         if let Verdict::Flush(doubt) =

@@ -59,8 +59,8 @@ impl Coordination {
                     let mut sent = clock::instant();
                     for (from, message) in batch.take(INPUTS_PER_TURN) {
                         self.on_control_message(from, message);
-                        // Send the replies so far during a long batch, because one message can cover up to a thousand
-                        // slots.
+                        // Send the replies so far if the batch takes long. It can, because one message may cover a
+                        // thousand slots.
                         if clock::since(sent) >= TICK {
                             self.execute_outputs(&net).await;
                             sent = clock::instant();

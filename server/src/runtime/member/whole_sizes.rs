@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use rondache_node::Node;
 use rondache_store::{DATABASES, SHARDS};
 
-/// A size is announced again when it has changed by `maxmemory` divided by this. Each announcement may move slots.
+/// A whole database's size is gossiped again when it has changed by `maxmemory` divided by this. Each announcement may
+/// move slots.
 const REANNOUNCE_MAXMEMORY_DIVISOR: u64 = 12;
 /// How long the measurement waits for shards that commands have locked.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(2);
@@ -38,7 +39,7 @@ impl WholeDatabaseSizes {
         }
     }
 
-    /// The slots and bytes of the large databases.
+    /// The slot and the size in bytes of each whole database that is large enough to be announced to the cluster.
     pub(super) fn announced_sizes(&self) -> Vec<(u16, u64)> {
         self.0.iter().map(|size| (size.slot, size.announced_bytes)).filter(|(_, bytes)| *bytes > 0).collect()
     }

@@ -30,7 +30,8 @@ use serde::{Deserialize, Serialize};
 
 use super::loading;
 
-/// The extensions of the files that are named after the bus port. `cluster` comes last, so that it is renamed last.
+/// The extensions of a node's files, `rondache-PORT.*`, in the order in which they are renamed when the port changes.
+/// `cluster` must be last, because it shows that the renaming is complete.
 const NODE_FILE_EXTENSIONS: [&str; 4] = ["rdb", "run", "catalog", "cluster"];
 
 /// The extension of a snapshot that was refused.
@@ -40,7 +41,7 @@ const REFUSED_SNAPSHOT_EXTENSION: &str = "unused.rdb";
 const LOCK_ATTEMPTS: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The content of the `.run` file.
+/// The content of the `.run` file, which records the node's latest run so that outdated snapshots are recognised.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LastRun {
     pub(crate) cluster: ClusterId,
@@ -75,8 +76,8 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
-/// The path of `rondache-PORT.extension`. `None`: the node has no `dir` of its own. A folder with this node's `.run`
-/// file counts as its `dir` even if not configured, or the files there would become outdated.
+/// The path of `rondache-PORT.extension`. `None`: the node keeps no such files. Without a configured `dir` it does so
+/// only if its `.run` file already exists, so that existing files stay up to date.
 fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));
@@ -90,8 +91,8 @@ pub(crate) fn stop_snapshot_path(settings: &Settings) -> Option<PathBuf> {
     node_file_path(settings, "rdb").filter(|_| settings.snapshots.restore_age_ms_max > 0 && !is_refused)
 }
 
-/// Locks `dir`, and first takes over the files that another node has left there, unless a node is running there. The
-/// caller holds the returned shared lock while the node runs. `None`: the node keeps no files, or got no lock.
+/// Takes a shared lock on `dir`, which the caller holds while the node runs. If no other node runs there, first takes
+/// over the files that a node with another port has left. `None`: the node keeps no files, or got no lock.
 pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
     let (own, dir) = (node_file_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
@@ -109,7 +110,8 @@ pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     (0..LOCK_ATTEMPTS).any(is_locked).then_some(dir)
 }
 
-/// The snapshots in `dir`, if this node has never served there on its current port. One of them may be its own.
+/// The shutdown snapshots in `dir`, if it has no `.run` file for this node's port. The node may have written one of
+/// them before its port changed.
 fn snapshots_of_other_ports(settings: &Settings) -> Vec<PathBuf> {
     let is_new = node_file_path(settings, "run").is_some_and(|path| !disk::exists(&path));
     if is_new { files_of_nodes(settings, "rdb") } else { Vec::new() }
@@ -129,7 +131,8 @@ fn files_of_nodes(settings: &Settings, extension: &str) -> Vec<PathBuf> {
 fn adopt_previous_nodes_files(settings: &Settings, own: &Path) -> io::Result<()> {
     let [other] = &files_of_nodes(settings, "cluster")[..] else { return Ok(()) };
     let was_alone = SavedCluster::read(other).ok().flatten().is_none_or(|saved| saved.members.is_empty());
-    // A node without a configured `dir` has no `.run` file and holds no lock, so it may still be running.
+    // Leave the files alone if their node has no `.run` file. Such a node does not lock `dir`, so it may still be
+    // running.
     if !other.with_extension("run").exists() || was_alone && !settings.cluster.join.is_empty() {
         return Ok(());
     }
@@ -138,15 +141,15 @@ fn adopt_previous_nodes_files(settings: &Settings, own: &Path) -> io::Result<()>
     extensions.try_for_each(|extension| fs::rename(other.with_extension(extension), own.with_extension(extension)))
 }
 
-/// The keys of a snapshot that are loaded.
+/// Which keys of a snapshot are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoadScope {
-    /// All keys and functions, as in Redis. If loading fails, the node exits.
+    /// For a standalone node: all keys and functions, as in Redis. If loading fails, the node exits.
     Alone,
-    /// The keys of the slots that this node claims. The file is deleted before they are served.
+    /// For the snapshot of a planned stop: all keys of the slots that this node claims. The file is used only once.
     Once,
-    /// Only the claimed slots' keys in whole databases and under `restore-prefixes`, because other keys may have been
-    /// deleted since the save.
+    /// For a member's other snapshots, which may be outdated: of the claimed slots, only keys in whole databases or
+    /// under `restore-prefixes`.
     InPart,
 }
 
@@ -275,7 +278,7 @@ impl LastRunFiles {
             is_vacant: true,
             awaits_members: false,
         }) {
-            // The operator has brought a newer `dump.rdb`, so nothing is lost.
+            // A newer `dump.rdb` supersedes this shutdown snapshot, so set it aside without reporting data loss.
             Verdict::Flush(proof::StalenessReason::NewerFile) if !is_dump => set_stop_snapshot_aside(settings),
             Verdict::Flush(doubt) => self.refuse(settings, path, &doubt),
             verdict => {

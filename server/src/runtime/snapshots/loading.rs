@@ -43,11 +43,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// The memory is measured after this many keys, and before each long string.
 const KEYS_PER_MEMORY_CHECK: u64 = 64;
 const LONG_STRING_LEN: usize = 4096;
-/// The approximate bytes per key in a table, and the minimum in a file. It bounds preallocation, so that a corrupt key
-/// count cannot exhaust the memory.
+/// Tables are preallocated for at most one key per this many bytes of the file, so that a corrupt key count cannot
+/// exhaust the memory. A key takes about as much in a table.
 const BYTES_PER_KEY_MIN: u64 = 8;
-/// The TTL given to a loaded value that the shield protects and that has none. Only a value with a TTL can become due
-/// for reloading.
+/// The TTL given to a restored value that the shield protects and that has none. The shield refreshes only values with
+/// a TTL.
 const SHIELDED_DEFAULT_TTL_MS: u64 = 3_600_000;
 
 /// Why a snapshot cannot be loaded.
@@ -89,8 +89,8 @@ pub(super) fn read_header(path: &Path) -> Result<Option<SnapshotHeader>, LoadErr
     }
 }
 
-/// Loads the keys of some slots. Skips a slot as soon as this node has any role in it. After an error the caller must drop
-/// the keys that were loaded.
+/// Loads the keys of `slots`. Skips the rest of a slot if this node becomes its owner or replica meanwhile. After an
+/// error the caller must drop the keys that were loaded.
 pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Result<(), LoadError> {
     let (settings, path, began) = (node.settings.load(), found.path.display(), Instant::now());
     let (file, Metadata { len, modified_us }) = (disk::open(&found.path)?, disk::metadata(&found.path)?);
@@ -183,9 +183,9 @@ struct Loader<'a> {
     ks: Keyspace<'a>,
     found: &'a FoundSnapshot,
     slots: &'a SlotBits,
-    /// The marks for the next key in the file.
+    /// The shield's flags for the next key in the file, from the auxiliary field before it.
     marks: Marks,
-    /// The bytes that may still be reserved for tables.
+    /// How many more bytes may be preallocated for hash tables.
     room: u64,
     /// Whether the last wait for the compressor has made room.
     is_compression_helpful: bool,
@@ -203,7 +203,7 @@ impl Loader<'_> {
             Record::Size { db, keys } if db < DATABASES && self.found.load_scope() != LoadScope::InPart => {
                 self.reserve(db, keys)
             }
-            // A member gets its functions from the catalog.
+            // Only a standalone node loads function libraries. A cluster member gets them from the catalog.
             Record::Library(text) if self.found.load_scope() == LoadScope::Alone => {
                 self.counts.libraries.push(text.to_vec())
             }
@@ -257,8 +257,8 @@ impl Loader<'_> {
             return Ok(());
         }
         let mut ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
-        // Applications could not invalidate values while the cache was down. So mark shielded values as in doubt: their
-        // first reader reloads them from the origin.
+        // Mark values that the shield protects as possibly stale, so that their first reader reloads them from the
+        // origin. Applications could not invalidate them while the cache was down.
         let may_be_due = matches!(value, RestoredValue::String(_)) && !marks.contains(Marks::NEVER_DUE);
         if may_be_due && self.settings.shield.protecting_rule(name).is_some() {
             (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS)));

@@ -146,7 +146,8 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     }
     let (saves, parting, is_saved) = {
         let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
-        // The change counter ignores functions. So skip the final save only right after SHUTDOWN's own.
+        // Skip the final save only if SHUTDOWN has just saved. An unchanged counter is not enough, because it misses
+        // changes of functions.
         let is_recent = state.saves_at_end == Some(true)
             && state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())
@@ -175,8 +176,8 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
         }
     };
     let _alone = snapshots.recording.lock();
-    // Check for another node with the same `dir` only after saving, because that node may have begun to serve
-    // meanwhile.
+    // If another node with the same `dir` and port has written the `.run` file, delete the snapshot. Check only now,
+    // because that node may have started during the save.
     let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
     if me.and(LastRun::read_recorded_run(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
         tracing::warn!(

@@ -12,7 +12,7 @@ use rondache_protocol::{
     slot::slot_of,
 };
 
-/// The subject of one history: a key, a hash's field, or a pair of keys that are always changed together.
+/// What one linearizability check covers: a key, a hash's field, or a pair of keys that are always changed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::simulation) struct CheckedKey {
     pub(in crate::simulation) slot: u16,
@@ -24,7 +24,8 @@ enum KeyKind {
     /// A key that clients use all the time.
     Hot,
     Pair,
-    /// A key that clients rarely write, so a wrong value stays until it is checked. Odd numbers are hashes.
+    /// One of a slot's numbered keys that clients rarely write, so that a wrong value survives until it is checked.
+    /// Keys with odd numbers are hashes.
     Cold(u8),
 }
 
@@ -33,7 +34,7 @@ impl CheckedKey {
         Self { slot, key: KeyKind::Hot }
     }
 
-    /// The cold keys of a slot.
+    /// The rarely written keys of a slot.
     pub(super) fn cold_keys(slot: u16) -> impl ExactSizeIterator<Item = Self> {
         (0..COLD_KEYS_PER_SLOT).map(move |number| Self { slot, key: KeyKind::Cold(number) })
     }
@@ -101,7 +102,7 @@ pub(in crate::simulation) enum Role {
 
 /// The requests that a client has sent together.
 pub(in crate::simulation) struct Call {
-    /// The client's number in histories. Each call has its own.
+    /// The client id for the linearizability checker. Each call counts as a separate client.
     pub(super) client: usize,
     pub(super) role: Role,
     pub(super) asks: Vec<ClientRequest>,
@@ -112,9 +113,9 @@ pub(in crate::simulation) struct Call {
 
 /// The TTLs of keys.
 const TTL_MS: std::ops::Range<u64> = 300..20_000;
-/// Half of the commands use the hot key of one of the first slots. This is the number of those slots.
+/// Half of all commands go to this many slots, to cause contention on their keys.
 const HOT_SLOT_COUNT: u16 = 4;
-/// The number of cold keys in each slot.
+/// The number of rarely written keys in each slot.
 const COLD_KEYS_PER_SLOT: u8 = 16;
 /// The number of slots in one command, and of commands in one pipeline.
 const BATCH_LEN_RANGE: std::ops::Range<usize> = 2..6;
@@ -204,7 +205,7 @@ impl ClientRequest {
         }
     }
 
-    /// The number of replies. Only the last one shows the result.
+    /// The number of replies that the request gets. For a transaction only the last one, that of EXEC, has the result.
     pub(super) fn reply_count(&self) -> usize {
         self.command_lines().len()
     }
@@ -230,7 +231,7 @@ impl ClientRequest {
         !matches!(self, Self::Get(_) | Self::GetSome(_) | Self::GetPair(_) | Self::GetPairInMulti(_))
     }
 
-    /// The effects on keys according to the last reply.
+    /// What the request has read or written, for the history check. `reply` is the reply to its last command.
     pub(super) fn actions_from_reply(&self, reply: &Value) -> Vec<(CheckedKey, Action)> {
         let key = |slot: &u16| CheckedKey::hot(*slot);
         let pair = |slot: &u16| CheckedKey { slot: *slot, key: KeyKind::Pair };

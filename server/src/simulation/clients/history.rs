@@ -19,10 +19,10 @@ use crate::simulation::{
     world::{Faults, Guarantee, Options, Workload},
 };
 
-/// The difference between two values that clients write. A key may be incremented this often before values collide.
+/// Clients write multiples of this, so that a value still identifies its write after fewer than this many increments.
 const VALUE_STEP: i64 = 1000;
-/// How old the value of a read from a replica may be. A replica whose stream has broken does not know what it lacks
-/// until the stream is connected again, or its owner has dropped the replica.
+/// How stale a read from a replica may be. A replica whose stream has broken serves old values until it reconnects, or
+/// its owner drops it.
 const REPLICA_STALENESS_MAX: Duration = Duration::from_secs(3);
 
 /// A key that was set with a TTL.
@@ -63,7 +63,7 @@ pub(in crate::simulation) struct History {
     queues: Queues,
     /// The values that the caching client has, by the names of their keys.
     pub(super) cache: BTreeMap<String, (CheckedKey, Option<i64>)>,
-    /// The number of slots whose cold keys have not been written yet.
+    /// The number of slots whose rarely written keys still need their initial values.
     pub(in crate::simulation) unfilled_slots: u16,
     /// Commands with a TTL whose deadlines were not checked yet.
     pub(in crate::simulation) timed: Vec<TtlWrite>,
@@ -227,8 +227,8 @@ impl History {
         self.operations.entry(subject).or_default().push(Operation { client: call.client, action, called, returned });
     }
 
-    /// Checks a round, and begins the next. `read` returns a value as the owner has it now, and `left` are the elements
-    /// in the lists.
+    /// Checks the clients' histories since the last call against the expected guarantee, and resets them. `read`
+    /// returns a key's current value at its owner. `left` are the elements that remain in the lists.
     pub(in crate::simulation) fn end_round(
         &mut self,
         (faults, options): (&Faults, &Options),
@@ -272,7 +272,7 @@ impl History {
             next.insert(subject, vec![first]);
         }
         self.queues.check(left, promise == Guarantee::Linearizable)?;
-        // Owners evict at any time, and that invalidation may still be on its way.
+        // Accept a cached value whose key may have just been evicted: its invalidation may still be on its way.
         let is_evicted = |subject: CheckedKey| options.lacks_memory && read(subject).is_none();
         let mut wrong = self.cache.values().filter(|(subject, cached)| read(*subject) != *cached);
         if let Some((subject, cached)) = wrong.find(|(subject, _)| !is_evicted(*subject)) {
@@ -305,20 +305,22 @@ impl History {
         check(&history).inspect_err(|violation| eprintln!("{violation:?}")).is_ok()
     }
 
-    /// Whether a read has returned a write that no client had a reply for when the slot's next failover happened.
+    /// Whether a read has seen a write that was still unacknowledged at the slot's next failover, which may have undone
+    /// it.
     fn read_may_be_undone_by_failover(&self, slot: u16, read: &Operation, operations: &[Operation]) -> bool {
         let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
-            // A retry may have returned another number than the first attempt.
+            // Any value may stem from an increment: its undone first attempt may have given another number than its
+            // retry.
             Action::Increment(_) | Action::IncrementUnseen => found.is_some(),
             Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
             Action::Read(_) => false,
         };
         let failovers = self.failovers.get(&slot).map_or(&[][..], Vec::as_slice);
         let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
-        // An event at the same time as a failover may have been before or after it. A write without a reply is either
-        // undone by the next failover, or stays.
+        // The time until which a failover may undo a write: that of its reply, or without a reply that of the next
+        // failover. Equal times count too, because their order is unknown.
         let told_at = |write: &Operation| {
             let ended = self.ended[&write.client];
             write.returned.or_else(|| next_failover(ended)).unwrap_or(ended)
@@ -328,7 +330,8 @@ impl History {
                 operations.iter().filter(|write| write.called <= seen.min(at) && has_made_it(write.action));
             made_it.any(|write| told_at(write) >= at)
         };
-        // A read may run before a failover and get its reply after it: with its pipeline, or from a frozen node.
+        // Try the next failover after both the read's start and its reply. A pipeline or a frozen node can delay the
+        // reply beyond a failover.
         [read.called, seen].into_iter().filter_map(next_failover).any(undoes)
     }
 }

@@ -29,10 +29,11 @@ const WRITERS: usize = 2;
 #[derive(Default)]
 struct OriginRow {
     version: i64,
-    /// When the cache acknowledged its last write. `None`: a write is under way, or there was none.
+    /// When the cache acknowledged the DEL or SET for the row's last change. `None`: it is under way, or there was
+    /// none.
     written_ms: Option<u64>,
     loads: usize,
-    /// When the cache last acknowledged a load that was outdated.
+    /// When a reader last stored an outdated version of the row in the cache.
     outdated_ms: u64,
 }
 
@@ -47,7 +48,7 @@ pub(in crate::simulation) struct LookAside {
     /// The number of values that were compared with the origin.
     pub(in crate::simulation) compared: u64,
     rows: BTreeMap<u16, OriginRow>,
-    /// For each client that loads: when it is done, and its SET.
+    /// For each client that is reading the origin: when it finishes, and the SET that it then sends.
     loading: BTreeMap<usize, (u64, ClientRequest)>,
 }
 

@@ -81,7 +81,7 @@ enum State {
     Idle {
         until_ms: u64,
     },
-    /// The guard of a frozen node holds the command back.
+    /// The command has yet to run (again), because its node was frozen or its slot has moved.
     Held(Call),
     /// The command is blocked at its entry node, since this time.
     Blocked(Call, BlockedHandle, u64),
@@ -130,7 +130,8 @@ impl Client {
         self.connection = Some(Connection { host, node_identity: node.identity, session });
     }
 
-    /// Takes the invalidations that have arrived. As on a real connection, they wait for a reply that is under way.
+    /// Applies the invalidations that have arrived, unless the client awaits a reply. A real connection delays them
+    /// then, too.
     pub(super) fn process_invalidations(&mut self, history: &mut History) {
         if let Some(connection) = self.connection.as_ref().filter(|_| self.is_idle() && self.role == Role::Caching) {
             let mut mail = Vec::new();

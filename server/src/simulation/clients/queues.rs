@@ -18,8 +18,8 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// Checks a round after which the elements `left` are in the lists. Unless `is_exact` is set, elements may be lost
-    /// or delivered twice.
+    /// Checks that each pushed element was popped once, or is still in a list (`left`). Checks nothing unless
+    /// `is_exact` is set.
     pub(super) fn check(&self, left: &[i64], is_exact: bool) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         for element in self.popped.iter().chain(left).filter(|_| is_exact) {

@@ -64,7 +64,7 @@ use crate::{
 const HASH_SEED: u64 = 7;
 /// The number of streams to each peer: one per worker.
 const STREAMS_PER_PEER: u16 = 2;
-/// The longest time for which a node loads or deletes a snapshot.
+/// The longest simulated duration of a disk job, such as loading or deleting a snapshot.
 const DISK_JOB_MS_MAX: u64 = 3_000;
 const BUS_PORT: u16 = 16379;
 /// How long a node keeps running after it has announced its departure, as in `thread/driver.rs`.
@@ -108,7 +108,8 @@ pub(super) struct SimNode {
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
     pub(super) ends_ms: Option<u64>,
-    /// Decides when to restart the cluster. Set if the host has a saved cluster.
+    /// Decides when this node stops looking for its former members, and restarts the cluster itself. `None`: it has
+    /// none.
     pub(super) founding: Option<BootstrapDecider>,
     lacks_memory: bool,
     /// The content of its `.cluster` file.
@@ -242,7 +243,7 @@ impl SimNode {
 
     pub(super) fn on_datagram(&mut self, now: Now, payload: &[u8]) {
         if self.is_joined {
-            // An error is possible: the datagram may be the node's own, if a dead member had its address.
+            // Ignore errors: the node may get its own datagram, sent to a dead member that had the same address.
             let _ = self.membership.on_gossip_payload(now.ms, payload);
             self.apply_gossip_outputs();
         }
@@ -335,9 +336,10 @@ impl SimNode {
         self.coordination.send_catalog(self.node.cluster.catalog.take_outgoing());
         self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
-            // Model the real control links, which keep reconnecting while they are down.
+            // Probe all members regularly. Real nodes detect a dead process when their control links try to reconnect.
             self.outbox.extend(self.other_live_members().into_iter().map(OutgoingMessage::Probe));
-            // Set eviction again: without `maxmemory`, each change of the settings turns it off.
+            // Turn eviction on again if the scenario needs it: without `maxmemory`, each change of the settings turns
+            // it off.
             self.node.store.set_evicting(self.lacks_memory, Scope::All);
         }
         if has_ticks {
@@ -389,12 +391,12 @@ impl SimNode {
         (role, at, self.coordinator().table().row(slot))
     }
 
-    /// Runs a command on this node's own data, at a time before all deadlines.
+    /// Runs a command on this node's own data, with the clock at 0 so that no key has expired.
     pub(super) fn run_in_session(&self, session: &mut Session, line: &str) -> Value {
         self.run_at(0, session, line)
     }
 
-    /// Runs a command on a database of this node, now.
+    /// Runs a command on a database of this node, at the current simulated time.
     pub(super) fn run_now(&self, db: usize, line: &str) -> Value {
         let mut session = self.session();
         self.run_in_session(&mut session, &format!("SELECT {db}"));
@@ -413,7 +415,7 @@ impl SimNode {
         parse_replies(&reply).remove(0)
     }
 
-    /// Runs a command in a new session on this node's own data, at a time before all deadlines.
+    /// Runs a command in a new session on this node's own data, with the clock at 0 so that no key has expired.
     pub(super) fn run_in_new_session(&self, line: &str) -> Value {
         self.run_in_session(&mut self.session(), line)
     }
@@ -428,11 +430,11 @@ impl SimNode {
 
 #[derive(Default)]
 pub(in crate::simulation) struct ForwardingLinks {
-    /// The peers that this node's links have connected to, by wire.
+    /// The peers that this node sends remote requests to, by the id of the simulated connection (wire).
     dialled: BTreeMap<u64, PeerIndex>,
-    /// The wires in `dialled` that are open.
+    /// The connections in `dialled` that the peer has accepted.
     open: Vec<u64>,
-    /// Connections of other nodes that send requests to this one, by wire.
+    /// The state for serving other nodes' requests, by the id of their simulated connection.
     serving: BTreeMap<u64, LinkServer>,
 }
 
@@ -462,14 +464,14 @@ impl SimNode {
         }
     }
 
-    /// Accepts a wire over which another node will send requests.
+    /// Accepts a simulated connection (`wire`) over which another node will send requests.
     pub(in crate::simulation) fn accept_link(&mut self, host: usize, wire: u64) {
         let client = self.node.clients.create_unregistered(bus_addr(host), bus_addr(host), 0);
         self.forwards.serving.insert(wire, LinkServer::new(&self.node, client));
     }
 
-    /// Handles bytes that have arrived over a link, and returns the bytes to send back. Returns `None` if the wire is
-    /// not a link.
+    /// Handles bytes that have arrived on the simulated connection `wire`, and returns the bytes to send back. `None`:
+    /// that connection does not carry remote requests.
     pub(in crate::simulation) fn on_link_bytes(&mut self, now: Now, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         if let Some(serving) = self.forwards.serving.get_mut(&wire) {
@@ -495,7 +497,7 @@ impl SimNode {
         }
     }
 
-    /// Returns the bytes that the links have to send, by wire, and the wires to break.
+    /// Returns the queued remote requests and replies by connection id, and the ids of connections to dead peers.
     pub(in crate::simulation) fn take_link_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
         let (mut out, mut ended) = (Vec::new(), Vec::new());
         for wire in &self.forwards.open {

@@ -1,4 +1,4 @@
-//! Replication streams on wires. Replaces `replication/link.rs`, but without bus frames around the payloads.
+//! Replication streams over simulated connections (wires). Replaces `replication/link.rs`, but without bus frames.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ const WRITE_LEN_MAX: usize = 512 * 1024;
 struct OutgoingStream {
     outgoing: Arc<Outgoing>,
     wire: Option<u64>,
-    /// Whether the replica has reported its position over the current wire.
+    /// Whether the replica has reported on the current connection how far it has got, so that sending can resume.
     has_resumed: bool,
     redial_ms: u64,
 }
@@ -31,11 +31,11 @@ struct OutgoingStream {
 #[derive(Default)]
 pub(in crate::simulation) struct Streams {
     feeding: Vec<OutgoingStream>,
-    /// Streams from other nodes, by wire.
+    /// Streams from other nodes, by the id of their simulated connection.
     applying: BTreeMap<u64, Applier>,
 }
 
-/// A stream that needs a wire: its index, the node to connect to, its number and its session.
+/// A replication stream that needs a connection. `at` is its index in `Streams::feeding`.
 pub(in crate::simulation) struct StreamToDial {
     pub(in crate::simulation) at: usize,
     pub(in crate::simulation) to: Identity,
@@ -62,7 +62,7 @@ impl SimNode {
         (self.streams.feeding[at].wire, self.streams.feeding[at].has_resumed) = (Some(wire), false);
     }
 
-    /// Accepts another node's stream on a wire, and returns the bytes to send first.
+    /// Accepts another node's replication stream on the simulated connection `wire`. Returns the bytes to send first.
     pub(in crate::simulation) fn accept_stream(
         &mut self,
         wire: u64,
@@ -77,8 +77,8 @@ impl SimNode {
         acks
     }
 
-    /// Handles bytes that have arrived for a stream, and returns the bytes to send back. Returns `None` if the wire is
-    /// not a stream.
+    /// Handles bytes that have arrived on the simulated connection `wire`, and returns the bytes to send back. `None`:
+    /// that connection does not carry a replication stream.
     pub(in crate::simulation) fn on_stream_bytes(&mut self, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
         if let Some(applier) = self.streams.applying.get_mut(&wire) {
             let mut acks = Vec::new();
@@ -114,7 +114,7 @@ impl SimNode {
         }
     }
 
-    /// Returns the frames that the streams have to send, by wire, and the wires of streams that have ended.
+    /// Returns the replication frames to send by connection id, and the connection ids of streams that have ended.
     pub(in crate::simulation) fn take_stream_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
         let (mut out, mut ended) = (Vec::new(), Vec::new());
         let cx = Context::from_waker(Waker::noop());

@@ -35,7 +35,7 @@ impl World {
         self.hosts[host].inbox.clear();
     }
 
-    /// Ends a node's process, with its wires and its clients' connections. Its disk loses what was not synced.
+    /// Ends a node's process, and breaks its connections to nodes and clients. Its disk loses what was not synced.
     pub(super) fn end_node_process(&mut self, host: usize) {
         let Some(node) = self.hosts[host].node.take() else { return };
         self.hosts[host].inbox.clear();

@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// Connects the wires that a node's streams and links need.
+    /// Opens the simulated connections that a node needs for replication and remote requests.
     pub(super) fn dial(&mut self, host: usize, node: &mut SimNode) {
         let now = self.now();
         for dialled in node.streams_to_dial(now) {
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// Breaks a wire. Both ends are notified.
+    /// Breaks a simulated connection. Both ends are notified.
     pub(super) fn break_wire(&mut self, id: u64) {
         let Some(wire) = self.wires.remove(id) else { return };
         for (place, node_identity) in wire.ends {
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    /// Delivers bytes that were held during a cut, and breaks wires whose senders have given up.
+    /// Delivers bytes that a now healed partition has held up, and breaks connections that have timed out in one.
     pub(super) fn resume_or_break_stalled_wires(&mut self) {
         let (given_up, goes_on) = self.wires.poll_stalled_wires(&self.network, self.now_ms);
         given_up.into_iter().for_each(|wire| self.break_wire(wire));
@@ -232,7 +232,8 @@ impl World {
         }
     }
 
-    /// Breaks the wires of a node that has ended. If the network is cut, the other end cannot notice yet.
+    /// Breaks the connections of a node that has ended, except across a partition, where the other end cannot notice
+    /// yet.
     pub(super) fn end_wires_of(&mut self, node_identity: &Identity) {
         for id in self.wires.involving_node(node_identity) {
             let Some(wire) = self.wires.get(id) else { continue };
@@ -243,7 +244,7 @@ impl World {
         }
     }
 
-    /// Breaks a random open wire.
+    /// Breaks a random open connection between two nodes.
     pub(in crate::simulation) fn break_some_wire(&mut self) {
         if let Some(wire) = self.wires.random_open(&mut self.random) {
             self.add_to_trace(&("break", wire));

@@ -60,7 +60,8 @@ impl World {
         }
     }
 
-    /// Deletes all rules at a node, and then so many new ones that the node drops the first tombstones.
+    /// Deletes the test's rules at a node. Then creates and deletes so many others that their tombstones displace the
+    /// first ones.
     pub(in crate::simulation) fn churn_catalog(&mut self, host: usize) {
         self.add_to_trace(&("churn", host));
         PREFIXES.into_iter().for_each(|prefix| self.change_rule(host, prefix, None));
@@ -81,7 +82,8 @@ impl World {
         self.run_while(CONVERGENCE_TIMEOUT_MS, differ);
         let skews_ms = || self.hosts.iter().flat_map(|host| &host.skews_ms).map(|(_, skew_ms)| *skew_ms);
         let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
-        // Each change advances the catalog's clock by a millisecond, and the churn takes no virtual time.
+        // Allow extra skew after `churn_catalog`: each of its changes advances the catalog's clock by 1 ms, while
+        // virtual time stands still.
         let skew_ms = skew_ms + if self.operator.has_dropped_tombstones { 2 * CHURNED_RULES } else { 0 };
         // The simulation does not save the catalog, so it is lost if all nodes that have it end.
         let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()

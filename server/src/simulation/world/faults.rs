@@ -17,7 +17,7 @@ const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
 const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 
-/// The guarantee for the keys after a round. Each promise includes the earlier ones.
+/// What must hold for the keys after a round of faults. Each variant includes the guarantees of those above it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::simulation) enum Guarantee {
     /// No key shows a value that was replaced or deleted.
@@ -35,7 +35,7 @@ pub(in crate::simulation) struct Faults {
     nodes: usize,
     /// The hosts that were dead, frozen, slow, or on the smaller side of a cut.
     pub(super) faulty: BTreeSet<usize>,
-    /// The nodes that have ended while they were faulty.
+    /// The nodes whose process ended while their host was in `faulty`.
     pub(super) killed: BTreeSet<Identity>,
     /// When the last node in `killed` ended.
     pub(super) killed_ms: u64,
@@ -95,18 +95,19 @@ impl Faults {
         self.first_ms.is_none_or(|first_ms| at_ms + REPLICATION_LAG_MS_MAX < first_ms)
     }
 
-    /// Whether a node has ended so soon after a write that a frozen replica without it may count as in sync.
+    /// Whether a node was killed so soon after a write that a frozen replica, which lacks the write but still counts as
+    /// in sync, may have become the owner.
     pub(super) fn may_promote_replica_missing_write(&self, write_ms: u64) -> bool {
         !self.killed.is_empty() && self.killed_ms <= write_ms + UNDETECTED_FREEZE_MS_MAX
     }
 
-    /// Whether a write may have been lost with the node that executed it. These are the exceptions to the *no lie*
-    /// guarantee.
+    /// Whether a write may have been lost with the node that executed it. Only then may the value that it replaced or
+    /// deleted reappear.
     pub(in crate::simulation) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
         let may_be_unsent =
             self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
-        // A freeze alone is no exception: the frozen node knows that it may have missed writes.
+        // A freeze alone does not excuse an old value: the frozen node knows that it may have missed writes.
         let is_unknown = may_be_unsent
             || self.has_cut
             || self.killed.len() > 1

@@ -54,8 +54,8 @@ impl Key {
 #[derive(Debug, Default)]
 pub(super) struct CanaryKeys {
     keys: Vec<Key>,
-    /// Pairs of a host and the index of a key that was outdated while the host was frozen. The key is read at that host
-    /// as soon as the host executes its slot.
+    /// Pairs of a host and the index of a key that was deleted or overwritten while the host was frozen. The key is
+    /// read at that host as soon as the host serves its slot.
     missed: Vec<(usize, usize)>,
     /// The time of each node's latest reported loss before the round.
     losses_before_ms: Vec<u64>,

@@ -39,7 +39,8 @@ use super::{
 use crate::runtime::snapshots::saving;
 
 const STEP_MS: u64 = 10;
-/// The cluster counts as settled if its state has been right for this long. By then, no node is suspected any more.
+/// The cluster counts as settled once `unsettled_reason` has found nothing for this long. By then, gossip suspects no
+/// node any more.
 const STABLE_UNTIL_SETTLED_MS: u64 = 1_500;
 /// The Unix time at which a simulation begins.
 const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
@@ -67,7 +68,7 @@ pub(super) struct Options {
     pub(super) policy: PartitionPolicy,
     pub(super) asks: Workload,
     pub(super) read_from: ReadFrom,
-    /// Whether a rule protects all keys, and the clients are those of [`LookAside`].
+    /// Whether a shield rule protects all keys, and the clients run the cache-aside workload of [`LookAside`].
     pub(super) is_shielded: bool,
     /// Whether the nodes keep files.
     pub(super) has_dir: bool,
@@ -173,7 +174,7 @@ pub(super) struct World {
     ledger: CanaryKeys,
     /// A host that gets no messages of coordinators, although gossip reaches it.
     unanswered: Option<usize>,
-    /// The situations that the run has reached.
+    /// The events, such as a failover, that have occurred at least once in this run.
     pub(super) reached: BTreeSet<CoveragePoint>,
     pub(super) history: History,
     pub(super) look_aside: LookAside,

@@ -15,7 +15,7 @@ use crate::simulation::{
     node::SimNode,
 };
 
-/// The longest time that a slot may have no executor if only one fault happens at a time: 2 s until the death is
+/// The longest time that no node may serve a slot, if only one fault happens at a time: 2 s until the owner's death is
 /// confirmed, and then the failover.
 const SLOT_UNSERVED_MAX_MS: u64 = 3_500;
 /// The longest time for which two nodes that have a quorum, and see each other, may execute one slot.
@@ -34,8 +34,8 @@ pub(super) struct InvariantState {
     taken: BTreeSet<(u16, u64, Identity)>,
     /// The slots without an executor, and since when.
     idle_since_ms: BTreeMap<u16, u64>,
-    /// For each slot, the last time at which it was not executed by two nodes that both have a quorum and see each
-    /// other.
+    /// When each slot was last undisputed. A slot is disputed while two nodes serve it that both have a quorum and see
+    /// each other.
     last_undisputed_ms: BTreeMap<u16, u64>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
     deadlines: BTreeMap<(u16, i64), u64>,
@@ -44,7 +44,7 @@ pub(super) struct InvariantState {
 impl World {
     pub(super) fn check_step(&mut self) {
         self.note_failovers();
-        // A frozen node that has lost a slot cannot know what became of the writes that it was executing.
+        // Tolerate UNKNOWN from a node that was frozen: if it lost the slot, it cannot know its writes' outcome.
         let was_frozen = |error: &SeenError| {
             error.reply.contains("UNKNOWN") && error.called_ms < self.hosts[error.host].frozen_until_ms
         };
@@ -123,7 +123,7 @@ impl World {
             .map_or_else(|| self.fail(&format!("no node executes slot {slot}")), |(_, node)| node)
     }
 
-    /// Records failovers. Their claims are provisional at first.
+    /// Adds new failovers to the history. A failover is recognised by the new owner's provisional claim.
     fn note_failovers(&mut self) {
         let mut taken = Vec::new();
         for (_, node) in self.nodes() {
@@ -268,7 +268,7 @@ impl World {
             let held = self.hosts[host].node.as_ref().map(|node| node.slot_state(slot));
             self.fail(&format!("slot {slot}: host {host} holds something of it and is no replica: {held:?}"));
         }
-        // Owners evict even without clients, so the streams must be quiet at the moment of the comparison.
+        // Wait until the replicas have acknowledged all effects: owners evict even while no client runs.
         self.run_while(2_000, |world| world.nodes().any(|(_, node)| !node.are_streams_fully_acked()));
         if let Some(why) = self.unsettled_reason() {
             self.fail(&format!("it was settled, and is so no more: {why}"));
@@ -314,7 +314,7 @@ impl World {
         }
     }
 
-    /// Records the latest deadline of a key. Its SET was executed after it was sent, by the clock of some host.
+    /// Records an upper bound for a key's deadline: its TTL plus the latest time on any clock since the SET was sent.
     pub(super) fn note_deadline(&mut self, timed: TtlWrite) {
         let latest_ms = self.latest_unix_ms(timed.called_ms) + timed.ttl_ms;
         self.checks.deadlines.insert((timed.slot, timed.value), latest_ms);

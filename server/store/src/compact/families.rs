@@ -23,7 +23,7 @@ use crate::compressed::{Context, Dictionary, Encoder, Totals};
 
 /// The approximate memory that a family with a dictionary needs.
 const MEMORY_BYTES_PER_FAMILY: u64 = 640 * 1024;
-/// The families' dictionaries, without the two shared ones, may use the memory limit divided by this.
+/// Per-prefix dictionaries may use the memory limit divided by this. The two fallback dictionaries do not count.
 const DICTIONARY_MEMORY_DIVISOR: u64 = 64;
 const FAMILIES_MAX: usize = 32;
 /// Only this many bytes of a key decide its family.
@@ -49,10 +49,10 @@ const IMPROVED_SIZE_PERCENT_MAX: usize = 92;
 const EXCESS_BYTES_BEFORE_RETRAIN: usize = 128 * 1024;
 /// The shortest and the longest pause after a training.
 const RETRAIN_BACKOFF_MS: Range<u64> = 250..32_000;
-/// A dictionary without strings is dropped after this time.
+/// A dictionary that no string uses is dropped once this time has passed since its family's last training.
 const UNUSED_DICTIONARY_TTL_MS: u64 = 2_000;
 
-/// Identifies a family.
+/// Identifies a family: strings with the same key prefix and length class, which share a compression dictionary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FamilyId {
     /// The hash of the keys' beginning. `None` stands for all keys without a family of their own.
@@ -81,8 +81,8 @@ struct CompressionFamily {
     encoder: Option<Encoder>,
     /// The expected compressed size in percent of the plain size: the result on held-out strings, plus a tolerance.
     expected_percent: usize,
-    /// The running total of bytes above the expected size. It never falls below zero, so a change shows at once (Page's
-    /// CUSUM, 1954).
+    /// The running total by which compressed strings exceed their expected size; a high total triggers retraining. It
+    /// stops at zero, so that earlier good results cannot hide a decline (Page's CUSUM, 1954).
     excess_bytes: usize,
     trained_ms: u64,
     pause_ms: u64,
@@ -113,7 +113,7 @@ pub(super) enum StringAction {
 /// The families and their dictionaries.
 #[derive(Default)]
 pub(super) struct CompressionFamilies {
-    /// The families by name. Bound: [`FAMILIES_MAX`], and the two that are shared.
+    /// The families by id. Bound: [`FAMILIES_MAX`], plus the two (short and long strings) for all other prefixes.
     families: BTreeMap<FamilyId, CompressionFamily>,
     /// Replaced dictionaries that may still have strings, the oldest first. Bound: see [`CompressionFamilies::train`].
     replaced: VecDeque<Weak<Dictionary>>,
@@ -122,7 +122,7 @@ pub(super) struct CompressionFamilies {
 }
 
 impl CompressionFamilies {
-    /// The family that is responsible for the strings with this name.
+    /// Returns `name` if that family exists, and otherwise the fallback family that all other key prefixes share.
     fn own_or_shared_family(&self, name: FamilyId) -> FamilyId {
         if self.families.contains_key(&name) { name } else { name.to_shared_family() }
     }
@@ -205,8 +205,8 @@ impl CompressionFamilies {
         is_better
     }
 
-    /// The family with the most bytes in a sample. One with enough bytes for a dictionary of its own leaves the shared
-    /// family, if there is room.
+    /// Returns the family with the most bytes in the sample. Below `families_max`, a key prefix with enough bytes
+    /// becomes a family of its own instead of using the shared dictionary.
     fn choose_family_to_train(&self, sample: &TrainingSample, families_max: usize) -> Option<FamilyId> {
         let largest = |name_of: &dyn Fn(FamilyId) -> FamilyId| {
             let mut lens = BTreeMap::new();
@@ -239,7 +239,7 @@ impl CompressionFamilies {
         self.sample = TrainingSample::default();
     }
 
-    /// Drops all families and the sample, and withdraws all dictionaries.
+    /// Drops all families and the sample, and flags all dictionaries so that their strings get recompressed.
     pub(super) fn reset(&mut self) {
         let Self { families, replaced, .. } = std::mem::take(self);
         let encoders = families.into_values().filter_map(|family| family.encoder);

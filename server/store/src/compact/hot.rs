@@ -11,14 +11,14 @@ use std::collections::VecDeque;
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
-/// One in this many reads is reported.
+/// One in this many reads of compressed strings is reported to the compactor, which decompresses hot strings.
 pub(crate) const READS_PER_REPORT: u64 = 8;
 /// The maximum number of queued reports. Further ones are dropped until the compactor takes the queue.
 const REPORTS_MAX: usize = 1024;
 /// A key is hot with this many reports in one window: from about 20 reads per second on.
 const REPORTS_UNTIL_HOT: u8 = 3;
 const WINDOW_MS: u64 = 1_000;
-/// A window ends early with this many different keys.
+/// The read counts are reset before `WINDOW_MS` has passed if they would cover more than this many keys.
 const WINDOW_KEYS_MAX: usize = 14_000;
 const KEEP_UNCOMPRESSED_MS: u64 = 60_000;
 
@@ -30,7 +30,7 @@ pub(crate) struct CompressedRead {
     pub(crate) db: u8,
 }
 
-/// The reads that the compactor has not seen yet. A leaf lock. Bound: [`REPORTS_MAX`].
+/// The reads that the compactor has not seen yet. No lock is taken under this one. Bound: [`REPORTS_MAX`].
 #[derive(Debug, Default)]
 pub(crate) struct ReadReportQueue(Mutex<Vec<CompressedRead>>);
 

@@ -13,10 +13,10 @@
 //!
 //! A packed hash takes part as the string of its [flat form](crate::types::flat).
 //!
-//! A page is free only when all of its blocks have left it. In the order of hashes that would happen at the very end of
-//! a round, and the process would grow until then. So a *round* has [`ADDRESS_STRIPES`] *passes*, and each pass takes
-//! only the entries in one stripe of the addresses. A bucket has the addresses, so the other entries are not even
-//! loaded.
+//! A page is free only when all of its blocks have left it. A walk in hash order would free pages only at its very end,
+//! and the process would grow until then. So the address space is divided into [`ADDRESS_STRIPES`] *stripes*. A *pass*
+//! over the store handles the entries of one stripe, and a *round* is one pass for each stripe. Buckets hold the
+//! entries' addresses, so a pass skips other entries without loading them.
 //!
 //! Links between nodes carry plain values, so nodes need not agree on dictionaries. A receiver that has to compress
 //! asks its senders to pause.
@@ -57,7 +57,7 @@ use crate::{
 /// The shortest string that is compressed.
 const COMPRESSIBLE_LEN_MIN: usize = 128;
 
-/// The number of address stripes. A round makes one pass over the store for each.
+/// Compaction divides the address space into this many interleaved stripes, and walks the store once for each.
 pub const ADDRESS_STRIPES: usize = 16;
 /// Stripes repeat every 2 MiB, so each is a fair sample of the entries. One is 128 KiB wide, which is several times the
 /// allocator's runs of pages for small blocks.
@@ -106,7 +106,7 @@ pub struct CompactionTask {
     pub strings: CompressionScope,
     /// Whether to move blocks out of sparse pages.
     pub defragments: bool,
-    /// The node's limit in bytes, of which dictionaries and plain strings get a part.
+    /// The node's memory limit. Dictionaries, and hot strings that stay uncompressed, may each use a fraction of it.
     pub limit_bytes: u64,
 }
 
@@ -123,7 +123,7 @@ pub struct StepStats {
     pub moved_bytes: u64,
     /// The bytes that were sampled for a dictionary.
     pub sampled_bytes: u64,
-    /// Whether a pass has ended.
+    /// Whether this step completed a pass over all shards.
     pub ends_pass: bool,
 }
 
@@ -201,7 +201,7 @@ pub struct Compactor<'s> {
     cursor: Cursor,
     families: CompressionFamilies,
     hot: HotKeys,
-    /// [`Shared::flushes`] when the families were last forgotten.
+    /// The value of [`Shared::flushes`] at the last check. If it changes, the dictionaries are discarded.
     flushes: u64,
 }
 
@@ -424,7 +424,7 @@ impl<'s> Compactor<'s> {
     }
 }
 
-/// The entries of a stripe in some buckets. Prefetches them.
+/// Finds and prefetches the entries of `buckets` whose addresses lie in `stripe` (see `STRIPE_BITS`).
 fn locations_in_stripe(table: &Table, buckets: Range<usize>, stripe: usize) -> SmallVec<[Location; 128]> {
     let mut places = SmallVec::new();
     for index in buckets {
@@ -440,7 +440,7 @@ fn locations_in_stripe(table: &Table, buckets: Range<usize>, stripe: usize) -> S
     places
 }
 
-/// The entry's string, or the flat form of its packed hash. `trailer` is room for the end of that form.
+/// The entry's string, or its packed hash serialised as a string. `trailer` is a buffer for the hash's last bytes.
 fn string_or_packed_hash<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_LEN]) -> Option<StringRef<'a>> {
     match entry.value() {
         Value::Flat(flat) if flat.kind() == Kind::Hash => entry.stored_representation().as_string(),

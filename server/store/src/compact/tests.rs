@@ -60,7 +60,7 @@ fn user_key_and_value(number: usize) -> (String, Vec<u8>) {
     (format!("user:{number}"), record(1, number))
 }
 
-/// Walks whole rounds. Each takes a second.
+/// Compacts the whole store once for each second of virtual time in `seconds`.
 fn run_compaction_rounds(compactor: &mut Compactor<'_>, task: CompactionTask, seconds: Range<u64>) {
     for now_ms in seconds.map(|second| second * 1000) {
         for _ in 0..ADDRESS_STRIPES {
@@ -192,7 +192,8 @@ fn dictionaries_follow_the_values_and_stay_few() {
         fill(&store, kind * 4000..(kind + 1) * 4000, pair);
         run_compaction_rounds(&mut compactor, task, kind as u64 * 40..kind as u64 * 40 + 3);
         assert!(store.savings().dictionaries <= 5, "{:?}", store.savings());
-        // Check only the first kinds. Later the oldest dictionaries are withdrawn, and their strings grow again.
+        // Check the savings only for the first three record formats. Later, old dictionaries are retired, and the
+        // strings that used them grow again.
         assert!(kind > 2 || store.savings().stored_bytes - before < 4000 * 500 / 3, "{kind}: {:?}", store.savings());
     }
     let mut ks = keyspace(&store);

@@ -13,8 +13,8 @@ const SAMPLE_TO_DICTIONARY_RATIO_MIN: usize = 8;
 
 /// Trains a dictionary on `pieces`. Returns `None` if there are too few.
 ///
-/// The library's safe function tries several parameters, which takes five times as long, and 10 MB from an allocator
-/// that the node does not measure.
+/// Calls the C function directly. The `zstd` crate's safe trainer tries several parameters, which takes five times as
+/// long, and 10 MB from an allocator that the node does not measure.
 pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
     let lens: Vec<usize> = pieces.clone().map(<[u8]>::len).collect();
     let sample = pieces.collect::<Vec<_>>().concat();

@@ -16,9 +16,9 @@ use crate::{
     table::Location,
 };
 
-/// A census is reused for this long.
+/// The per-shard counts of evictable keys (the census) are reused for this long.
 const AGE_MAX_MS: u64 = 100;
-/// A census is also renewed when a quarter of its keys may have been evicted, but not before this many uses.
+/// Evictable keys are recounted once a quarter of them may have been evicted, but not before this many uses of a count.
 const USES_BEFORE_RECOUNT_MIN: usize = 32;
 /// The largest number of buckets that eviction examines while it holds a shard's lock once.
 pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;
@@ -70,7 +70,7 @@ impl Census {
     }
 }
 
-/// A cached census, with the limits for reusing it.
+/// Cached per-shard counts of evictable keys, with limits on how long and how often they are reused.
 #[derive(Debug)]
 pub(super) struct CachedCensus {
     of: (Scope, Option<Identity>),
@@ -103,8 +103,8 @@ impl<'k> CandidateFilter<'k> {
         }
     }
 
-    /// The number of candidates in a database. It is an upper bound if only keys with a TTL count, or prefixes are
-    /// kept.
+    /// The number of evictable keys in a database. It is only an upper bound under a `volatile-*` policy, or if some
+    /// prefixes are exempt from eviction.
     pub(super) fn estimated_candidates(self, (db, content): (usize, &Db)) -> usize {
         match self.scope {
             _ if self.keep.has_database(db) => 0,
@@ -139,7 +139,7 @@ impl<'k> CandidateFilter<'k> {
 }
 
 impl Keyspace<'_> {
-    /// Returns a recent census. Releases all shards.
+    /// Returns the number of evictable keys in each shard, from a recent count if there is one. Releases all shards.
     pub fn eviction_census(&mut self, candidates: Candidates<'_>) -> Arc<Census> {
         self.release();
         let (store, now_ms, of) = (self.store(), self.now_ms(), (candidates.scope, candidates.replica));
@@ -164,8 +164,8 @@ impl Keyspace<'_> {
         found
     }
 
-    /// Searches all shards and evicts the first candidate. This fallback keeps an outdated census from causing an OOM
-    /// error.
+    /// Searches all shards and evicts the first evictable key. Without this fallback, outdated per-shard counts could
+    /// cause an OOM error.
     pub(super) fn evict_any(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let first = rng.usize(..SHARDS);
         (first..SHARDS).chain(0..first).any(|shard| {

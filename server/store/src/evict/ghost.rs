@@ -1,6 +1,6 @@
 //! Remembers keys that were evicted soon after their insertion: a FIFO of their fingerprints.
 
-/// A bucket has five lanes of twelve bits in one word.
+/// The number of 12-bit key fingerprints in one 64-bit bucket.
 const LANES: u32 = 5;
 const LANE_BITS: u32 = 12;
 const LANE_MASK: u64 = (1 << LANE_BITS) - 1;

@@ -15,31 +15,31 @@ pub struct EvictionExemptions {
 }
 
 impl EvictionExemptions {
-    /// Whether no key is kept.
+    /// Whether no key is exempt from eviction.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.databases == 0 && self.prefixes.is_empty()
     }
 
-    /// Whether all keys of a database are kept.
+    /// Whether all keys of a database are exempt from eviction.
     #[must_use]
     pub fn has_database(&self, db: usize) -> bool {
         db < DATABASES && self.databases >> db & 1 == 1
     }
 
-    /// Whether a key is kept.
+    /// Whether a key is exempt from eviction.
     #[must_use]
     pub fn has(&self, db: usize, key: &[u8]) -> bool {
         self.has_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 }
 
-/// Measures the memory of the kept keys, those of replicas included, by an endless walk over all shards. A sample would
-/// miss one long queue among millions of keys.
+/// Measures the memory of the keys that are exempt from eviction, replicated ones included. It scans all shards again
+/// and again, because sampling would miss one huge list among millions of keys.
 #[derive(Debug, Default)]
 pub struct KeptKeysMeter {
-    /// For each visited shard: the bytes of its kept keys, and the number of steps that measuring them took.
+    /// For each shard: the bytes of its keys that are exempt from eviction, and the steps that measuring them took.
     shards: Vec<(u64, u64)>,
     /// The bytes and steps summed over `shards`.
     total: (u64, u64),

@@ -66,7 +66,7 @@ const LOCK_DOMAINS: usize = 4;
 pub(crate) const SMALL_QUEUE_PERCENT: usize = 12;
 /// While there is no need to evict, the small queue may hold this percentage of the entries.
 pub(crate) const SMALL_QUEUE_PERCENT_MAX: usize = 50;
-/// A shorter small queue is not shortened any further.
+/// `trim_small_queue` never shortens S3-FIFO's small queue below this length.
 const SMALL_QUEUE_LEN_MIN: usize = 64;
 /// The largest number of keys that one batch moves from the small queue to main, which limits the delay of a batch.
 const MOVED_TO_MAIN_PER_BATCH_MAX: usize = 256;
@@ -130,7 +130,7 @@ pub(crate) struct Evictor {
     domains: [CachePadded<EvictionDomain>; LOCK_DOMAINS],
     /// The cached candidate counts, at most one per kind of candidates. No other lock is taken while this one is held.
     censuses: Mutex<Vec<CachedCensus>>,
-    /// See [`Store::has_evicted_non_cache_data`].
+    /// Whether a list, a stream or a key without a TTL was ever evicted.
     has_evicted_data: AtomicBool,
 }
 
@@ -157,7 +157,7 @@ impl Evictor {
         META_IN_SMALL_QUEUE
     }
 
-    /// Records that keys were removed, for whatever reason. Their records stay in the ring until they reach its head.
+    /// Lowers the entry count after keys were removed. Their records stay in the small queue until they reach its head.
     pub(super) fn note_keys_removed(&self, shard: usize, count: usize) {
         let entries = &self.domains[shard % LOCK_DOMAINS].entries;
         // Saturating, because keys that existed before the evictor was turned on may be counted late.

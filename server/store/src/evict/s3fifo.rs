@@ -19,13 +19,13 @@ use crate::{
 const WALK_LEN_MAX: usize = 128;
 /// The largest number of records of the small queue that one call examines.
 const SMALL_QUEUE_POPS_MAX: usize = 4096;
-/// The maximum number of steps that a domain's clock hand takes before another shard is drawn.
+/// The maximum number of steps that a clock hand takes without a victim, before eviction picks a new random shard.
 const CLOCK_HAND_STEPS_MAX: usize = 32;
 /// A shard is large if it has more than this many candidates, and this many times those of an average shard.
 const LARGE_SHARD_FACTOR: usize = 64;
 
-/// Whether the shard is so large that the domain's clock hand skips it. Otherwise the hand would stay there for long,
-/// and evict from no other shard meanwhile.
+/// Whether the shard is so large that it is swept separately. The clock hand that many shards share would otherwise
+/// stay in it for long, and evict from no other shard meanwhile.
 fn is_large(census: &Census, shard: usize) -> bool {
     census.candidates_in_shard(shard) > LARGE_SHARD_FACTOR * census.candidate_count().div_ceil(SHARDS)
 }
@@ -93,7 +93,7 @@ impl Keyspace<'_> {
         })
     }
 
-    /// Moves the clock hand of a domain by some steps. Returns whether it has evicted a key.
+    /// Advances the clock hand that the shards of `domain` share. Returns whether it has evicted a key.
     fn move_domain_hand(
         &mut self,
         domain: usize,
@@ -113,7 +113,7 @@ impl Keyspace<'_> {
             self.hold_shard(shard);
             let victim = self.shard_mut(shard).move_hand(candidates, seen);
             let has_ended = victim.is_none() && self.shard(shard).hand == ClockHand::default();
-            // Another thread may have moved the hand in the meantime.
+            // Save the hand's new position, unless another thread has moved it in the meantime.
             let _ = hand.compare_exchange(from, (at + usize::from(has_ended)) % SHARDS, Relaxed, Relaxed);
             self.evict_and_release(shard, victim)
         })

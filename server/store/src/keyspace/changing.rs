@@ -179,7 +179,8 @@ impl<'s> Keyspace<'s> {
             _ => false,
         };
         if is_empty && self.remove(key) {
-            // Do not record a deletion in the change list: the other side of a partition may have added elements.
+            // Avoid `notify_change`, which would record a deletion in the change list. After a partition, that could
+            // delete elements that the other side has added.
             self.signal_modified(key);
             self.sample_change(key, EventClass::GENERIC, "del");
             self.publish_event(key, EventClass::GENERIC, "del");
@@ -208,7 +209,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Removes a key, and returns its value, deadline and marks (RENAME). Strings are returned as shared bytes.
+    /// Removes a key, and returns its value, deadline and shield flags (RENAME). Strings are returned as shared bytes.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(OwnedValue, Option<u64>, Marks)> {
         if self.is_shielding() {
             self.note_removal(key);

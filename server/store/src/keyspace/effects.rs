@@ -19,7 +19,7 @@ pub(crate) struct Effects {
     pending: PendingEffects,
     /// Replication senders to wake at the end of the batch.
     pub(crate) wakes: SendersToWake,
-    /// Whether a transaction is running. Its effects must stay together.
+    /// Whether a transaction or a script is running. Its effects are held back, and sent together at its end.
     pub(super) is_transaction: bool,
     /// The slots written since this list was last taken, with their replication positions.
     written: Vec<WrittenSlot>,
@@ -42,8 +42,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Adds a change of a key to the slot's change list. A change that no client made is recorded as
-    /// `ChangeKind::Lapse`.
+    /// Adds a change of a key to the slot's change list. If no client made the change (expiry, eviction), `kind` is
+    /// replaced by `ChangeKind::Lapse`.
     #[inline]
     pub(crate) fn add_to_change_list(&mut self, key: &Key<'_>, kind: ChangeKind) {
         if !self.store.records_effects() {
@@ -114,9 +114,9 @@ impl<'s> Keyspace<'s> {
         self.effects.pending.push((slot, self.circumstances.db, self.circumstances.now_ms), words);
     }
 
-    /// Called after a command: appends its effects to the streams of the slots' replicas. If the handler has recorded
-    /// none and the command has changed something, the effect is the command itself. `reply` is stored for retries of
-    /// the command. A blocked command has none yet, so a retry of it must not find its id.
+    /// Called after a command: appends its effects to the replicas' streams. If the command changed something but its
+    /// handler recorded no effect, the command itself (`verbatim`) is replicated. `reply` is stored under the write id,
+    /// for retries. A blocked command passes `None`, so that a retry runs it again.
     pub fn commit_effects<'a, W>(
         &mut self,
         changed: bool,
@@ -262,8 +262,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Adds a slot to the written slots without a new write. The reply to a retry must wait for the same
-    /// acknowledgements as the write itself.
+    /// Lists the slot as written, for the retry of a write that has already run. The retry's reply then waits for the
+    /// replicas' acknowledgements, like the original one.
     pub fn note_retried_write(&mut self, slot: u16) {
         let at = self.shard(usize::from(slot) % SHARDS).position(slot);
         self.note_written_slot(WrittenSlot { slot, at });

@@ -1,6 +1,6 @@
 //! Deletes the keys that begin with a prefix, in steps that are too short to delay other clients.
 //!
-//! The walk visits shard by shard. It covers a slot only if this node owns it at each step in the slot's shard.
+//! The shards are scanned one by one. A slot counts as done only if this node owned it throughout its shard's scan.
 
 use super::*;
 use crate::{
@@ -44,7 +44,7 @@ impl PrefixInvalidation {
         self.deleted
     }
 
-    /// The slots that the invalidation has covered. Final only after the last step.
+    /// The slots whose matching keys this node has deleted. Final only after the last step.
     #[must_use]
     pub fn covered_slots(&self) -> &SlotMask {
         &self.slots
@@ -52,8 +52,8 @@ impl PrefixInvalidation {
 }
 
 impl Keyspace<'_> {
-    /// Does one step in the selected database, and returns whether it was the last. No shard may be locked, except that
-    /// of a whole database, which stays locked.
+    /// Deletes the next few keys with the prefix in the selected database, and returns whether all are done. The caller
+    /// must hold no shard, except the one shard of a whole database, which stays locked.
     pub fn invalidate_prefix_step(&mut self, walk: &mut PrefixInvalidation) -> bool {
         let (shards, mut work) = (self.shards_of(self.circumstances.db), 0);
         if walk.shard == 0 && walk.position.is_none() {

@@ -73,7 +73,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Locks exactly one shard, however long that takes. Does nothing if it is already the only one.
+    /// Waits without a timeout to lock `shard`, and releases all others. Does nothing if only `shard` is held already.
     #[inline]
     pub fn hold_shard(&mut self, shard: usize) {
         let _ = self.lock_one(shard, LockWait::Unlimited);

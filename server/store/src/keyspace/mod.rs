@@ -113,7 +113,7 @@ pub struct CommandContext {
     pub role: ExpiryRole,
     /// The id of a remote write. Its reply is remembered under this id, for retries.
     pub write_id: Option<WriteId>,
-    /// The client's connection and its ability to wait, as the shield needs them.
+    /// Which connection reads, and whether it can wait while another client loads a missing key.
     pub reader: ReadingClient,
 }
 
@@ -133,11 +133,11 @@ pub struct Options<'s> {
     pub access_policy: AccessPolicy,
     /// How long remote writes are remembered.
     pub retention: Retention,
-    /// Whether large collections are freed by the store's disposer.
+    /// Whether large collections are freed in the background.
     pub frees_lazily: bool,
     /// The rules of the shield. `None`: the shield is off, as on a replica.
     pub rules: Option<&'s Rules>,
-    /// A random word for probabilistic counters and for tokens.
+    /// A random seed for LFU counters, sampling and lease tokens.
     pub random: u64,
 }
 
@@ -199,7 +199,7 @@ pub struct Keyspace<'s> {
     pub(crate) circumstances: CommandContext,
     locks: Locks<'s>,
     lookups: LookupState,
-    /// The counts since they were last taken.
+    /// The statistics since the last `take_counts`.
     pub(crate) counts: KeyspaceCounts,
     /// Changed keys that blocked clients wait for.
     pub(crate) ready: Vec<(usize, Box<[u8]>)>,
@@ -272,7 +272,7 @@ impl<'s> Keyspace<'s> {
         result
     }
 
-    /// The number of changes to keys since the counts were last taken.
+    /// The number of changes to keys since the last `take_counts`.
     #[inline]
     #[must_use]
     pub fn change_count(&self) -> u64 {
@@ -571,7 +571,8 @@ impl<'s> Keyspace<'s> {
     /// changes a key must call this once per event.
     #[inline]
     pub fn notify_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
-        // Deletions tell the shield themselves, and a TTL or its end says nothing about the origin's value.
+        // Invalidate the key's lease tokens. Skip deletions, where `note_removal` does it, and TTL changes, expiry and
+        // eviction, which do not mean that the origin's value has changed.
         if self.is_shielding() && !class.intersects(EventClass::GENERIC | EventClass::EXPIRED | EventClass::EVICTED) {
             self.invalidate_tokens(key);
         }
@@ -580,8 +581,8 @@ impl<'s> Keyspace<'s> {
         self.publish_event(key, class, event);
     }
 
-    /// Reports a change that no client caused, such as an expiry or an eviction. Even the running command's client gets
-    /// an invalidation, although it may have turned off those for its own writes.
+    /// Reports a change that no client caused, such as an expiry or an eviction. Clears the client id meanwhile, so
+    /// that the current client gets a tracking invalidation even with NOLOOP.
     pub(crate) fn notify_background_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         let met_by = std::mem::take(&mut self.circumstances.client_id);
         self.notify_change(key, class, event);

@@ -23,7 +23,8 @@ use crate::shield::{
 /// The largest number of clients that are blocked on one key. Further ones get nil at once.
 const WAITERS_MAX: usize = 4096;
 
-/// The largest number of deletions that a transaction can turn into replacements: see [`Keyspace::note_removal`].
+/// The most deletions that a transaction remembers, so that the shield can treat DEL and a later write as one
+/// overwrite.
 const UNDOABLE_REMOVALS_MAX: usize = 256;
 
 /// The client that stores a value.
@@ -54,7 +55,7 @@ pub struct ReadingClient {
 pub struct ShieldedTtl {
     /// The TTL, which is shorter than wanted if the value may be outdated.
     pub ttl: Ttl,
-    /// The marks of the entry.
+    /// The shield's flags to store with the value, such as "may be outdated".
     pub marks: Marks,
 }
 
@@ -82,8 +83,8 @@ pub(super) struct Shield<'s> {
     pub(super) replaced: Vec<(u64, LoadRecord)>,
     /// Whether a command has deleted or replaced a protected value since the last [`Keyspace::take_invalidation_flag`].
     pub(super) is_invalidating: bool,
-    /// The rule under which a lease ended most recently, among rules that limit concurrent loads. Its queued keys are
-    /// offered the free lease.
+    /// The rule that `offer_free_lease` works on: it limits concurrent loads, and one of its leases may just have
+    /// become free.
     offering_rule: Option<&'s Rule>,
 }
 
@@ -113,7 +114,7 @@ impl<'s> Keyspace<'s> {
             return false;
         }
         let Some(entry) = found else { return true };
-        // Add a random offset: the hit count restarts with each batch, and a batch may have only one read.
+        // Count one in `HITS_PER_SAMPLE` hits. The offset is random because `hits` restarts with each batch.
         if self.lookups.hits.get().wrapping_add(self.lookups.random.get()).is_multiple_of(HITS_PER_SAMPLE) {
             self.count_sampled_hit(key);
         }
@@ -184,8 +185,8 @@ impl<'s> Keyspace<'s> {
             && self.peek_including_expired(key).is_some_and(|entry| is_late(entry) && !self.is_past_stale_period(entry))
     }
 
-    /// Records that a command such as EXISTS has reported that the key exists. Returns whether the value is in doubt or
-    /// soon due, so that the shield could otherwise hide it from the next GET.
+    /// Records that a command such as EXISTS has reported the key, so that the GET that follows is not given nil to
+    /// trigger a reload. Returns whether that could happen: the value may be outdated, or is nearly due.
     pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
         let soon = self.key_state_at(key, &rule.options, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
@@ -196,8 +197,8 @@ impl<'s> Keyspace<'s> {
         may_be_hidden
     }
 
-    /// Called when a GET has returned a stale value. Clients that always ask first whether the key exists never get a
-    /// lease. They reload only a missing key, so expire the key if no load has begun one `LEASE` after its TTL.
+    /// Called when a GET has returned a stale value. Expires the key if no reload has begun one `LEASE` after its TTL.
+    /// This is for clients that send EXISTS before each GET: they never get a lease, and reload only a missing key.
     pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
@@ -224,7 +225,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Classifies the value of a protected key. Returns `None` if the value is fresh or is not a string.
+    /// Whether a protected key is missing, due or possibly outdated. `None`: its value is fresh or is not a string.
     fn key_state(&self, key: &Key<'_>, options: &rules::Options) -> Option<KeyState> {
         self.key_state_at(key, options, self.now_ms())
     }
@@ -336,8 +337,8 @@ impl<'s> Keyspace<'s> {
         self.lookups.has_missed.take()
     }
 
-    /// Records that a client found a key missing, without a lease. It may load the value and store it all the same.
-    /// `is_get` means that the read was a GET in a transaction or a script.
+    /// Records a miss for which no lease was given, because the client may still load and store the value. `is_get`
+    /// means that the read was a GET in a transaction or a script.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         match self.load_record_or_insert(key, rule) {
@@ -387,9 +388,9 @@ impl<'s> Keyspace<'s> {
         self.load_record_mut(key).is_some_and(|load| load.may_be_loading_string(rule.effective_times().lease_ms, now))
     }
 
-    /// Records a write of a string just before it happens, ends the key's lease, and returns the TTL and marks to
-    /// store. `None`: no rule protects the key. `value` is compared with the present one; a missing `value` counts as
-    /// different.
+    /// Call just before a string is written. Ends the key's lease, and returns the TTL and shield flags to store, or
+    /// `None` if no rule protects the key. `value` is compared with the stored string to detect a write that changes
+    /// nothing; `value: None` skips that comparison.
     pub fn prepare_protected_write(
         &mut self,
         key: &Key<'_>,
@@ -405,7 +406,7 @@ impl<'s> Keyspace<'s> {
         let (times, now) = (rule.effective_times(), self.wrapping_now());
         self.shield.is_invalidating |= self.peek(key).is_some();
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
-        // `LEASE auto` follows a percentile of the load times, so a very slow load can still deliver an outdated value.
+        // With `LEASE auto`, also distrust a load that outlasted its lease: that time covers most loads, but not all.
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
@@ -468,8 +469,8 @@ impl<'s> Keyspace<'s> {
         self.append_standalone_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
-    /// How much longer loaded values count as possibly outdated, because the shard may have missed a change (ms). At
-    /// least 1 if that was so at `began`, because the load may have outlasted its `LEASE`.
+    /// For how many more ms loaded values count as possibly outdated, because the shard may have missed a change.
+    /// Returns at least 1 if that period was running when the load `began`, even if it has ended since.
     fn untracked_change_doubt_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] =
@@ -477,7 +478,7 @@ impl<'s> Keyspace<'s> {
         left_ms.max(then_ms.min(1))
     }
 
-    /// Sets the marks of a key that was just stored.
+    /// Sets the shield's flags, such as "may be outdated", on a key that was just stored.
     pub fn set_marks(&mut self, key: &Key<'_>, marks: Marks) {
         if let Some(entry) = self.peek(key) {
             entry.set_marks(marks);
@@ -498,8 +499,8 @@ impl<'s> Keyspace<'s> {
 
     /// Records that a client deletes a key, whether it exists or not: another client may be loading it.
     ///
-    /// A transaction that deletes a key and then writes it only replaces the value. Many clients store what they have
-    /// loaded in this way, and counting the deletion would mark each of their loads as possibly outdated.
+    /// If the same transaction then writes the key, `undo_removal` takes this record back. Many clients store a loaded
+    /// value by DEL and a write, and each such value would otherwise count as possibly outdated.
     #[cold]
     pub fn note_removal(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else {
@@ -518,7 +519,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Forgets that the running transaction has deleted the key.
+    /// If the running transaction has deleted the key, restores the shield's load record from before that deletion.
     fn undo_removal(&mut self, key: &Key<'_>) {
         let name = record_id(self.circumstances.db, key);
         if let Some(at) = self.shield.replaced.iter().position(|(deleted, _)| *deleted == name) {
@@ -553,8 +554,8 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// As [`Keyspace::offer_free_lease`], and makes `rule` the rule whose leases are offered. Call it regularly,
-    /// because leases also time out.
+    /// If `rule` limits concurrent loads, offers a free lease to the key that has waited longest for one. Call it
+    /// regularly, because leases also become free by timing out.
     pub fn offer_leases_of(&mut self, rule: &'s Rule) {
         if rule.options.loads_max > 0 {
             self.shield.offering_rule = Some(rule);
@@ -637,7 +638,7 @@ impl<'s> Keyspace<'s> {
 }
 
 impl Store {
-    /// Records that any key may just have changed, for rules with a `LAG`. A node that starts knows no earlier change.
+    /// Treats all keys as just changed, for rules whose origin lags (`LAG`): a starting node knows no earlier changes.
     pub fn note_unknown_changes(&self, now_ms: u64) {
         (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now_ms));
     }

@@ -5,8 +5,8 @@
 //!                      cursor        ▲
 //!                                    └ a write saves the key's old value first, and the cursor then skips the key
 //! ```
-//! The walk holds one shard for a few buckets at a time. A large collection takes several steps. A flush leaves
-//! its keys to the snapshot. Keys that expire or are evicted before the walk reaches them are missing.
+//! The walk holds one shard for a few buckets at a time. A large collection takes several steps. Flushed keys stay in
+//! memory until they are saved. Keys that expire or are evicted before the walk reaches them are not saved.
 //!
 //! A fork could double the node's memory, and would stop all threads while it copies the page tables. All shards are
 //! saved as of the same moment, so a job that a script moves between two lists is in exactly one of them.
@@ -50,8 +50,8 @@ pub struct Snapshot<'s> {
 pub struct SnapshotAborted;
 
 impl<'s> Keyspace<'s> {
-    /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment. It fails if it would have to copy
-    /// a value of more than `copied_bytes_max` for a write.
+    /// Begins a snapshot of the slots that are `wanted`. Locks all shards for a moment. The snapshot is aborted later
+    /// if a client changes a value that is not saved yet and is larger than `copied_bytes_max`.
     pub fn begin_snapshot(
         &mut self,
         format: Format,
@@ -144,8 +144,8 @@ impl Snapshot<'_> {
         Ok(true)
     }
 
-    /// Swaps `empty` with the old values that writes have saved ahead of the walk. Does nothing in the middle of a
-    /// large collection.
+    /// Moves into `empty` the old values of keys that were changed before the snapshot reached them. Does nothing while
+    /// a large collection is only partly saved.
     pub fn take_saved_old_values(&self, empty: &mut RecordBuffer) {
         if !self.is_inside_value {
             std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);

@@ -71,7 +71,7 @@ type ItemVisitor<'v, 'b> = &'v mut dyn FnMut(Item<'b>) -> Result<(), Malformed>;
 /// A decoder for one of the packed formats, such as listpack or ziplist.
 type UnpackFn = for<'v, 'b> fn(&'b [u8], ItemVisitor<'v, 'b>) -> Result<(), Malformed>;
 
-/// A node that is not packed is a sequence of one element.
+/// Visits a quicklist's plain node, whose bytes are a single list element.
 fn unpack_plain_node<'b>(bytes: &'b [u8], visit: ItemVisitor<'_, 'b>) -> Result<(), Malformed> {
     visit(Item::Bytes(bytes))
 }
@@ -129,8 +129,8 @@ impl Decoder<'_, '_> {
         Ok(zset)
     }
 
-    /// A score as text with its length in front. The three highest lengths mean NaN and the infinities, which have no
-    /// digits.
+    /// Reads a score that is stored as text after a length byte. The lengths 253, 254 and 255 stand for NaN, +inf and
+    /// -inf, and no text follows them.
     fn read_text_score(&mut self) -> Result<f64, Malformed> {
         match self.input.read_byte()? {
             255 => Ok(f64::NEG_INFINITY),

@@ -150,7 +150,7 @@ impl From<Malformed> for FileErrorKind {
 struct FileReader<'a> {
     input: Input<'a>,
     db: usize,
-    /// The last key, and whether its value is being read.
+    /// The name of the last key read. `is_in_key` is set while its value is being read.
     key: Vec<u8>,
     is_in_key: bool,
     /// A reusable buffer for an auxiliary field or a library's source code.
@@ -268,7 +268,7 @@ fn skip_module(input: &mut Input<'_>) -> Result<String, Malformed> {
     }
 }
 
-/// A buffer of encoded records. It selects its own database, so it can be written after any other buffer.
+/// A buffer of RDB records. It includes its own SELECT opcodes, so it can be written after any other buffer.
 #[derive(Debug, Default)]
 pub struct RecordBuffer {
     bytes: Vec<u8>,
@@ -384,7 +384,7 @@ impl<W: Write> Writer<W> {
         self.write_checksummed(&records.bytes)?;
         self.keys += std::mem::take(&mut records.keys);
         records.bytes.clear();
-        // One large value must not keep its memory until the file ends.
+        // Shrink the buffer, so that one large value does not keep its memory until the file ends.
         records.bytes.shrink_to(1024 * 1024);
         records.db = None;
         Ok(())

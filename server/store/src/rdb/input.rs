@@ -26,7 +26,7 @@ pub(super) struct Input<'a> {
 
 struct StreamSource<'a> {
     source: &'a mut dyn Read,
-    /// The checksum and the number of the bytes that have left the buffer.
+    /// The checksum of the bytes that were decoded and dropped from the buffer. `passed` counts them.
     checksum: crc64::Digest,
     passed: u64,
     failure: Option<io::Error>,

@@ -107,8 +107,7 @@ fn decode_entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usi
     })
 }
 
-/// Skips the entry's length, which follows it in groups of seven bits. Read from the end, the last group has a clear
-/// top bit.
+/// Reads the length that follows each listpack entry (seven bits per byte), and checks that it equals `len`.
 fn skip_back_length(reader: &mut Reader<'_>, len: usize) -> Result<(), Malformed> {
     let stored = reader.read_bytes(back_length_width(len))?;
     let value = stored.iter().fold(0_usize, |sum, byte| sum << 7 | usize::from(byte & 0x7f));

@@ -31,7 +31,7 @@ pub(super) fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
             rest = behind;
             let distance = (usize::from(control & 0x1f) << 8 | usize::from(low)) + 1;
             let start = out.len().checked_sub(distance)?;
-            // The source may overlap the bytes being written. Then the last bytes are repeated.
+            // Copy byte by byte: the source may overlap the bytes being written, which repeats them.
             for at in start..start + run + 2 {
                 out.push(*out.get(at)?);
             }

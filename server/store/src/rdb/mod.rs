@@ -29,7 +29,7 @@ use crate::{entry::Value, object::Object, string::StringRef, types::limits::Enco
 
 /// The version in the footer: that of Redis 7.2 and Valkey 8.
 const VERSION: u16 = 11;
-/// The version of Redis 5, which has all plain types.
+/// The RDB version of Redis 5. It suffices for all that is written here, except streams and field deadlines.
 const VERSION_OF_PLAIN_TYPES: u16 = 9;
 /// The latest version of Redis whose types are known: that of 8.8.
 const VERSION_REDIS_MAX: u16 = 14;
@@ -100,7 +100,7 @@ mod kind {
     /// deadlines are relative to that one.
     pub(super) const HASH_DEADLINES: u8 = 24;
     pub(super) const HASH_DEADLINES_LISTPACK: u8 = 25;
-    /// Redis 8.6: with the ids by which it detects repeated entries.
+    /// Redis 8.6: adds the idempotency ids of XADD's IDMP option.
     pub(super) const STREAM_4: u8 = 26;
     /// Redis 8.8: with pending entries that have no consumer.
     pub(super) const STREAM_5: u8 = 27;
@@ -245,7 +245,8 @@ fn checked_body(payload: &[u8], checks: RestoreChecks) -> Result<(&[u8], Format)
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
     let format = Format::of_version(u16::from_le_bytes(*version));
-    // In an unknown version, type bytes beyond those of Redis 7.2 may mean anything.
+    // Even without the version check, refuse an unknown version's type bytes beyond Redis 7.2's: they may mean
+    // anything.
     if format.is_none() && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
         return Err(RestoreError::Footer);
     }

@@ -72,9 +72,9 @@ impl EffectSpan<'_> {
 }
 
 impl Shard {
-    /// Appends the slot's effects in `pending` to its replicas' streams as one unit, and remembers a `forwarded` write
-    /// for retries. Returns the slot's new position. `None`: the slot has no effect, or the node was never in a
-    /// cluster.
+    /// Appends the slot's effects in `pending` to its replicas' streams, to be applied together, and remembers a
+    /// `forwarded` write for retries. Returns the slot's new replication position. `None`: `pending` has no effect for
+    /// the slot, or the node was never in a cluster.
     pub(crate) fn append_effects(
         &mut self,
         slot: u16,
@@ -112,7 +112,7 @@ impl Shard {
         Some(at)
     }
 
-    /// Remembers a remote write that has no effect, here and at the slot's replicas.
+    /// Stores the id and reply of a remote write that changed nothing, here and at the replicas, for retries.
     pub(crate) fn append_noop_write(
         &mut self,
         slot: u16,
@@ -132,8 +132,8 @@ impl Shard {
         });
     }
 
-    /// Appends effects while a replica of the slot is being filled. That replica may get present values or nothing
-    /// instead of an effect. Removes and reports the replicas whose streams have overflowed.
+    /// Appends effects while the slot is still being copied to a new replica. If that replica lacks an effect's keys,
+    /// it gets current values or nothing instead. Removes and reports replicas whose streams have overflowed.
     #[cold]
     fn append_while_filling(
         &mut self,
@@ -171,7 +171,7 @@ impl Shard {
         }
     }
 
-    /// Writes the records that a replica needs for an effect.
+    /// Writes what a partly copied replica needs for an effect: the effect, its keys' current values, or neither.
     fn put_fill_action(&self, buf: &mut Vec<u8>, needs: &FillAction, head: &EffectHead<'_>, words: &[u8]) {
         match needs {
             FillAction::Effect => return put_effect(buf, head, words),
@@ -238,7 +238,8 @@ impl ReplicaLink {
         is_sent
     }
 
-    /// Appends to the replica's stream. Returns `false` if the stream has overflowed. Then the replica is lost.
+    /// Appends to the replica's stream. Returns `false` if the stream has overflowed, so that the replica is out of
+    /// sync.
     pub(crate) fn append(&mut self, now_ms: u64, wakes: &mut SendersToWake, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let mut is_empty = false;
         let appended = self.outgoing.append(self.generation, now_ms, |buf| {
@@ -256,14 +257,14 @@ impl ReplicaLink {
         true
     }
 
-    /// Whether the stream has overflowed since the replica was started.
+    /// Whether the stream has overflowed, and so dropped records, since this replica was added.
     pub(crate) fn is_lost(&self) -> bool {
         self.outgoing.overflow_count() != self.generation
     }
 }
 
 impl SlotState {
-    /// The replicas that have been filled completely.
+    /// The replicas that have been sent a full copy of the slot.
     pub(crate) fn complete_replicas(&self) -> impl Iterator<Item = &ReplicaLink> {
         self.replicas.iter().filter(|link| link.stage == FillStage::Complete)
     }

@@ -36,7 +36,8 @@ const CHANGE_LIST_CAPACITY_MAX: usize = 256 * 1024;
 /// needed because the changes' ages are inexact: the clock is coarse, and time on the network is not counted.
 const OVERWRITE_MARGIN_MS: u64 = 1000;
 
-/// The bit in `SharedChangeListState::confirmed` that marks a slot as sealed: no further write of it can be confirmed.
+/// Set in a slot's word of `SharedChangeListState::confirmed` when this node yields the slot to a competing owner. No
+/// further write to such a *sealed* slot may be confirmed to a client.
 const SEALED_BIT: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +64,8 @@ pub struct SharedChangeListState {
     /// `write-acks 0` wait for no replica, and do not raise it.
     confirmed: Box<[AtomicU64]>,
     waits_for_replicas: AtomicBool,
-    /// Whether a change that outdates other values was ever dropped from a list: here, or at a member that is gone.
+    /// Whether an overwrite or deletion has ever aged out of a change list on this node. The next field says the same
+    /// of members that are gone.
     has_dropped_here: AtomicBool,
     has_dropped_remotely: AtomicBool,
 }
@@ -110,7 +112,7 @@ impl SharedChangeListState {
         known.err().is_none_or(|known| written.at.seq <= known & !SEALED_BIT)
     }
 
-    /// Whether changes that outdate keys were dropped from a change list, on this node or on a member that is gone.
+    /// Whether overwrites or deletions have aged out of a change list, on this node or on a member that is gone.
     pub fn has_dropped_changes(&self) -> bool {
         self.has_dropped_here.load(Relaxed) || self.has_dropped_remotely.load(Relaxed)
     }
@@ -131,7 +133,7 @@ fn age_ms(now_ms: u32, at_ms: u32) -> u32 {
 }
 
 impl Shard {
-    /// The address at which the next change will be listed, for a prefetch.
+    /// The address of the change list's next entry, for a prefetch.
     #[inline]
     pub(crate) fn change_list_end_address(&self) -> usize {
         self.slots.as_deref().map_or(0, |slots| slots.changes.as_ptr_range().end.addr())
@@ -185,9 +187,9 @@ impl Shard {
         }
     }
 
-    /// The slot's latest changes, at most about `len_max`. Changes of single keys are weakened, so that they delete no
-    /// key on another node, in two cases: the database is whole, or the slot was sealed while the write was still
-    /// waiting for replicas. The client of such a write never gets a reply.
+    /// The slot's latest changes, at most about `len_max`. Two sorts of single-key changes are omitted or reported as
+    /// `Kind::Touch`, so that they delete no key on another node: those in a whole database, and writes that still
+    /// awaited their replicas when this node yielded the slot. Such writes are never confirmed to their clients.
     pub(super) fn changes_of(
         &mut self,
         slot: u16,
@@ -246,7 +248,7 @@ impl Shard {
 impl ShardSlotStates {
     /// Drops old changes, and frees the room that a burst of them has needed.
     pub(crate) fn trim_changes(&mut self, limits: &SharedChangeListState) {
-        // Dropping moves all younger entries, so it waits until half of the list is old.
+        // Wait until half of the list is old, because dropping the oldest entries moves all the others.
         let is_old = |change: &ChangeEntry| age_ms(limits.now_ms(), change.at_ms) > limits.kept_ms.load(Relaxed);
         if self.changes.get(self.changes.len() / 2).is_some_and(is_old) {
             self.drop_old_changes(limits);
@@ -314,8 +316,8 @@ fn is_whole_database(whole: u16, db: u8) -> bool {
     whole.checked_shr(db.into()).is_some_and(|bits| bits & 1 == 1)
 }
 
-/// Truncates the list to its latest `len` changes. Dropped changes that outdate keys are replaced by one flush entry
-/// per slot. Returns each slot's highest dropped sequence number.
+/// Truncates the list to its latest `len` changes. One flush entry per slot, meaning "any key may have changed",
+/// replaces the dropped overwrites and deletions. Returns each slot's highest dropped sequence number.
 fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> HashMap<u16, u64> {
     let (mut lost, mut flushes) = (HashMap::new(), BTreeMap::new());
     for change in changes.drain(..changes.len().saturating_sub(len)) {
@@ -346,7 +348,7 @@ impl SlotControl<'_> {
         &self.change_list_state().confirmed[usize::from(self.slot)]
     }
 
-    /// Seals or unseals the slot. While it is sealed, no further write counts as confirmed.
+    /// Sets whether this node has yielded the slot to a competing owner. If so, it confirms no more writes to clients.
     pub(super) fn set_sealed(&mut self, is_sealed: bool) {
         let confirmed = self.confirmed_seq();
         _ = if is_sealed { confirmed.fetch_or(SEALED_BIT, Relaxed) } else { confirmed.fetch_and(!SEALED_BIT, Relaxed) };
@@ -358,7 +360,8 @@ impl SlotControl<'_> {
         self.confirmed_seq().load(Relaxed) & SEALED_BIT != 0
     }
 
-    /// Marks all effects so far as confirmed, because their former owner may have replied to clients. Unseals the slot.
+    /// Counts all effects so far as confirmed to clients, because the former owner may have replied. Clears
+    /// `SEALED_BIT`.
     pub(super) fn confirm_all_effects(&mut self) {
         let seq = self.position().seq;
         self.confirmed_seq().store(seq, Relaxed);
@@ -412,9 +415,9 @@ impl SlotControl<'_> {
         self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
     }
 
-    /// Appends an empty effect if the list ends in changes that had none, such as HDEL of a missing field. Those are
-    /// numbered as the next effect. Without it, a node that shares the list would later report them as made apart from
-    /// the owner, which would delete their keys.
+    /// Appends a no-op effect if the change list has entries beyond the slot's sequence number. Writes without an
+    /// effect, such as HDEL of a missing field, leave such entries. A replica that inherits them would otherwise report
+    /// them later as changes that the owner has missed, and the owner would delete their keys.
     pub(super) fn advance_past_listed_changes(&mut self, now_ms: u64) {
         let (slot, seq) = (self.slot, self.position().seq);
         let mut listed = self.shard.slots.iter().flat_map(|slots| &slots.changes);
@@ -447,8 +450,8 @@ impl SlotControl<'_> {
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<ChangeEntry> = Vec::new();
-        // Skip keys that this node overwrote later. Otherwise a replica would report them as deleted after that
-        // overwrite.
+        // Do not adopt changes of keys that this node overwrote later. A replica that inherits the change list would
+        // report them as deletions that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         for change in
             theirs.changes_missing_from(&mine).filter(|change| change.kind.outdates_earlier_value()).filter(counts)
@@ -478,7 +481,7 @@ impl SlotControl<'_> {
         listed.into_iter().for_each(|change| self.shard.add_to_change_list(change, &self.store.changes));
         self.confirmed_seq().fetch_max(seq, Relaxed);
         self.shard.append_effects(slot, &effects, None, self.wakes);
-        // A client may be loading a value that the other node's clients have invalidated.
+        // Have the shield distrust running loads: the other node's clients may have invalidated their keys.
         self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         effects.items().len()
     }

@@ -13,7 +13,7 @@ use crate::{
     types::stream::{Id, Stream},
 };
 
-/// About this many keys of a whole database are part of one digest.
+/// The digest of a whole (single-slot) database covers a sample of about this many keys.
 const KEYS_PER_DIGEST: usize = 512;
 const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
 
@@ -138,7 +138,7 @@ impl Db {
     }
 }
 
-/// A digest of several byte strings. It includes their lengths, so that a different division gives a different digest.
+/// A digest of several byte strings. It includes their lengths, so that "ab", "c" differs from "a", "bc".
 pub fn digest_parts(parts: &[&[u8]]) -> u128 {
     let mut hasher = Xxh3::new();
     for part in parts {

@@ -33,7 +33,7 @@ pub struct SlotControl<'a> {
     pub(super) wakes: &'a mut SendersToWake,
 }
 
-/// A lost replica: the slot's epoch, and the node.
+/// A replica that fell out of sync: the slot's epoch, and the replica's node.
 pub(crate) type LostReplica = (u64, Identity);
 
 impl Store {
@@ -98,7 +98,8 @@ impl SlotControl<'_> {
         self.state().at
     }
 
-    /// Deletes the slot's keys and its remembered writes, and aborts the transactions that watch one of the keys.
+    /// Deletes the slot's keys and the replies kept for retries, and aborts the transactions that watch one of the
+    /// keys.
     pub(super) fn drop_content(&mut self) {
         let slot = self.slot;
         self.slots().recent.forget_slot(slot);
@@ -125,7 +126,7 @@ impl SlotControl<'_> {
         self.store.evictor.note_keys_removed(usize::from(self.slot) % SHARDS, self.dropped.len - before);
     }
 
-    /// Deletes the slot's keys outside of its whole database. The slot must have no replicas.
+    /// Deletes the slot's keys in all databases that are spread over slots. The slot must have no replicas.
     pub fn drop_keys_outside_whole_database(&mut self) {
         for db in 0..DATABASES {
             if self.shard.database(db).whole_slot().is_none() {
@@ -135,8 +136,8 @@ impl SlotControl<'_> {
         self.note_keys_lost();
     }
 
-    /// Records a loss of keys as one effect that is not in the change list. So no node can catch up across the loss by
-    /// comparing lists.
+    /// Records that keys were lost: advances the sequence number, and marks the change list as incomplete up to there.
+    /// A node with older data then needs a full copy instead of a partial resync.
     fn note_keys_lost(&mut self) {
         let state = self.state();
         state.at.seq += 1;
@@ -155,7 +156,7 @@ impl SlotControl<'_> {
         let (slot, role, before) = (self.slot, self.role(), self.position());
         let was_owner = matches!(role, Role::Owner | Role::Parked);
         if !is_warm {
-            // The change list stays: another node may not have these changes yet.
+            // Drop the keys, but keep the change list: another node may not have these changes yet.
             self.drop_content();
         }
         if was_owner {
@@ -175,7 +176,7 @@ impl SlotControl<'_> {
         self.set_role(Role::Owner);
         self.shard.forget_deadline_bounds();
         if !was_owner {
-            // The former owner's clients may be loading keys.
+            // Tell the shield that loads it knows nothing of may be running: they began at the former owner.
             self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         }
         for outgoing in replicas {
@@ -218,9 +219,9 @@ impl SlotControl<'_> {
         is_replica && self.role() == Role::Replica
     }
 
-    /// Drops the data of a slot that another node owns. Finding its keys means reading all keys of the shard. So in a
-    /// large shard they stay, unused, for a later [`SlotControl::sweep_discarded_slots`], which takes several slots at
-    /// once.
+    /// Drops the data of a slot that another node owns. In a large shard the keys are not deleted yet, because finding
+    /// them means reading the whole shard. [`SlotControl::sweep_discarded_slots`] later deletes those of several slots
+    /// in one pass.
     pub fn discard_data(&mut self) {
         const IMMEDIATE_SWEEP_KEYS_MAX: usize = 1024;
         if !matches!(self.role(), Role::Owner | Role::Parked | Role::Nothing) {
@@ -264,7 +265,7 @@ impl SlotControl<'_> {
         row: &[u8],
         now_ms: u64,
     ) -> bool {
-        // Any time will do, because the comparison ignores the changes' ages.
+        // Pass 0 as the time, because the comparison ignores the changes' ages.
         let mine = self.changes(usize::MAX, 0);
         let Some(differences) = mine.differing_keys(theirs) else { return false };
         let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
@@ -337,9 +338,9 @@ impl SlotControl<'_> {
             .for_each(|link| link.is_listed = true);
     }
 
-    /// Removes and notifies a replica that has refused a record in the frame at `position`, and returns it. `None`: no
-    /// replica on that node had been started by then. The notification is needed because the refused record may belong
-    /// to an earlier replica in the same frame, so that the present one is still running.
+    /// Removes the replica on `to` after it refused a record in the frame at `position`, and returns it. `None`: there
+    /// is no such replica, or it was added after that frame. Also tells `to` to stop: the refusal may concern an
+    /// earlier copy of the slot in the same frame, so `to` may still be replicating.
     pub fn remove_refusing_replica(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
         let state = self.state();
         let at =
@@ -386,8 +387,8 @@ impl SlotControl<'_> {
         self.state().replicas = replicas;
     }
 
-    /// Parks the slot until a competing owner accepts this node as a replica, or yields itself. No further write counts
-    /// as confirmed.
+    /// Parks the slot until a competing owner either accepts this node as a replica or gives the slot up. No further
+    /// write is confirmed to a client.
     pub fn yield_to_rival(&mut self) {
         if matches!(self.role(), Role::Owner | Role::Parked) {
             self.set_role(Role::Parked);

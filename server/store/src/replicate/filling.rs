@@ -39,7 +39,7 @@ const BUCKETS_PER_CHUNK: usize = 64;
 /// The largest number of bytes that one chunk serialises under the shard's lock. The last entry may exceed it.
 const BYTES_PER_CHUNK: usize = 16 * 1024;
 
-/// The position of the fill. The replica has everything before it.
+/// How far the copy of a slot to a new replica has got. The keys before this position were sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FillCursor {
     /// The database. Only 32 bits, because every slot's state reserves space for a cursor.
@@ -84,7 +84,7 @@ pub(crate) enum FillAction {
     Keys(Vec<DbAndKey>),
 }
 
-/// The result of one chunk.
+/// The result of sending one chunk of a slot's keys to a new replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FillStep {
     /// More chunks follow. The field is the number of bytes sent.
@@ -98,8 +98,8 @@ pub enum FillStep {
 impl Shard {
     /// Decides what to send for the effects of one command or transaction to a replica that is still being filled.
     ///
-    /// This runs after the command. If one key must be sent with its present value, that value already includes all
-    /// effects, and applying them again would be wrong. So then all keys are sent with their present values.
+    /// This runs after the command, so a key's current value already includes all of its effects. If one effect has to
+    /// be replaced by current values, all are replaced. Otherwise the replica would apply some changes twice.
     ///
     /// Large collections among these keys are queued again to be sent in pieces. Also returns the keys whose pieces
     /// must follow at once.
@@ -132,14 +132,14 @@ impl Shard {
         let is_large =
             |(db, key): &&DbAndKey| self.db(*db).and_then(|it| it.get(key)?.value().as_large_collection()).is_some();
         keys.iter().filter(is_large).for_each(|key| link.deferred_mut().add(key.clone()));
-        // An effect without keys empties a database. The replica needs that in any case.
+        // Always send an effect without keys: it is a flush, which also concerns the keys that were already copied.
         let mut needs: Vec<FillAction> =
             each.iter().map(|keys| if keys.is_empty() { FillAction::Effect } else { FillAction::Nothing }).collect();
         if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
             needs[last] = FillAction::Keys(keys);
         }
-        // At the end of the fill, send the pieces at once. Otherwise two large lists between which elements move would
-        // restart each other's transfer for ever.
+        // If only large collections remain to be copied, have the touched ones sent in full now. Otherwise repeated
+        // LMOVEs between two large lists would restart their transfers for ever.
         let is_ending = link.stage == FillStage::Filling(END_CURSOR);
         (needs, each.into_iter().flatten().filter(|_| is_ending).collect())
     }
@@ -228,7 +228,7 @@ impl Shard {
         if is_done { FillStep::Done(bytes) } else { FillStep::More(bytes) }
     }
 
-    /// Passes the entries at the first position in `lacking` to `put`. Returns the second position, or `END`.
+    /// Passes the entries at the first position in `lacking` to `put`. Returns the second position, or `END_CURSOR`.
     fn fill_next_missing_key(
         &self,
         slot: u16,
@@ -251,7 +251,7 @@ impl Shard {
         let next_db = FillCursor { db: cursor.db + 1, position: 0 };
         let db = cursor.db as usize;
         let Some(content) = self.db(db) else {
-            // Databases beyond the last one that exists are empty. What is written there later is sent as an effect.
+            // Skip a database that was never created. Keys that are written to it later are sent as effects.
             return next_db;
         };
         if content.len_in_slots(slots) == 0 {
@@ -285,7 +285,7 @@ pub(super) fn put_value(
     put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 
-/// Bits of [`KeyRecord::access`]: the collection is a table, or is packed.
+/// Bits of [`KeyRecord::access`] that give the collection's encoding on the owner: hashtable or skiplist, or listpack.
 const TABLE_ENCODING_BIT: u32 = 1 << 31;
 const PACKED_ENCODING_BIT: u32 = 1 << 30;
 

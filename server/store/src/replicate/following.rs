@@ -27,8 +27,8 @@ impl Shard {
         }
         match state.role {
             Role::Replica if at.seq == state.at.seq + 1 => {}
-            // Effects on keys that were not sent yet are left out, and one effect may become several deletions. So
-            // positions may be skipped or repeated.
+            // During the initial copy, accept skipped or repeated sequence numbers: the owner omits effects on keys
+            // that it has not sent yet, and may turn one effect into several deletions.
             Role::Filling if at.seq >= state.at.seq => {}
             Role::Replica | Role::Filling => return Err(Refusal::Gap),
             Role::Owner | Role::Parked => return Err(Refusal::Epoch),
@@ -53,9 +53,9 @@ impl Shard {
 }
 
 impl SlotControl<'_> {
-    /// Starts to receive a slot, and deletes the local keys: all of them, or for a rejoin those that differ.
-    /// `is_owners` means that the sender is the known owner. Only that sender may replace a replica's data with a full
-    /// copy. Data in the role `Behind` accepts only a rejoin, so that the owner gets its change list first.
+    /// Starts to receive a copy of the slot. Deletes all local keys or, in a partial resync, those that differ. Only
+    /// the known owner (`is_owners`) may replace a replica's data with a full copy. A node with outdated data
+    /// (`Role::Behind`) accepts only a partial resync, so that the owner sees its change list first.
     pub fn on_fill_begin(&mut self, fill: &SlotCopyStart<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {

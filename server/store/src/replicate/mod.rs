@@ -80,10 +80,10 @@ pub(crate) enum FillStage {
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicaLink {
     pub(crate) outgoing: Arc<Outgoing>,
-    /// The stream's number of overflows when the replica was started.
+    /// The stream's overflow count when this replica was added. If the count changes, the replica has missed records.
     pub(crate) generation: u64,
     pub(crate) stage: FillStage,
-    /// The stream position at which the replica was started. Refusals of earlier positions concern an earlier replica.
+    /// The stream position at which this replica was added. Refusals before it concern an earlier copy of the slot.
     pub(crate) start_position: u64,
     /// The stream position of the slot's last record.
     pub(crate) last: u64,
@@ -98,7 +98,7 @@ pub(crate) struct ReplicaLink {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LinkExtras {
     waited: AckProgress,
-    /// While the replica is filled: the only keys that it lacks, in ascending order. `None`: it lacks all.
+    /// During a partial resync: the sorted table positions of the keys that the replica lacks. `None`: it lacks all.
     pub(crate) lacking: Option<Vec<FillCursor>>,
     deferred: pieces::DeferredKeys,
 }
@@ -157,7 +157,7 @@ pub(crate) struct SlotState {
     /// Whether this node's ownership is provisional. It may then have to return the slot to its former owner, which
     /// does not know the present replicas, so they do not count towards acknowledgements.
     pub(crate) is_provisional: bool,
-    /// Whether a change that outdates other values has ever been dropped from the change list.
+    /// Whether an overwrite or a deletion has ever aged out of the change list.
     has_dropped_changes: bool,
     /// The slot's replication position on this node.
     pub(crate) at: SlotPosition,
@@ -228,8 +228,8 @@ impl SlotState {
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // An effect that is not in the change list may stand for lost keys, so an older epoch's write counts only after
-        // `listed_from`.
+        // A write of an older epoch counts only if the change list reaches back to it. Keys from before `listed_from`
+        // may have been lost.
         written.epoch == self.at.epoch
             || written.seq > self.listed_from && self.history().epoch_ends(self.at.seq).any(is_in)
     }
@@ -244,7 +244,7 @@ pub(crate) struct SlotsPrefetchHint {
 }
 
 impl SlotsPrefetchHint {
-    /// Publishes the address of the shard's slot states, or 0 if it has none.
+    /// Stores the address of the shard's slot states (0 if it has none), for prefetching without the lock.
     #[inline]
     pub(crate) fn publish(&self, slots: Option<&ShardSlotStates>) {
         let address = slots.map_or(0, |slots| std::ptr::from_ref(slots).addr());
@@ -253,7 +253,7 @@ impl SlotsPrefetchHint {
         }
     }
 
-    /// Publishes where the next change will be listed.
+    /// Stores the address of the change list's next entry, for prefetching without the lock.
     #[inline]
     pub(crate) fn publish_changes_end(&self, address: usize) {
         self.changes_end.store(address, Ordering::Relaxed);

@@ -26,7 +26,7 @@ pub(crate) struct PendingEffect {
 pub(crate) struct PendingEffects {
     words: Vec<u8>,
     items: Vec<PendingEffect>,
-    /// Whether the running command has recorded its effects itself.
+    /// Whether the running command's handler records its own effects, so that the command itself is not replicated.
     pub(crate) is_explicit: bool,
 }
 

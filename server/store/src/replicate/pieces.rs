@@ -32,8 +32,8 @@ use crate::{
     types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, stream::Node, zset::ZSet},
 };
 
-/// The effects are backdated by exactly one wrap-around of the access clock, so that the key still counts as recently
-/// used.
+/// The effects that copy a large collection are backdated by this much, so that they apply to a key that clients see as
+/// expired. It is exactly one wrap-around of the access clock, so the key still counts as recently used.
 const EFFECT_BACKDATING_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
 
 /// A database, and a key in it.
@@ -50,7 +50,7 @@ pub(crate) struct DeferredKeys {
 #[derive(Clone, Debug)]
 struct CollectionTransfer {
     key: DbAndKey,
-    /// The index of the next element, or of a stream's next node. `None` before the entry was sent.
+    /// The index of the next element or stream node to send. `None` until the record that creates the key was sent.
     next: Option<usize>,
     /// The backdated time that the transfer's effects carry (Unix time in ms).
     dated_ms: u64,
@@ -81,7 +81,8 @@ impl DeferredKeys {
 }
 
 impl Shard {
-    /// Sends the next piece of a deferred collection. Returns its size in bytes, or `None` if the replica is lost.
+    /// Sends the next piece of a large collection to a new replica. Returns its bytes, or `None` if the stream
+    /// overflowed.
     pub(super) fn send_piece(
         &self,
         slot: u16,
@@ -96,8 +97,8 @@ impl Shard {
         bytes
     }
 
-    /// Sends a deferred collection at once, from its first piece on. Does nothing if the key is not deferred. Returns
-    /// `false` if the replica is lost.
+    /// Sends all of a large collection now, starting over from its first piece. Does nothing unless the key is queued
+    /// or in transfer. Returns `false` if the stream has overflowed.
     pub(super) fn send_all_pieces(
         &self,
         slot: u16,
@@ -249,7 +250,7 @@ fn put_stream_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node
     }
 }
 
-/// Writes the effects that complete the key, and make it visible.
+/// Writes the last effects of a large collection's transfer. They set its real deadline, so it no longer looks expired.
 fn put_final_effects(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'_>) {
     let key = entry.key();
     if let Value::Object(Object::Stream(stream)) = entry.value() {

@@ -1,6 +1,6 @@
 //! Recently executed remote writes with their replies. A retry gets the stored reply, and is not executed again.
 //!
-//! A write is forgotten early if a later write to its shard [settles](WriteId::rules_out_retry_of) it.
+//! A write is forgotten early if the id of a later write to its shard [rules out a retry](WriteId::rules_out_retry_of).
 
 use std::collections::VecDeque;
 
@@ -61,7 +61,7 @@ pub(crate) struct RecentWrites {
     replies: VecDeque<u8>,
     /// Writes that were received before this time may have been removed.
     forgotten_before_ms: u64,
-    /// The number of writes that are added before settled ones are removed again.
+    /// The number of `put` calls left until the writes that can no longer be retried are removed.
     puts_until_sweep: usize,
 }
 

@@ -1,8 +1,8 @@
 //! Groups keys by prefix, and keeps statistics for each group.
 //!
-//! A *family* is named by the words of its keys up to the first one that is an id, and without the last one: `user:7:name`
-//! and `user:bob` both belong to `user:*`. If names count as words, as in `user:bob:name`, the table fills up. Then the
-//! largest group of siblings is merged into its parent.
+//! A *family* is a key prefix. It ends before the key's first id-like segment, or else before its last segment:
+//! `user:7:name` and `user:bob` both belong to `user:*`. Keys such as `user:bob:name` create one family per user. When
+//! these fill the table, they are merged into their parent prefix.
 
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +105,7 @@ fn family_prefix(key: &[u8]) -> &str {
         let is_odd = word.chars().any(|it| it.is_control() || it == '*');
         let word = word.as_bytes();
         let first_digit = word.iter().position(u8::is_ascii_digit);
-        // `v2:`, `web01:` and `sha256:` are names, and so is the version in Django's `:1:`.
+        // Decide whether the segment is an id. `v2:`, `web01:`, `sha256:` and Django's version `:1:` are not.
         let is_hex = word.iter().all(|byte| byte.is_ascii_hexdigit() || is_separator(*byte));
         let is_id = match first_digit {
             Some(0) => has_name || word.len() > 2,
@@ -149,9 +149,9 @@ impl Families {
         self.indexed_entries().find(|(_, known)| has(known)).map(|(index, _)| index)
     }
 
-    /// Returns the index of the key's family, and adds the family if it is new. A full table merges siblings into their
-    /// parent. If there are too few siblings, the key goes to the catch-all family or, with `may_displace`, the least
-    /// read family does. `on_merge` gets the indexes of the merged families, and the index that replaces them.
+    /// Returns the index of the key's family (its prefix group), and adds it if it is new. A full table merges families
+    /// with a common parent prefix. If too few share one, the key goes to the catch-all family; with `may_displace`,
+    /// the least read family goes there instead. `on_merge` gets the merged indexes, and the one that replaces them.
     pub(super) fn find_or_add(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
         let prefix = family_prefix(key);
         if let Some(index) = self.find(prefix) {
@@ -217,7 +217,7 @@ impl Families {
         self.update_counts(family, |counts| counts.stampedes += 1);
     }
 
-    /// Forgets the older period, and the families that have neither counts nor one of the indexes `in_use`.
+    /// Starts a new counting period. Drops the families that had no counts in the last one and are not `in_use`.
     pub(super) fn begin_period(&mut self, in_use: impl Iterator<Item = u8>) {
         let mut is_used = [false; FAMILIES_MAX];
         in_use.chain([CATCH_ALL_FAMILY]).for_each(|family| is_used[usize::from(family)] = true);

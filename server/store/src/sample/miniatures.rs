@@ -22,7 +22,7 @@ use crate::{
 
 /// The number of miniatures, which are the simulated cache sizes.
 pub const SIMULATED_SIZES: usize = 8;
-/// The index of the miniature that never evicts.
+/// The index of the simulated cache of unlimited size, which never evicts.
 pub const UNLIMITED_SIZE_INDEX: usize = SIMULATED_SIZES - 1;
 
 /// A set of miniatures (simulated cache sizes), with one bit for each.
@@ -30,15 +30,15 @@ type MiniatureMask = u8;
 const ALL_MINIATURES: MiniatureMask = MiniatureMask::MAX;
 const LIMITED_MINIATURES: MiniatureMask = ALL_MINIATURES & !(1 << UNLIMITED_SIZE_INDEX);
 
-/// At most one record in this many may belong to a key of the real cache. The remaining records are for the larger
-/// miniatures, and for keys that only the unlimited one remembers.
+/// At most one record in this many may belong to a key that the real cache holds. The rest are for keys that only the
+/// larger simulated caches hold.
 const RECORDS_PER_STORED_KEY: usize = 5;
 /// The maximum number of records to examine when a new key needs one to replace.
 const VICTIM_SEARCH_LEN_MAX: usize = 256;
 /// Longer TTLs are capped to this (12 days), because the simulation's 32-bit times wrap.
 const TTL_MS_MAX: u64 = 1 << 30;
 
-/// How the miniatures evict. Redis's policies are approximated: LFU by S3-FIFO, and LRU by a clock.
+/// How the simulated caches evict. Redis's policies are approximated: LFU by S3-FIFO, and LRU by a clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Whether new keys are evicted first.
@@ -102,7 +102,7 @@ struct SampledKeyRecord {
     ttl_ms: u32,
     /// The deadline in the real cache.
     deadline_ms: u32,
-    /// For each miniature: the key's deadline if the miniature holds the key, or its position in the ghost queue after
+    /// For each simulated cache: the key's deadline while that cache holds it, or its position in the ghost queue after
     /// eviction.
     times: [u32; SIMULATED_SIZES],
     frequencies: [u8; SIMULATED_SIZES],
@@ -115,10 +115,10 @@ struct SampledKeyRecord {
     /// reaches the head.
     in_small: MiniatureMask,
     in_main: MiniatureMask,
-    /// The miniatures to which the key's next write applies. After a real miss, only those that missed too.
+    /// The simulated caches that get the key's next write. After a real miss, only those that missed too would load it.
     loading: MiniatureMask,
     family: u8,
-    /// Why the key is missing even from the miniature that never evicts.
+    /// Why the key is missing even from the simulated cache of unlimited size.
     cause: MissCause,
     /// Whether the real cache has the key.
     is_stored: bool,
@@ -141,7 +141,7 @@ struct Miniature {
     ghost_end: u32,
 }
 
-/// All miniatures, with one record for each sampled key.
+/// Simulations of the cache at several sizes. They share one record for each sampled key.
 #[derive(Debug)]
 pub(super) struct Miniatures {
     records: Vec<SampledKeyRecord>,
@@ -290,8 +290,8 @@ impl Miniatures {
         }
     }
 
-    /// Sets the policy, and each miniature's capacity relative to the real cache's content. Evicts keys that do not
-    /// fit.
+    /// Sets the eviction policy, and each simulated cache's capacity: its factor in `rooms` times the bytes of the
+    /// sampled keys in the real cache. Evicts keys that do not fit.
     pub(super) fn configure(&mut self, policy: Policy, rooms: &[f64; SIMULATED_SIZES]) {
         self.policy = policy;
         for size in miniature_indexes(LIMITED_MINIATURES) {
@@ -314,7 +314,7 @@ impl Miniatures {
 
 /// The events of the real cache.
 impl Miniatures {
-    /// Simulates a read of the key. `found` is set if the real cache hit. Returns the miniatures that missed.
+    /// Simulates a read of the key. `found` is set if the real cache hit. Returns the simulated caches that missed.
     #[inline]
     pub(super) fn simulate_read(
         &mut self,
@@ -414,8 +414,8 @@ impl Miniatures {
         }
     }
 
-    /// Forgets the stored keys that two censuses in a row have not seen, such as those of slots that have moved. One
-    /// census is not enough, because a key may be written just after the census has passed it.
+    /// Call after a scan of the real cache. Forgets the keys that two scans in a row have not found, such as those of
+    /// moved slots. One scan is not enough, because a key may be written just after the scan has passed it.
     pub(super) fn end_census(&mut self) {
         for at in 0..self.records.len() {
             let record = &mut self.records[at];
@@ -508,7 +508,7 @@ impl Miniatures {
         }
     }
 
-    /// Takes the oldest index from the small queue. `None` if there is none, or if its key has left.
+    /// Pops the oldest record index from the small queue. `None` if there is none, or its key was removed or promoted.
     fn pop_small(&mut self, size: usize) -> Option<usize> {
         let at = usize::from(self.sizes[size].small.pop_front()?);
         let (record, bit) = (&mut self.records[at], 1 << size);

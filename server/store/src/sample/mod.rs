@@ -57,7 +57,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 const HASH_THRESHOLD_MAX: u32 = u32::MAX / 12;
 /// The key sample is halved if its keys get more requests than this in one tick.
 const EVENTS_PER_TICK_MAX: u32 = 10_000;
-/// The sample grows no sooner than this after its last change, because the new keys lack a history.
+/// The key sample grows no sooner than this after its last resize, because newly sampled keys have no access history.
 const GROWTH_PAUSE_MS: u64 = 60_000;
 /// The read sampling rate is halved after this many sampled reads in one tick, and doubled if a tick has only a quarter
 /// as many.
@@ -72,7 +72,7 @@ const BYTES_PER_SAMPLED_KEY: u64 = 96;
 const KEYS_MIN: u64 = 256;
 const KEYS_MAX: u64 = 16 * 1024;
 
-/// A census scans at most this many buckets before it releases the shard's lock.
+/// The scan for sampled keys reads at most this many buckets before it releases the shard's lock.
 const BUCKETS_PER_LOCK: usize = 32;
 const CENSUS_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
@@ -93,7 +93,7 @@ struct SamplerState {
     miniatures: Miniatures,
     families: Families,
     hot: HotKeys,
-    /// The misses of each miniature, scaled to all keys: in the present period, and in the one before.
+    /// The misses at each simulated cache size, scaled to all keys: in the present period, and in the one before.
     misses: [[f64; SIMULATED_SIZES]; 2],
     /// Since the last tick: requests for sampled keys, and sampled reads.
     events: u32,
@@ -106,7 +106,7 @@ struct SamplerState {
 pub struct SamplerInputs {
     /// `maxmemory`. 0: no limit.
     pub limit_bytes: u64,
-    /// The capacity of each miniature, relative to what the keys use now. It may be infinite.
+    /// The capacity of each simulated cache, as a multiple of the memory that the keys use now. It may be infinite.
     pub rooms: [f64; SIMULATED_SIZES],
     /// How keys are evicted.
     pub policy: Policy,
@@ -197,7 +197,7 @@ impl Sampler {
         }
     }
 
-    /// The families of the node's own keys.
+    /// Estimated statistics for each key prefix among the keys that this node owns.
     #[must_use]
     pub fn families(&self) -> Vec<Family> {
         let state = self.state.lock();
@@ -361,8 +361,7 @@ impl Keyspace<'_> {
                 state.miniatures.simulate_write(at, found, true, now_ms);
             }
         } else if let Some(at) = state.miniatures.find(id) {
-            // A real eviction or expiry does not remove the key from the miniatures, which evict and expire keys on
-            // their own.
+            // Apply only a client's deletion to the simulated caches. They evict and expire keys on their own.
             match class.intersects(EventClass::EVICTED | EventClass::EXPIRED) && self.circumstances.client_id == 0 {
                 true => state.miniatures.mark_not_stored(at),
                 false => state.miniatures.simulate_delete(at),
@@ -399,8 +398,8 @@ impl Store {
         self.sampler.state.lock().miniatures.end_census();
     }
 
-    /// Adds the sampled keys in a few buckets to the census, from a database and a table position on. Returns the
-    /// database and position at which to continue, or `None` if the shard is done.
+    /// Scans a few buckets of database `from`, starting at `position`, and records their sampled keys as stored.
+    /// Returns the database and position at which to continue, or `None` if the shard is done.
     fn census_step(
         &self,
         shard: &crate::shard::Shard,

@@ -26,9 +26,9 @@ pub const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 /// connections, because a pool may send the GET on another one.
 pub const EXISTENCE_SHOWN_GRACE_MS: u32 = 500;
 
-/// How long a lease holder's repeated read waits if no other connection has asked for the key (ms). It is short,
-/// because a lone client would be waiting for its own load. A connection pool is detected within this time, because its
-/// next caller has to use another connection.
+/// How long the lease holder's own repeated read waits for the value, if no other connection has asked for the key
+/// (ms). It is short, because a lone client would wait for its own load. With a connection pool, another connection
+/// asks within this time, and the normal `WAIT` applies.
 pub const LONE_HOLDER_WAIT_MS: u32 = 25;
 
 /// The low 32 bits of a Unix time in ms. A [`LoadRecord`] is forgotten long before the value wraps.
@@ -94,7 +94,8 @@ bitflags! {
         const CONTENDED = 1 << 2;
         /// The holder of the lease has asked a second time.
         const ASKED_TWICE = 1 << 3;
-        /// A SET has arrived since the last nil. A further SET does not complete that load.
+        /// A SET has arrived since the last nil reply. So a further SET is not taken for the result of that miss's
+        /// load.
         const SET_SINCE_NIL = 1 << 4;
         /// The origin has no value. `LoadRecord::holder` then stores the time until which this absence is cached.
         const ABSENT = 1 << 5;
@@ -124,14 +125,14 @@ pub struct LoadRecord {
     version: u32,
     /// The time from the first to the latest of consecutive leases, if the earlier ones expired without a value (ms).
     fruitless_ms: u16,
-    /// The end of the holder's own wait, in ms after `leased_at`. 0: it has not waited.
+    /// When the lease holder's own repeated read stops waiting, in ms after `leased_at`. 0: it has not waited.
     probe_ends_ms: u16,
     /// The number of the last INVALIDATE that this state has taken into account.
     pub(super) invalidation: u16,
     marks: LoadFlags,
 }
 
-/// The proof that a load began after the last write of its key.
+/// A lease token, which FETCH returns and FILL presents. It is valid until the key is next written or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
@@ -291,9 +292,9 @@ impl LoadRecord {
         if wait_ms == 0 { ReadVerdict::Nil } else { ReadVerdict::Wait(wait_ms) }
     }
 
-    /// Whether the lease holder gets nil a second time, because some libraries (Spring) read twice before they load. On
-    /// a shared connection that causes a second load. So it is refused for a possibly outdated value, and after a
-    /// failed load, when the origin may be down.
+    /// Whether this is the lease holder's second read, which gets nil again because some libraries (Spring) read twice
+    /// before they load. On a shared connection that nil causes a duplicate load. So returns `false` if the value may
+    /// be outdated, or if the previous lease expired without a value: the origin may be down.
     fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
             && !self.marks.intersects(LoadFlags::ASKED_TWICE | LoadFlags::TOKEN)
@@ -315,7 +316,7 @@ impl LoadRecord {
     /// wait until `WAIT` after the lease was granted at most, and not at all after a lease that brought no value.
     fn useful_wait_ms(&mut self, reader: Reader, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
-            // The client waits for its turn under the limit on loads.
+            // No lease is running, so the client is queued under the rule's `LOADS` limit.
             return if self.has_lease_just_expired(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
         }
         if reader.has_token {
@@ -404,21 +405,21 @@ impl LoadRecord {
     /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load counts as a change,
     /// unless it stores the value that the key already has (`is_same`).
     pub fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
-        // Clients that were waiting get the value. They do not load.
+        // Cap the times of nil replies that were expected later: waiting clients now get this value, and will not load.
         self.nil_at = self.nil_at.earlier_of(now);
         self.outdated_nil_at = self.outdated_nil_at.earlier_of(now);
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
-            // After several leases timed out, the first SET may come from the oldest one, and its load looks too short.
-            // The later SETs reveal the real duration.
+            // Also measure a SET without a lease, if earlier leases timed out. The SET that ended the last lease may
+            // have come from an older load and looked too fast, so the later SETs show the real duration.
             None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil_at).min(self.fruitless_ms.into())),
         };
         if !self.expects_set(times.lease_ms, now) && !is_same {
-            // One load but two SETs: either SET may be an update from a writer, so treat this one as a change.
+            // No load is waiting for this SET, and it stores another value. Treat it as an update of the origin.
             self.note_change(times, now);
         } else if times.lag_ms > 0 && !self.expects_set(times.lease_ms, now) {
-            // The previous SET may have been an update that this load has already seen. With a lagging origin, the next
-            // load may still miss it.
+            // Restart the `LAG` period although the value is the same. The previous SET may have been an update, which
+            // the next load from a lagging origin could still miss.
             self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
         self.invalidate_tokens();
@@ -430,8 +431,8 @@ impl LoadRecord {
         FillOutcome { doubt_ms, lease: self.end_lease(), load_ms }
     }
 
-    /// For how long the value loaded with `token` is in doubt (ms). 0: its load began late enough to see the last
-    /// change.
+    /// For how long the value loaded with `token` counts as possibly outdated (ms). 0: its load began late enough to
+    /// see the last change.
     #[must_use]
     pub fn token_doubt_ms(&self, token: Token, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.change_visible_at.is_after(token.leased_at()) {
@@ -456,8 +457,8 @@ impl LoadRecord {
         FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased_at)) }
     }
 
-    /// Records a FILL. `None`: the key was written since the token was given. Otherwise the value is in doubt only
-    /// if its load began too soon after a change.
+    /// Records a FILL. `None`: the key was written since the token was given. Otherwise the value counts as possibly
+    /// outdated only if its load began too soon after a change.
     pub fn fill_with_token(&mut self, token: Token, times: RuleTimes, now: WrappingTime) -> Option<FillOutcome> {
         if !self.accepts(token) {
             return None;

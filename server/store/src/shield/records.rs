@@ -94,7 +94,7 @@ impl LoadRecords {
     /// Raises a full shard's limit to `ENLARGED_SHARD_RECORDS_MAX`, unless too many shards already use that limit.
     pub(crate) fn enlarge_if_full(&mut self, shards: &EnlargedShards) {
         if self.wide.is_none() && self.by_key.len() >= RECORDS_PER_SHARD_MAX {
-            // The store's own reference is counted, too.
+            // The limit has 1 added, because the store itself also holds a reference.
             self.wide = Some(shards.clone()).filter(|shards| Arc::strong_count(&shards.0) <= ENLARGED_SHARDS_MAX + 1);
         }
     }
@@ -138,8 +138,8 @@ impl LoadRecords {
             .max(self.untracked_change_doubt_ms(times, now))
     }
 
-    /// For how long a value may still arrive whose load began within `LAG` after an untracked change (ms). Even a value
-    /// with a valid token is in doubt until then. 0 without a `LAG`.
+    /// For how many more ms loaded values may be outdated, even with a valid token: until `LAG` plus `LEASE` after the
+    /// last change of keys that have no load record. 0 without a `LAG`.
     #[must_use]
     pub fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.unlisted_change.filter(|_| times.lag_ms > 0);

@@ -76,7 +76,7 @@ impl Options {
         }
     }
 
-    /// How long a client waits for its turn under `LOADS` (ms).
+    /// How long a client waits for a free lease when the rule's `LOADS` limit is reached (ms).
     #[must_use]
     pub fn queue_wait_ms(&self) -> u32 {
         self.wait_ms.unwrap_or(AUTO_WAIT_MS)
@@ -100,8 +100,8 @@ impl RuleTimes {
         changed.after_ms(self.lag_ms.max(DELETE_TO_COMMIT_GRACE_MS))
     }
 
-    /// How long a possibly outdated value is stored (ms). It becomes due after `doubt_ms`, and two more leases leave
-    /// time to reload it.
+    /// The TTL of a possibly outdated value (ms): `doubt_ms` until it is due for a reload, plus two `LEASE`s for that
+    /// reload.
     #[must_use]
     pub fn doubtful_value_ttl_ms(self, doubt_ms: u32) -> u64 {
         u64::from(doubt_ms) + 2 * u64::from(self.lease_ms)

@@ -23,7 +23,7 @@ struct Workload {
     setters: f64,
     /// The average duration of a load.
     load_ms: f64,
-    /// The longest load. The shield has seen one of them before the run.
+    /// The longest load. It is also given to the shield as the slow load time from which `LEASE auto` is derived.
     load_ms_max: u32,
     /// The share of loads that never bring a value.
     lost: f64,

@@ -1,7 +1,7 @@
 //! A rule's loads and counters on this node.
 //!
-//! `LEASE auto` follows a percentile of the load times. With their maximum, one late SET would keep all values in doubt
-//! for minutes.
+//! `LEASE auto` follows a percentile of the load times, not their maximum. Otherwise one late SET would lengthen the
+//! lease so much that values would count as possibly outdated for minutes.
 
 use std::{
     collections::VecDeque,
@@ -193,8 +193,8 @@ impl RuleStats {
     pub(crate) fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: WrappingTime) {
         let loads = &mut *self.loads.lock();
         loads.forget_expired(lease_ms, now);
-        // Also accept an earlier moment: a key's second lease within one ms carries a later timestamp than the one
-        // recorded here.
+        // Remove the latest lease recorded at or before `lease.given`. The times may differ, because a key's second
+        // lease within one ms has its timestamp increased.
         let mut given = loads.given[usize::from(lease.has_token)].iter_mut().rev();
         if let Some((_, count)) = given.find(|(at, count)| !at.is_after(lease.given) && *count > 0) {
             *count -= 1;

@@ -42,8 +42,8 @@ pub(crate) struct BucketArray {
     len: usize,
     /// The table grows beyond this many entries.
     len_max: usize,
-    /// The array that was in use when the shard last published one. Other threads may read it until the next one is
-    /// published. See [`TablePrefetchHint`].
+    /// The array from before a resize. It is kept because other threads may prefetch from it, without the lock, until
+    /// the new array's address is stored in the [`TablePrefetchHint`].
     replaced: Box<[Bucket]>,
     /// The load factor at which this table grows, in parts of `LOAD_FACTOR_SCALE`. It differs between tables, so that
     /// they do not all grow at the same moment.
@@ -126,7 +126,7 @@ impl BucketArray {
             let bucket = &self.buckets[at];
             for lane in bucket.matches(tag) {
                 let place = Location { bucket: at, lane };
-                // The value usually reaches into the next cache line.
+                // Prefetch the entry's second cache line, too, because the value usually reaches into it.
                 prefetch_read(bucket.address(lane) + 64);
                 if self.entry(place).key() == key {
                     return Some(place);
@@ -345,12 +345,12 @@ impl BucketArray {
         grown.len = 0;
         let old = std::mem::replace(&mut self.buckets, std::mem::take(&mut grown.buckets));
         if self.part_bits > 0 {
-            // The parts of a divided table are never published for prefetching, so no other thread can read this array.
+            // Free the old array at once. Lock-free prefetching never reads the arrays of a divided table.
             drop(old);
         } else if self.replaced.is_empty() {
             self.replaced = old;
         } else {
-            // The table has grown twice since the last publication, so this array was never published.
+            // A second resize: `replaced` already holds the array that prefetching threads know, so this one can go.
             free_after_epoch(old);
         }
     }
@@ -414,7 +414,7 @@ impl std::ops::DerefMut for EntryGuard<'_> {
 pub(crate) struct TablePrefetchHint(AtomicU64);
 
 impl TablePrefetchHint {
-    /// Publishes the table's present array, then frees the previous one.
+    /// Points prefetching threads to the table's current array, and frees the previous one once they are done with it.
     #[inline]
     pub(crate) fn publish(&self, table: &mut BucketArray) {
         let hint = table.packed_address_and_size();
@@ -483,7 +483,7 @@ fn home_bucket_index(hash: u64, buckets: usize) -> usize {
     (((hash >> 32) * buckets as u64) >> 32) as usize
 }
 
-/// A hash without the upper bits that chose the part. The lower half, with the tag, stays as it is.
+/// Shifts out the top `part_bits`, which select one array of a divided table. The hash's lower 32 bits are unchanged.
 #[inline]
 pub(super) fn hash_within_part(hash: u64, part_bits: u32) -> u64 {
     (hash >> 32) << (32 + part_bits) | hash & u64::from(u32::MAX)

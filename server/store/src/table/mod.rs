@@ -1,8 +1,7 @@
 //! The hash table of one database in one shard.
 //!
 //! A table is usually one [`BucketArray`]. A resize moves all of its entries while the shard is locked, which is quick
-//! for a
-//! 1024th of the keys. A whole database has all of its keys in one table, though. So that table is divided into
+//! for a 1024th of the keys. A whole database has all of its keys in one table, though. So that table is divided into
 //! [`PARTS`] arrays by the upper bits of the hash, and each is resized alone. The parts are in hash order, so a scan's
 //! position means the same in both forms.
 
@@ -188,7 +187,7 @@ impl Table {
         in_each_part.find_map(|random| parts.search_in_part(random, BucketArray::random_location))
     }
 
-    /// Publishes the array for prefetching. A divided table is not prefetched.
+    /// Stores the bucket array's address in `hint`, for lock-free prefetching. A divided table is not prefetched.
     #[inline]
     pub(crate) fn publish_for_prefetch(&mut self, hint: &TablePrefetchHint) {
         hint.publish(&mut self.single);
@@ -236,7 +235,7 @@ impl Parts {
         (place.bucket / self.stride, Location { bucket: place.bucket % self.stride, ..place })
     }
 
-    /// Calls `search` with the part of a hash, and converts its result to a position in the table.
+    /// Calls `search` with the array that `hash` selects, and converts its result to a position in the table.
     #[inline(never)]
     fn search_in_part(
         &self,

@@ -50,7 +50,7 @@ pub enum FlatEncoding {
     HashAsTable,
 }
 
-/// A collection type that has a flat form.
+/// A collection type whose small values can be serialised into their entry (the *flat* form).
 pub trait Flatten {
     /// The encoding of a new, empty collection.
     const EMPTY_ENCODING: FlatEncoding;
@@ -58,7 +58,8 @@ pub trait Flatten {
     /// Builds a collection of `count` elements in the empty `buf`. `append` appends the elements, and returns `count`.
     fn unflatten(shape: FlatEncoding, buf: Buffer, append: impl FnOnce(&mut Vec<u8>) -> usize) -> Self;
 
-    /// Takes the elements out if the collection is small enough. The collection must be dropped then.
+    /// Moves a small collection's elements out, to be stored inside its entry. After `Some`, `self` may only be
+    /// dropped.
     fn flatten(&mut self) -> Option<FlatForm>;
 }
 
@@ -71,8 +72,8 @@ pub struct FlatForm {
 }
 
 impl FlatForm {
-    /// Takes `buf`, whose elements begin at `start`. If they are too long to be stored flat, returns `None`, and makes
-    /// sure that `buf` is no longer the thread's spare buffer.
+    /// Takes `buf`, whose elements begin at `start`. Returns `None` if they are too long to be stored inside an entry.
+    /// If `buf` is then the thread's reusable buffer, its bytes move to an allocation of their own.
     #[inline]
     pub(super) fn take_if_small(shape: FlatEncoding, count: usize, buf: &mut Buffer, start: usize) -> Option<Self> {
         let len_max = if matches!(shape, FlatEncoding::Hash | FlatEncoding::HashAsTable) {
@@ -108,7 +109,7 @@ pub(crate) fn encode_trailer(count: u16, padding: u8) -> [u8; TRAILER_LEN] {
     [low, high, padding]
 }
 
-/// Returns the count of a form, and where its elements end.
+/// Returns the element count of a serialised collection, and the offset at which its elements end.
 #[inline]
 pub(crate) fn read_trailer(form: &[u8]) -> (usize, usize) {
     let &[low, high, padding] = form.last_chunk::<TRAILER_LEN>().expect("a form ends with its trailer");
@@ -121,7 +122,7 @@ pub(crate) fn read_trailer(form: &[u8]) -> (usize, usize) {
 pub struct Buffer(pub(super) Vec<u8>);
 
 impl Buffer {
-    /// An empty buffer for `len` bytes and a header: the spare, if that is free and large enough.
+    /// An empty buffer for `len` bytes and a header: the thread's reusable one, if that is free and large enough.
     #[inline]
     pub(crate) fn take_spare_or_allocate(len: usize) -> Self {
         const HEADER_LEN_MAX: usize = 8;
@@ -130,7 +131,7 @@ impl Buffer {
         Self(if spare.capacity() > 0 { spare } else { Vec::with_capacity(round_up(len)) })
     }
 
-    /// Gives the thread a new spare if a collection has outgrown the old one, and so has kept it.
+    /// Allocates a new reusable buffer for the thread, if a collection has grown the old one and kept it.
     pub(crate) fn replenish_thread_spare() {
         let mut spare = SPARE.take();
         spare.reserve_exact(SPARE_BUFFER_CAPACITY);
@@ -142,7 +143,7 @@ impl Buffer {
         self.capacity() == SPARE_BUFFER_CAPACITY
     }
 
-    /// Heap bytes owned. The spare belongs to the thread, so only its content counts.
+    /// Heap bytes owned. For the thread's reusable buffer, which is only borrowed, just the used bytes count.
     pub(super) fn memory_usage(&self) -> usize {
         if self.is_thread_spare() { self.len() } else { self.capacity() }
     }
@@ -188,7 +189,7 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         if self.is_thread_spare() {
             self.clear();
-            // A thread that is ending has no spare any more.
+            // Hand the buffer back for reuse. This fails only if the thread is ending, and then the buffer is freed.
             let _ = SPARE.try_with(|spare| spare.set(std::mem::take(&mut self.0)));
         }
     }
@@ -209,7 +210,7 @@ impl DerefMut for Buffer {
     }
 }
 
-/// As `==`. Names of one length mostly differ in their last byte, which saves a linear search the call of `memcmp`.
+/// As `==`, but compares the last bytes first. Names of equal length mostly differ there, which saves a `memcmp` call.
 #[inline]
 pub(super) fn fast_bytes_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.last() == b.last() && a == b

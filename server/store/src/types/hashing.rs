@@ -10,7 +10,7 @@ use std::{hash::BuildHasher, sync::OnceLock};
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The keys of the hash functions.
+/// The secret seeds of the hash functions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HashKeys {
     /// The seed of XXH3.
@@ -21,8 +21,8 @@ pub struct HashKeys {
 
 static HASH_KEYS: OnceLock<HashKeys> = OnceLock::new();
 
-/// Sets the keys. Call it once, before anything is hashed. Returns whether the keys were accepted. Without a call they
-/// are zero.
+/// Sets the hash functions' secret seeds, which are zero otherwise. Call it once, before anything is hashed. Returns
+/// `false` if they were already set or used.
 pub fn init_hash_keys(keys: HashKeys) -> bool {
     HASH_KEYS.set(keys).is_ok()
 }

@@ -24,7 +24,7 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
         }
         let step = match text.get(position) {
             None if at == pattern.len() => return true,
-            // The end of the text is reached. If a star took more of it, even less would remain.
+            // The text has ended before the pattern. Do not backtrack: a longer `*` match would leave even less text.
             None => return false,
             Some(_) if at == pattern.len() => None,
             Some(&byte) => match_one(&pattern[at..], byte, nocase),

@@ -51,7 +51,7 @@ fn file_name(path: &Path) -> OsString {
 }
 
 impl MemoryDisk {
-    /// Drops the names and the bytes that were not synced.
+    /// Simulates a power failure: undoes the creations, renames, removals and writes that were not synced.
     pub fn lose_power(&self) {
         let folder = &mut *self.0.borrow_mut();
         folder.files = folder.synced.clone();

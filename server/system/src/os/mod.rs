@@ -28,7 +28,7 @@ mod tests {
             assert!(began.elapsed() < Duration::from_secs(60), "the processor time does not grow");
         }
         let (earlier, between) = (total(portable::processor_time()), total(linux::processor_time()));
-        // Linux rounds user time and system time each down to 10 ms.
+        // Allow 20 ms of slack, because Linux rounds user time and system time each down to 10 ms.
         assert!(
             (earlier.saturating_sub(Duration::from_millis(20))..=total(portable::processor_time())).contains(&between)
         );

@@ -31,13 +31,13 @@ const PROGRESS_PROPERTY: &str = "progress";
 enum InjectedBug {
     /// The winner ignores the loser's changes.
     NoMerge,
-    /// A node drops its data as soon as a row does not name it as a replica.
+    /// A node drops its data as soon as it gets a row that does not name it as a replica.
     LoserDropsAll,
-    /// No question is repeated.
+    /// Retry timers never fire, so lost messages are not sent again.
     NoTimers,
     /// An owner ignores its rival.
     OwnersAreDeaf,
-    /// A slot without a proof keeps all its keys if it has a whole database.
+    /// After a freeze, a slot with a whole database also keeps its other keys, which may be outdated.
     WholeSlotStays,
 }
 
@@ -63,7 +63,7 @@ struct Config {
     planted: Option<InjectedBug>,
 }
 
-/// How many faults, writes and deviations a run may still have.
+/// How many more faults, client writes and deviations (reordered or lost messages, early timers) a run may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ExplorationBudget(u8, u8, u8);
 
@@ -157,8 +157,8 @@ impl Model for Config {
 }
 
 impl Config {
-    /// Returns a property that is violated in this state, or after healing it. A state that is not quiescent is covered
-    /// by its successors.
+    /// Returns a property that is violated now, or after all faults are healed. While messages or events are pending,
+    /// only stale reads are checked; later states cover the rest.
     fn violation(&self, world: &World) -> Option<&'static str> {
         // Checked in every state: a node that was frozen must not return a value that was replaced meanwhile.
         let reads_old = |at: usize| {
@@ -194,7 +194,8 @@ impl Config {
         }
         let faulty = (0..self.nodes).filter(|node| contains_node(world.faulty, *node)).count();
         let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
-        // A readmitted node drops the keys that differ, and a second fault may keep it from getting them again.
+        // Allow a lost key if two faults can occur: a returning node drops the keys that differ, and may not get them
+        // back.
         let may_differ = self.bounds.0 > 1 && world.writes.iter().any(|write| write.acknowledged.is_none());
         let lacks_write = faulty <= self.write_acks
             && (faulty == 0 || world.leaving == 0)
@@ -216,7 +217,7 @@ impl Config {
     }
 }
 
-/// The acknowledged writes that began after the one with this number had ended. 0 is the first value.
+/// The acknowledged writes that began after write `number` was acknowledged. Number 0 is the key's initial value.
 fn acknowledged_writes_after(world: &World, number: u8) -> impl Iterator<Item = &Write> {
     let ended = if number == 0 { Some(0) } else { world.writes[usize::from(number) - 1].acknowledged };
     let later = ended.map_or(&[][..], |ended| &world.writes[ended.into()..]);

@@ -27,13 +27,14 @@ pub(super) enum Record {
         epoch: u64,
         before: SlotPosition,
     },
-    /// `rejoin`: the position that the receiver must have, whether it drops the key, and the row.
+    /// Starts a copy. For a node that returns with data, `rejoin` has the position that it must be at, whether it must
+    /// drop the key, and the new row.
     FillBegin {
         at: SlotPosition,
         history: EpochHistory,
         rejoin: Option<(SlotPosition, bool, Row)>,
     },
-    /// The keys that the receiver lacks.
+    /// Ends a copy, and carries the keys that the receiver lacks.
     FillEnd {
         at: SlotPosition,
         value: Option<Value>,
@@ -71,7 +72,7 @@ pub(super) struct ModelStorage {
     pub(super) is_parked: bool,
     pub(super) is_in_doubt: bool,
     pub(super) is_sealed: bool,
-    /// With `write-acks 1`: the effects up to which clients have replies.
+    /// With `write-acks 1`: the sequence number of the last effect that was acknowledged to a client.
     pub(super) confirmed: Option<u64>,
     is_listed: bool,
     epoch_min: u64,

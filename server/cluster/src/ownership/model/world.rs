@@ -63,7 +63,7 @@ pub(super) struct Write {
     pub(super) value: Value,
     executor: usize,
     at: SlotPosition,
-    /// The claim under which the write was executed.
+    /// The executing node's `Claim::firm` (its count of quorum confirmations) at the time of the write.
     firm: u64,
     /// The nodes that may serve the slot without this write if all nodes with the write crash: the other holders, and
     /// nodes that no quorum has declared to be behind.
@@ -74,7 +74,7 @@ pub(super) struct Write {
     witnesses: NodeSet,
     /// How many writes had been executed when this write's client got the reply.
     pub(super) acknowledged: Option<u8>,
-    /// Whether the exceptions of *no lie* apply to the write.
+    /// Whether losing this write is allowed, because all nodes that had it have crashed.
     pub(super) is_excused: bool,
 }
 
@@ -223,7 +223,7 @@ impl World {
             "{before:?} {node:?}"
         );
         if is_timer && before.owner != node.row.owner {
-            // Holders that did not answer in time have become learners, and count as faulty.
+            // Count replicas that the failover's timeout has demoted to learners as faulty: they replied too slowly.
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
         }
         for output in outputs {
@@ -328,8 +328,8 @@ impl World {
             Move::Deliver(link) => self.deliver(config, link),
             Move::Notice(at, other) => {
                 self.nodes[at].sees ^= 1 << other;
-                // The node's stream to a dead peer ends. Replies to the peer's stream stay, because a real node repeats
-                // them after a reconnect.
+                // Drop the records that are queued for a peer now seen as dead. Keep the replies to that peer, because
+                // a real node repeats them after a reconnect.
                 if let Some(queue) =
                     self.links.get_mut(&(false, at, other)).filter(|_| !contains_node(self.nodes[at].sees, other))
                 {
@@ -448,7 +448,8 @@ impl World {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
             let may_go_on =
                 |node: usize| contains_node(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
-            // No excuse if all survivors were frozen during the write: they know that their data may be outdated.
+            // Do not allow a stale value if all survivors were frozen during the write: they know that their data may
+            // be old.
             write.is_excused |=
                 (!is_known || left().any(may_go_on)) && !left().all(|node| contains_node(write.sleepers, node));
         }

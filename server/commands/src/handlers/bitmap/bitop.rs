@@ -14,7 +14,7 @@ use rondache_store::{
 
 use crate::handlers::ctx::Ctx;
 
-/// How bits are combined. *Others* are all strings except the first.
+/// How BITOP combines the bits of its source strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
     And,

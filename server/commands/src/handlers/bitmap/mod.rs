@@ -189,7 +189,6 @@ fn check_offset(offset: Option<i64>, settings: &Settings) -> Result<usize, Comma
         .ok_or(CommandError::coded("ERR bit offset is not an integer or out of range"))
 }
 
-/// Whether a bit is set.
 fn is_set(bytes: &[u8], offset: usize) -> bool {
     bytes.get(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
 }
@@ -218,7 +217,7 @@ fn count_all_ones(bytes: &[u8]) -> u64 {
 /// The offset of the first bit in the range with the value `wanted`. The range must be within `bytes`.
 fn find_bit(bytes: &[u8], wanted: bool, range: RangeInclusive<usize>) -> Option<usize> {
     let (first, last) = (*range.start() / 8, *range.end() / 8);
-    // Turns the wanted bits into ones.
+    // XOR with `flip` turns the wanted bits into ones, so that one search finds both values.
     let flip = if wanted { 0 } else { 0xff };
     let first_one = |at: usize, byte: u8| (byte != 0).then(|| at * 8 + byte.leading_zeros() as usize);
     let head = (bytes.get(first)? ^ flip) & mask_from_bit(*range.start());

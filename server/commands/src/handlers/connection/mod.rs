@@ -88,8 +88,8 @@ const REPORTED_SERVER_NAME: &str = "redis";
 
 /// `HELLO [protover [AUTH username password] [SETNAME name] [SHARED] [CLUSTERID]]`
 ///
-/// `SHARED` is as `CLIENT CAPA shared`. `CLUSTERID` adds the cluster's id to the reply. They are options of HELLO, because
-/// every user may send it.
+/// `SHARED` does the same as `CLIENT CAPA shared`. `CLUSTERID` adds the cluster's id to the reply. They are options of
+/// HELLO, because ACLs never forbid HELLO.
 fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let version = if args.len() > 1 { Some(protocol_version(args.get(1))?) } else { None };
     let mut credentials = None;
@@ -229,8 +229,7 @@ fn quit(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     end(ctx.session, ctx.ks);
     ctx.session.unregister(&ctx.node.hub);
-    // No further messages will arrive. Those that are already there must precede the reply: after it, the client would
-    // take them for replies.
+    // Write pending push messages before the reply. After RESET the client would mistake them for replies.
     let mailbox = &ctx.session.client.mailbox;
     while mailbox.has_pending() && mailbox.take(ctx.reply.buf()).is_none() {}
     let session = &mut *ctx.session;

@@ -66,7 +66,8 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
     };
     let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
-        // At the redirect port a client scans each node separately.
+        // Skip other nodes' slots for a cluster client, which scans each node itself. Otherwise stop, so the next SCAN
+        // goes there.
         let foreign = if ctx.session.caller.is_redirected() { OnForeignSlot::Skip } else { OnForeignSlot::Stop };
         let from = SlotCursor::parse(args.get(1));
         ctx.ks.scan_slots(from, options.count, foreign, |_| true, &mut visit)
@@ -120,7 +121,7 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
 
 /// For each slot, the smallest number whose digits hash to it.
 static HASH_TAG_BY_SLOT: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    /// The numbers below this one hash to all 16,384 slots.
+    /// Every one of the 16,384 slots is the hash of some number below this limit.
     const TAG_SEARCH_END: u32 = 110_000;
     let mut tags = vec![0; usize::from(SLOTS)];
     for number in (0..TAG_SEARCH_END).rev() {
@@ -134,7 +135,7 @@ fn parse_clusterscan_cursor(cursor: &[u8]) -> Option<SlotCursor> {
     Some(SlotCursor { slot: slot_of(cursor), position: position.parse().ok()? })
 }
 
-/// A pattern with more stars matches nothing, as in Redis: each star multiplies the cost of matching.
+/// A pattern with more `*` than this matches nothing, as in Redis: each one multiplies the cost of matching.
 const PATTERN_STARS_MAX: usize = 1000;
 
 /// The pattern of KEYS, or of the MATCH option of a scan.

@@ -161,7 +161,7 @@ impl LookupPattern<'_> {
     fn look_up<'k>(self, ks: &'k Keyspace<'_>, element: &[u8], name: &mut Vec<u8>) -> Option<Cow<'k, [u8]>> {
         let star = self.0.iter().position(|&byte| byte == b'*')?;
         let (prefix, behind) = (&self.0[..star], &self.0[star + 1..]);
-        // An arrow at the end belongs to the key's name.
+        // A trailing `->` names no hash field, and counts as part of the key's name.
         let arrow = memchr::memmem::find(behind, b"->").filter(|at| at + 2 < behind.len());
         let (suffix, field) = match arrow {
             Some(at) => (&behind[..at], Some(&behind[at + 2..])),
@@ -214,7 +214,8 @@ fn sorted_elements<'k>(
         }
         Some(_) => return Err(WrongType.into()),
     }
-    // A set has no defined order, but every replica must store the same list, and scripts rely on an order.
+    // Sort a set alphabetically despite `BY nosort` if the result is stored or goes to a script, so that it is
+    // deterministic.
     let (is_alpha, by, keeps_order) = if query.keeps_order && is_set && needs_order {
         (true, None, false)
     } else {
@@ -230,7 +231,7 @@ fn sorted_elements<'k>(
     Ok(elements)
 }
 
-/// A text weight of up to this length is copied for each element, which is cheaper than sharing one copy.
+/// For `BY … ALPHA`, a looked-up value of up to this length is copied per element, which is cheaper than sharing it.
 const UNSHARED_WEIGHT_LEN_MAX: usize = 64;
 
 fn sorted_by_weight<'k>(
@@ -241,7 +242,8 @@ fn sorted_by_weight<'k>(
     descends: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut name = Vec::new();
-    // Long strings have to be copied. Elements that name the same key share the copy.
+    // A `BY` lookup may return a copy of a long string. Keep one copy per key, which all elements that refer to it
+    // share.
     let mut copies = HashMap::new();
     let mut weighed: Vec<(SortWeight<'k>, Item<'k>)> = Vec::with_capacity(elements.len());
     for element in elements {

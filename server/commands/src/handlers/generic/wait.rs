@@ -17,8 +17,8 @@ use rondache_request::{
 
 use crate::handlers::ctx::Ctx;
 
-/// `WAIT numreplicas timeout`, if no other node has to be asked. A single node has no replicas, and a transaction never
-/// waits.
+/// `WAIT numreplicas timeout` in the cases that reply at once: on a single node, in a transaction or script, and when
+/// an entry node polls this node as the owner of some slots.
 pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.waiting.is_in_transaction_or_script() {
         if parse_slot_positions(args).is_none() {
@@ -38,9 +38,8 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The reply of a WAIT inside a transaction: the number of replicas that have the connection's writes before it. Slots
-/// of other nodes count as slots without replicas, because no node can be asked while a transaction runs. No shard may
-/// be locked.
+/// Computes the reply of a WAIT inside a transaction: how many replicas have the connection's earlier writes. Slots of
+/// other nodes count as 0, because a transaction cannot ask them. The caller must hold no shard lock.
 pub(crate) fn acknowledged_replica_count(node: &Node, session: &Session, args: &Args<'_>) -> i64 {
     match (parse_slot_positions(args), &session.remote.written) {
         (Some(slots), _) => min_confirmed_replicas(node, slots.into_iter()),

@@ -118,7 +118,7 @@ fn find_in_score_ranges<'s>(
     places
 }
 
-/// Moves the first `count` members of the order to the front, sorted.
+/// Moves the `count` nearest (or farthest) members to the front, sorted by distance.
 fn partial_sort_by_distance(places: &mut [FoundMember<'_>], count: usize, order: DistanceOrder) {
     let compare = |a: &FoundMember<'_>, b: &FoundMember<'_>| -> Ordering {
         let nearest_first = a.distance_m.total_cmp(&b.distance_m);

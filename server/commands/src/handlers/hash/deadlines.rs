@@ -90,7 +90,7 @@ fn expire_fields(
 ) -> Result<Vec<FieldExpireOutcome>, CommandError> {
     let deadline_ms = ctx.deadline_ms(expiry);
     let now_ms = ctx.now_ms();
-    // Only the owner decides what has expired. Replicas get its deletion as an effect.
+    // Only the owner deletes fields whose new deadline has passed. A replica stores it, and waits for the owner's HDEL.
     let is_past = deadline_ms <= now_ms && ctx.ks.command_context().role == ExpiryRole::Owner;
     let mut is_shortened = false;
     let mut expire_field = |hash: &mut Hash, field: &[u8]| {
@@ -342,7 +342,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         HsetexTtlOption::Set(expiry) => Some(ctx.deadline_ms(expiry)),
         _ => None,
     };
-    // Only the owner decides what has expired. Replicas get its deletion as an effect.
+    // Only the owner deletes fields whose new deadline has passed. A replica stores it, and waits for the owner's HDEL.
     let may_be_past = ctx.ks.command_context().role == ExpiryRole::Owner;
     if may_be_past && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms()) {
         delete_fields(ctx, &key, &request.fields)?;
@@ -397,7 +397,8 @@ fn set_fields(
     Ok(())
 }
 
-/// Records the effect: without conditions, because they held, and with an absolute deadline.
+/// Records HSETEX for the replicas: with an absolute deadline, and without NX, XX, FNX or FXX, which the owner has
+/// checked.
 fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRequest<'_>, deadline_ms: Option<u64>) {
     if !ctx.ks.records_effects() {
         return;

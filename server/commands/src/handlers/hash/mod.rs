@@ -96,7 +96,7 @@ fn edit_or_insert_hash<R>(
     Ok(result)
 }
 
-/// If a field has been expired for this long, the sweep is behind, and writes remove extra fields to help it.
+/// Writes also remove unrelated fields that expired this long ago, because background expiry has then fallen behind.
 const SWEEP_LAG_MAX_MS: u64 = 1000;
 
 /// Removes those of `names` that have expired. Removing all expired fields could hold the shard for a second.
@@ -114,7 +114,7 @@ fn remove_expired_fields(
         let mut taken = Vec::new();
         for name in names {
             taken.extend(hash.take_if_expired(name.as_ref(), now_ms));
-            // The write adds at most one field per name. Removing two makes the backlog shrink.
+            // Also remove up to two long-expired fields per name. The write adds at most one, so the backlog shrinks.
             taken.extend(hash.take_expired(now_ms.saturating_sub(SWEEP_LAG_MAX_MS), 2));
         }
         taken
@@ -162,7 +162,6 @@ impl<'a> FieldArgs<'a> {
         Ok(Self { args: *args, first, count, step })
     }
 
-    /// The number of fields.
     fn len(&self) -> usize {
         self.count
     }

@@ -189,7 +189,7 @@ fn move_element(
     }
     let limits = &ctx.settings.encoding;
     from.drop_from(&mut list, 1, limits);
-    // If source and destination are the same list, it gets the element again.
+    // Do not delete an emptied source that is also the destination: the element is pushed back below.
     let was_last = list.is_empty() && source.bytes != destination.bytes;
     drop(list);
     to.push(&mut *ctx.ks.object_or_insert::<List>(destination)?, element.as_bytes(), limits);
@@ -198,7 +198,7 @@ fn move_element(
     if was_last {
         ctx.ks.remove(source);
     }
-    // `ctx.changed` runs for both lists, but a move must count as only one change.
+    // `notify_changed` runs for both lists, but a move must count as only one change.
     ctx.ks.decrement_change_count();
     ctx.notify_changed(source, EventClass::LIST, from.pop_event());
     if was_last {

@@ -53,7 +53,7 @@ pub(crate) fn declares_no_writes(node: &Node, spec: &CommandSpec, args: &Args<'_
     flags.is_some_and(|flags| flags.contains(ScriptFlags::NO_WRITES))
 }
 
-/// Checks the option of a FLUSH, ASYNC or SYNC. It has no effect, because there is little to free.
+/// Validates the ASYNC or SYNC option of SCRIPT FLUSH and FUNCTION FLUSH. Both behave alike: there is little to free.
 fn check_flush_option(args: &Args<'_>, refusal: CommandError) -> CommandResult {
     match args.len() {
         2 => Ok(()),
@@ -171,7 +171,7 @@ fn wrong_arguments_error(subcommand: &str) -> CommandError {
     ))
 }
 
-/// The memory that scripts and libraries may use: an eighth of the limit, in a node that evicts.
+/// The memory limit for scripts and libraries: an eighth of `maxmemory`, at least 1 MiB. Unlimited without eviction.
 fn code_bytes_max(ctx: &Ctx<'_, '_>) -> usize {
     const BYTES_MIN: u64 = 1024 * 1024;
     if ctx.node.memory.evicts() { (ctx.settings.maxmemory_bytes / 8).max(BYTES_MIN) as usize } else { usize::MAX }
@@ -186,8 +186,8 @@ fn check_code_memory_limit(ctx: &Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns an error if no room can be made. The executor checks the `denyoom` flag of commands, but not that of
-/// subcommands.
+/// Fails if the node's memory, or its share for scripts and functions, is full. Subcommands must call this themselves,
+/// because the executor checks `denyoom` only for top-level commands.
 fn check_memory(ctx: &Ctx<'_, '_>) -> CommandResult {
     let memory = &ctx.node.memory;
     let is_full = if memory.evicts() { memory.is_exhausted() } else { !memory.has_room() };

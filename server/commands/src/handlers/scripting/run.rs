@@ -107,12 +107,12 @@ struct ScriptRun<'r, 'c, 's> {
     used_undeclared_keys: bool,
     /// The caller's database.
     db: usize,
-    /// The reason why a cluster refuses, or would refuse, this script.
+    /// Why this script cannot run in a cluster, if so. Also set on a single node, to warn the operator.
     obstacle: Option<ObstacleCause>,
     stop: Option<StopReason>,
     began: Instant,
     overdue: Option<Arc<OverdueScript>>,
-    /// When the other clients of this thread were last served, since `began`: see [`SERVE_INTERVAL`].
+    /// How long after `began` the script last let this thread's other clients be served: see [`SERVE_INTERVAL`].
     served_at: Duration,
     /// The reply to the first TIME. Time stands still while a script runs.
     time: Option<Vec<u8>>,
@@ -187,7 +187,8 @@ fn find_script_by_digest(engine: &Engine, texts: &ScriptCache, digest: &[u8]) ->
     engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)).ok_or(NO_SCRIPT)
 }
 
-/// Returns the script of an EVAL. A new one may evict others, which keep half of the memory for code.
+/// Returns the cached script for an EVAL, or compiles it. Before compiling, evicts earlier EVAL scripts down to half of
+/// the memory limit for scripts and functions.
 fn get_or_compile(ctx: &Ctx<'_, '_>, engine: &Engine, text: &[u8]) -> Result<Arc<Script>, CommandError> {
     let (texts, digest) = (&ctx.node.scripts.texts, ScriptCache::digest_of(text));
     if let Some(script) = engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)) {
@@ -234,7 +235,7 @@ pub fn load_libraries(
     let libraries = with_engine(&node.scripts, Kind::Function, |engine| {
         let read = || texts.iter().map(|text| Library::from_source(engine, text)).collect::<Result<Vec<_>, _>>();
         let libraries = with_host_installed(&mut host, read);
-        // Analyzing a library leaves compiled code behind.
+        // Free the compiled code that loading the libraries has left in the interpreter.
         let _ = engine.lua.gc_collect();
         if host.is_late {
             return Err(CommandError::err("Error registering functions: ERR FUNCTION LOAD timeout"));
@@ -412,8 +413,8 @@ fn refused_call_error(text: &'static str) -> CommandError {
 }
 
 impl ScriptRun<'_, '_, '_> {
-    /// Writes the script's result. If it is an error instead, returns the error's text, and whether the error was
-    /// counted already.
+    /// Writes the script's result. If the script failed, instead returns the error's text, and whether the error
+    /// statistics already include it.
     fn write_outcome(&mut self, engine: &Engine, outcome: ScriptOutcome) -> Option<(Vec<u8>, bool)> {
         if let Some(stop) = self.stop {
             return Some((self.stop_error_text(stop), false));
@@ -442,7 +443,7 @@ impl ScriptRun<'_, '_, '_> {
     fn write_return_value(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
         let mut out = Vec::new();
         let (node, reads) = (self.ctx.node, self.resp);
-        // Earlier replies of a transaction count against the limit.
+        // Check the reply size limit first: in a transaction, earlier replies may already have used it up.
         let has_room = self.ctx.reply.has_room_for(0);
         let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version(), false);
         let mut goes_on = || self.check_interrupt() == ScriptControl::GoOn;
@@ -472,7 +473,8 @@ impl ScriptRun<'_, '_, '_> {
         format!("{text} script: {}", (self.name)()).into_bytes()
     }
 
-    /// Records which keys the script has used, and that it no longer runs.
+    /// Records whether the script used undeclared keys, which decides what its next run locks. Also ends its `BUSY`
+    /// state.
     fn finish(&mut self, reach: &SharedKeyUsage) {
         if self.used_undeclared_keys {
             reach.record(KeyUsage::Beyond);
@@ -486,7 +488,8 @@ impl ScriptRun<'_, '_, '_> {
         }
     }
 
-    /// Checks a command before it runs. An error comes with the index of the command's counters, if the command exists.
+    /// Checks a command that the script calls, and locks its keys. An error includes a known command's statistics
+    /// index.
     fn check_and_lock_command(
         &mut self,
         args: &Args<'_>,
@@ -763,7 +766,7 @@ impl ScriptRun<'_, '_, '_> {
         Ok(())
     }
 
-    /// Registers the script as overdue, when it first exceeds the threshold.
+    /// Registers the script, once, as running longer than `busy-reply-threshold`, so that SCRIPT KILL can find it.
     fn register_as_overdue(&mut self) -> &OverdueScript {
         let (node, ks) = (self.ctx.node, &self.ctx.ks);
         self.overdue.get_or_insert_with(|| {

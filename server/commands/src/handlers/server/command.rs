@@ -49,7 +49,7 @@ fn help(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     );
 }
 
-/// The command with a full name such as `get` or `config|get`, in any case, and its parent's name.
+/// Looks up a full name such as `get` or `config|get`, ignoring case. Also returns a subcommand's parent name.
 fn by_full_name(name: &[u8]) -> Option<(Option<&'static str>, &'static CommandSpec)> {
     let mut words = name.splitn(2, |byte| *byte == b'|');
     let spec = command::spec(command::lookup(words.next()?)?);
@@ -249,7 +249,8 @@ fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, argument
             reply.bulk(text.as_bytes());
         }
         if is_key {
-            // SORT has a key spec for its patterns before that of its destination.
+            // Map a trailing `destination` to the last key spec, because SORT has an extra spec for its patterns before
+            // that one.
             let last = spec.keys.len() - 1;
             reply.bulk(b"key_spec_index");
             reply.count(if name == "destination" && *keys > 0 { last } else { last.min(*keys) });

@@ -62,7 +62,7 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         .filter(|(name, _)| matches(name))
         .map(|(name, parameter)| (name, parameter.get(&settings)))
         .collect();
-    // `cluster-enabled` is not a setting, but a property of the client's port.
+    // Add `cluster-enabled`, which is not a stored setting: it depends on the port that the client uses.
     if matches("cluster-enabled") {
         found.push(("cluster-enabled", if ctx.session.caller.is_redirected() { "yes" } else { "no" }.to_owned()));
     }
@@ -87,8 +87,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             &format!("it needs cluster version {}; see 'rondache status'", parameter.since),
         ));
     }
-    // `partition-policy` may change without a quorum. Otherwise nodes that have lost their quorum for good could not
-    // recover.
+    // Check that cluster-wide settings may change now, which can need a quorum. Exempt `partition-policy`, or nodes
+    // that have lost their quorum for good could not recover.
     if changes.iter().any(|(parameter, ..)| parameter.is_in_catalog() && parameter.name != "partition-policy") {
         ctx.node.check_catalog_change()?;
     }
@@ -171,8 +171,8 @@ fn parse_changes<'a>(args: &Args<'a>) -> Result<Vec<ParameterChange<'a>>, Comman
 
 fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
-        // Refuse before trying the value. Otherwise a client could test guesses of a hidden setting, or make the node
-        // read any file.
+        // Refuse an immutable hidden or file setting before parsing the value. Otherwise a client could test guesses of
+        // the hidden value, or make the node read any file.
         let is_other_file = || parameter.name.ends_with("-file") && parameter.get(settings) != **value;
         if parameter.is_fixed && (parameter.is_hidden || is_other_file()) {
             return Err(set_failed_error(name, "can't set immutable config"));
@@ -208,7 +208,7 @@ fn set_failed_error(name: &str, refusal: &str) -> CommandError {
 }
 
 fn rewrite(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    /// Guards the temporary file, which has one name for all callers.
+    /// Lets only one CONFIG REWRITE run at a time, because all use the same temporary file.
     static REWRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _alone = REWRITING.lock();
     let settings = ctx.node.settings.load();

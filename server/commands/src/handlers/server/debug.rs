@@ -32,7 +32,7 @@ const DEBUG_DISABLED_ERROR: CommandError = CommandError::coded(
 const SLEEP_S_MAX: f64 = 3600.0;
 /// The number of hex digits of a digest. Clients expect the length of a SHA-1.
 const DIGEST_DIGITS: usize = 40;
-/// Bytes of a payload's version and checksum.
+/// The length of the RDB version and checksum at the end of a DUMP payload.
 const PAYLOAD_FOOTER_LEN: usize = 10;
 
 /// Whether `enable-debug-command` lets a client call DEBUG.
@@ -78,7 +78,7 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         (b"object", 3 | 4) => return object(ctx, args),
         (b"listpack", 3) => return listpack(ctx, args),
-        // No effect: long elements are not stored differently here.
+        // Accept and ignore these: they tune Redis internals that do not exist here.
         (b"quicklist-packed-threshold", 3) | (b"replybuffer", 4) => ctx.reply.ok(),
         (b"digest", 2) => digest_all(ctx),
         (b"digest-value", 2..) => digest_values(ctx, args),
@@ -133,7 +133,7 @@ fn sleep(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Locks the shard of a key that the command table does not name. Inside a transaction all shards are already locked.
+/// Locks the key's shard unless it is already held. The executor does not lock the keys of DEBUG.
 fn ensure_key_locked(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) {
     if !ctx.ks.holds(key.shard()) {
         ctx.ks.hold_shard(key.shard());

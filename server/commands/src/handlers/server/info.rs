@@ -176,7 +176,7 @@ pub(in crate::handlers::server) struct MemoryUsage {
 
 impl MemoryUsage {
     pub(in crate::handlers::server) fn read(node: &Node) -> Self {
-        // The allocator updates its figures only when the epoch advances. Without jemalloc they are 0.
+        // Make jemalloc refresh its cached statistics. Without jemalloc they are all 0.
         let _ = epoch::advance();
         let allocated = stats::allocated::read().unwrap_or(0) as u64;
         let used = match node.memory.used_bytes() {
@@ -240,7 +240,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("number_of_cached_scripts", count);
     report.field("number_of_functions", libraries.functions_len());
     report.field("number_of_libraries", libraries.libraries().count());
-    // Without a limit nothing is evicted. Symfony and BullMQ check this field before they trust a server.
+    // Report `noeviction` if there is no `maxmemory`. Symfony and BullMQ check this field before they trust a server.
     let policy = if settings.maxmemory_bytes == 0 { EvictionPolicy::NoEviction } else { settings.maxmemory_policy };
     report.field("maxmemory_policy", policy.name());
     report.field("allocator_frag_ratio", format_args!("{:.2}", ratio(figures.active, figures.allocated)));
@@ -279,7 +279,7 @@ const KIB: f64 = 1024.0;
 fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let node = ctx.node;
     let sum = |of: &dyn Fn(&WorkerStats) -> u64| node.stats.sum(of);
-    // The counts of the present batch are not in the worker's counters yet.
+    // Add this batch's counts below, because they are not in the worker's counters yet.
     let batch = ctx.ks.counts();
     report.field("total_connections_received", node.stats.connections.load(Relaxed));
     report.field("total_commands_processed", sum(&|worker| worker.executed.get()));
@@ -334,7 +334,7 @@ fn total_error_replies(ctx: &Ctx<'_, '_>) -> u64 {
     ctx.node.stats.workers().iter().flat_map(|worker| worker.errors()).map(|(_, count)| count).sum()
 }
 
-/// There is no fork and no append-only file. Clients and dashboards expect their fields nevertheless.
+/// Writes `# Persistence`. The fork and AOF fields are constants, included because clients and dashboards expect them.
 fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let (snapshots, changes) = (&ctx.node.snapshots, ctx.node.key_change_count());
     report.field("loading", u8::from(snapshots.is_loading()));
@@ -510,7 +510,7 @@ fn latencystats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 /// title.
 const KEYSPACE_TITLE: &str = "# Keyspace\r\n";
 
-/// The numbers of keys, of keys with a TTL, and of hashes with a field that has one.
+/// The numbers of keys, of keys with a TTL, and of hashes with at least one field TTL.
 type DbKeyCounts = [usize; 3];
 
 fn keyspace_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
@@ -521,7 +521,7 @@ fn keyspace_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 
 fn write_keyspace_line(report: &mut InfoText, db: usize, [keys, volatile, hashes]: DbKeyCounts) {
     if keys > 0 {
-        // Computing the average TTL would require reading every key.
+        // Always report `avg_ttl=0`: computing it would require reading every key.
         report.line(format_args!("db{db}:keys={keys},expires={volatile},avg_ttl=0,keys_with_volatile_items={hashes}"));
     }
 }

@@ -10,7 +10,7 @@ use tikv_jemalloc_ctl::stats_print;
 use super::info::{MemoryUsage, ratio};
 use crate::handlers::{ctx::Ctx, help, resolve_subcommand};
 
-/// MEMORY DOCTOR reports nothing if less memory is used.
+/// Below this memory use, MEMORY DOCTOR only says that there is too little to analyse.
 const DOCTOR_BYTES_MIN: u64 = 5 * 1024 * 1024;
 /// MEMORY DOCTOR reports fragmentation if resident memory exceeds used memory by this factor.
 const FRAGMENTATION_WARNING_RATIO: f64 = 1.4;
@@ -59,7 +59,8 @@ fn usage(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         3 => {}
         5 if args.is(3, "samples") => {
-            // Sizes are exact, or estimated from the table's own sample. So the `SAMPLES` count is only validated.
+            // Validate the `SAMPLES` count but ignore it: sizes are exact, or estimated from a sample that the
+            // collection chooses.
             if args.integer(4)? < 0 {
                 return Err(CommandError::Syntax);
             }

@@ -192,7 +192,7 @@ fn store_result(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, result: Set) {
     ctx.reply.count(len);
 }
 
-/// The sources may belong to other slots, which this slot's replicas may not have. So the effect contains the members.
+/// Replicates the result as DEL and SADD, because this slot's replicas may lack source keys in other slots.
 fn record_result_as_effects(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, result: &Set) {
     ctx.ks.record_effect(key, &[b"DEL", key.bytes]);
     let members: Vec<Vec<u8>> = result.iter().map(|item| item.to_vec()).collect();

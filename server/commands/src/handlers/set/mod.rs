@@ -197,8 +197,8 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         set.iter().for_each(|item| reply_item(&mut ctx.reply, item));
         drop(set);
         ctx.ks.remove(key);
-        // Replicate SPOP, not DEL. Replicas would put a DEL in their change lists, and after a partition it would
-        // delete the other side's set.
+        // Replicate SPOP, not DEL. Replicas would record a DEL as an invalidation, which after a partition would also
+        // delete the set on the other side.
         ctx.ks.record_effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
         ctx.notify_changed(key, EventClass::SET, "spop");
         ctx.ks.publish_event(key, EventClass::GENERIC, "del");

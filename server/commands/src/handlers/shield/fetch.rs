@@ -1,7 +1,7 @@
 //! FETCH, FILL and RELEASE: loads with a token.
 //!
-//! A token proves that a load began after the last change of its key. So a value that is stored with it is outdated
-//! only if the origin was behind (`LAG`), and the client learns if the key has changed meanwhile.
+//! A token shows that a load from the origin began after the key's last change. FILL refuses it if the key has changed
+//! since. So a stored value is outdated only if the origin itself was behind (see the rule option `LAG`).
 
 use rondache_request::{
     args::Args,
@@ -19,8 +19,8 @@ use crate::handlers::{
     string::protected::{note_verdict, reply_value_and_get_deadline, store_with_shield_ttl},
 };
 
-/// The longest time for which RELEASE remembers that there is no value (ms). Such records are small, but `maxmemory`
-/// does not limit them.
+/// The longest time for which `RELEASE … ABSENT` remembers that the origin has no value (ms). It is capped because
+/// `maxmemory` does not limit such records.
 const NEGATIVE_CACHE_TTL_MS_MAX: u64 = 3_600_000;
 
 fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
@@ -59,8 +59,8 @@ fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
 /// | | | more than 0 | the origin has no value, so it need not be asked for this time |
 /// | | | 0 | another client is still loading it |
 ///
-/// `WAIT` is the longest time to wait for another client's load. `RENEW` asks for a token although the value is not due.
-/// `LEASE` ends the lease of another client that got it longer ago.
+/// `WAIT` is the longest time to wait for another client's load. `RENEW` asks for a token even if the value is not near
+/// expiry. `LEASE ms` takes over another client's lease if that is at least `ms` old.
 pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fetch = parse_fetch_options(args)?;
@@ -95,8 +95,8 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `FILL key token value [EX s | PX ms]`
 ///
-/// Stores a value that was loaded with the token. Replies with nil if the token is no longer valid: the key was written
-/// or deleted since, or has another owner. The token's lease may be over.
+/// Stores a value that was loaded with a token from FETCH. Replies with nil if the key was written or deleted since, or
+/// has another owner. An expired lease alone does not invalidate the token.
 pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let ttl = match args.len() {
@@ -125,7 +125,7 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// time that the origin has no value. Replies with 0 if the token is no longer valid.
 ///
 /// `RELEASE key ALL` deletes the key, which invalidates all its tokens, and replies with 1. Unlike DEL, it waits for a
-/// replica also if the key has no rule.
+/// replica's acknowledgement even if no shield rule covers the key.
 pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let absent_ms = match args.len() {

@@ -22,7 +22,8 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
     }
-    // Nothing is read from a client between two steps, so its count of received bytes identifies the request.
+    // This handler runs once per scan step, so it needs an id to find its progress: the write id, or else the client's
+    // id and count of received bytes, which does not change between steps.
     let client = &ctx.session.client;
     let id = ctx
         .ks

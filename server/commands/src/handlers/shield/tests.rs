@@ -444,7 +444,7 @@ fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
     );
 }
 
-/// A node whose key `page:1` has just become stale.
+/// A node whose key `page:1` has just passed its TTL, but is still served because of the rule's `STALE` option.
 fn with_stale_value() -> Harness {
     let mut harness = node_with_shield_rule("STALE 5m");
     harness.run("SET page:1 old EX 5");
@@ -578,7 +578,7 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
     }
 }
 
-/// A write to a stale key must behave as on a node without the key, because on a replica the key has expired.
+/// A write must treat a key that is served past its TTL (`STALE`) as missing, because on a replica it has expired.
 #[test]
 fn no_write_builds_on_a_stale_value() {
     let writes = "INCR K|INCRBYFLOAT K 1|APPEND K x|SETRANGE K 1 x|SETBIT K 1 1|BITFIELD K INCRBY u8 0 1|PFADD K a|\

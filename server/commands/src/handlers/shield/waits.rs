@@ -1,10 +1,9 @@
 //! The shield's hooks for all commands: how a read waits for a load, and how commands report their reads and writes to
 //! the shield.
 //!
-//! Only a single read is blocked. The keys of an MGET or a pipeline may be at several nodes. One node may give the
-//! client a lease, and the client must then not wait for its other keys. So such a read is *pending*: it is not
-//! executed, and its entry node runs it again after a pause. INVALIDATE uses the same outcome to work in steps, without
-//! a task of its own.
+//! Only a lone read blocks. An MGET or a pipeline may get a lease for one key at one node, and must then stop waiting
+//! for its other keys. So such a read returns `Pending` instead, and its entry node retries it after a pause.
+//! INVALIDATE also returns `Pending`, to work in steps without a task of its own.
 
 use rondache_protocol::{
     bus::forward::LoadWaitMode,
@@ -20,7 +19,7 @@ use rondache_store::{key::Key, keyspace::shielded::ReadingClient};
 use crate::handlers::ctx::{BlockSpec, BlockingContext, Ctx};
 
 impl Ctx<'_, '_> {
-    /// The longest wait for a load (ms). It is half of the request deadline, at which an entry node gives up.
+    /// How long a read may wait for another client's load (ms): half of the time after which an entry node gives up.
     fn load_wait_ms_max(&self) -> u64 {
         self.settings.cluster.request_deadline_ms / 2
     }
@@ -42,7 +41,7 @@ impl Ctx<'_, '_> {
     /// Lets the client wait for a value that another client is loading. The handler must return the result.
     ///
     /// # Errors
-    /// [`CommandError::Pending`], if the read is one of several.
+    /// [`CommandError::Pending`] if the read cannot block, as in an MGET or a pipeline. It is then retried.
     pub(crate) fn wait_for_load(&mut self, key: &Key<'_>, wait_ms: u32, on_timeout: TimeoutReply) -> CommandResult {
         self.ks.subtract_hits_and_misses(0, 1);
         if self.ks.command_context().reader.patience != LoadWaitMode::Blocks {
@@ -60,9 +59,9 @@ impl Ctx<'_, '_> {
         Ok(())
     }
 
-    /// Expires a write's stale keys before it runs. Otherwise a counter or a lock would outlive its TTL, and a replica,
-    /// where the key has expired, would compute another result. Deletions are exempt so that they count the key, and
-    /// FILL and RELEASE so that a failed load keeps it.
+    /// Before a write, deletes those of its keys that the shield serves past their TTL. Otherwise a counter or lock
+    /// would outlive its TTL, and a replica would compute another result. Skips deleting commands, so that they still
+    /// count the key, and FILL and RELEASE, so that a failed load keeps the old value.
     #[inline(never)]
     pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
         if self.spec.flags.contains(Flags::RUNS_COMMANDS) || matches!(self.spec.name, "fill" | "release" | "getdel") {
@@ -81,8 +80,8 @@ impl Ctx<'_, '_> {
         );
     }
 
-    /// Reports a finished command to the shield. A client that has found a key missing may load it, and a write of a
-    /// hash may be the end of such a load. A client that has found a key may rely on its value.
+    /// Tells the shield what a command did: missed a key (the client may now load it), wrote a hash (which may end such
+    /// a load), or saw that a key exists (so a following GET must not be turned into a miss).
     #[inline]
     pub(crate) fn report_to_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
         let has_missed = self.ks.take_miss_flag();

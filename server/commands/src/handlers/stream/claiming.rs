@@ -86,7 +86,8 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     Ok(())
 }
 
-/// Reports what a claim has changed. The effect is the command itself: a replica has the same group and time.
+/// Counts the changes of XCLAIM or XAUTOCLAIM, so that the command is replicated as it is. `is_new`: it created the
+/// consumer.
 fn record_claim_changes(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
     ctx.ks.count_changes(key, changes);
     if is_new {
@@ -218,7 +219,7 @@ impl ClaimOptions {
             let error = |_| CommandError::err(format_args!("Invalid {option} option argument for XCLAIM"));
             args.integer(at).map_err(error)
         };
-        // Clients compute times with their own clocks, so one in the future counts as now.
+        // Replace a future or negative delivery time by now: the client's clock may differ from this node's.
         let past = |ms: i64| u64::try_from(ms).ok().filter(|ms| *ms <= now_ms).unwrap_or(now_ms);
         let mut at = from;
         while at < args.len() {

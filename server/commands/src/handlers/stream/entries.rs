@@ -20,7 +20,7 @@ use crate::handlers::{ctx::Ctx, stream};
 /// The largest sum of an entry's fields and values in bytes.
 const ENTRY_LEN_MAX: usize = 1 << 30;
 
-/// Without LIMIT, a trim with `~` removes up to this many stream nodes.
+/// Without LIMIT, a trim with `~` removes up to this many stream nodes (blocks of entries).
 const NODES_TRIMMED_MAX: usize = 100;
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value …]`
@@ -78,8 +78,8 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (trimmed, len) = (stream.log.trim(trim), stream.log.len());
     if trimmed > 0 {
         ctx.notify_changed(&key, EventClass::STREAM, "xtrim");
-        // Replicate an exact trim. An approximate one depends on the boundaries of stream nodes, which differ between
-        // replicas.
+        // Replicate an exact trim. An approximate one removes whole blocks of entries, whose boundaries may differ on a
+        // replica.
         let mut digits = itoa::Buffer::new();
         ctx.ks.record_effect(&key, &[b"XTRIM", key.bytes, b"MAXLEN", b"=", digits.format(len).as_bytes()]);
     }
@@ -273,7 +273,7 @@ pub(super) fn reply_deleted_entry(reply: &mut ReplyWriter<'_>, id: Id) {
 
 /// Writes the header of a stream in the reply of XREAD and XREADGROUP. Its entries follow.
 pub(super) fn reply_stream_header(reply: &mut ReplyWriter<'_>, key: &Key<'_>) {
-    // In RESP3 the streams are a map.
+    // RESP2 wraps each stream's name and entries in an array. In RESP3 they are a key and a value of a map.
     if !reply.is_resp3() {
         reply.array(2);
     }

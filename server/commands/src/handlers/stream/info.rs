@@ -106,7 +106,7 @@ fn describe_group_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log
 /// Writes the seven fields that XINFO STREAM returns both with and without FULL.
 fn write_common_stream_fields(reply: &mut ReplyWriter<'_>, log: &Log) {
     begin_field(reply, "length").count(log.len());
-    // The entries are not in a radix tree here, but their nodes correspond to its keys.
+    // There is no radix tree here. Report the number of entry blocks, which correspond to its keys in Redis.
     begin_field(reply, "radix-tree-keys").count(log.nodes().len());
     begin_field(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
     id_field(reply, "last-generated-id", log.last_id);

@@ -1,7 +1,7 @@
 //! Streams: <https://valkey.io/commands/?group=stream>.
 //!
-//! A change of a consumer group counts as a change of the key for replicas only. As in Valkey it neither aborts
-//! transactions that WATCH the key, nor wakes clients that wait for entries.
+//! A change of a consumer group is replicated. But as in Valkey, it neither aborts transactions that WATCH the key, nor
+//! wakes clients that wait for entries.
 
 mod claiming;
 mod deleting;

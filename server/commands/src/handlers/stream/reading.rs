@@ -202,7 +202,7 @@ impl<'a> ReadRequest<'a> {
             keys: self.keys.map(|index| args.get(index).into()).collect(),
             timeout_ms,
             on_timeout: TimeoutReply::NullArray,
-            // A consumer whose group is gone gets an error.
+            // Wake a blocked XREADGROUP when its stream is deleted, so that it gets an error.
             wakes_on_delete: self.is_group,
             resolved,
             load: None,
@@ -219,7 +219,7 @@ impl<'a> ReadRequest<'a> {
         id: &[u8],
         wanted: RequestedEntries,
     ) -> Result<bool, CommandError> {
-        // Consumers that have waited for longer come first.
+        // A blocking read takes no new entries while other clients are already blocked on the stream: they come first.
         let is_behind_others = self.timeout_ms.is_some() && ctx.must_yield_to_earlier_waiters(key);
         let now_ms = ctx.now_ms();
         let stream = ctx.ks.stream_mut(key)?;

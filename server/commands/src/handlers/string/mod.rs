@@ -86,7 +86,7 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     reply_string(ctx, &ctx.key(args, 1)).map(drop)
 }
 
-/// Replies as GET does. Returns whether the client has got a live value.
+/// Replies as GET does. Returns whether the reply was a value whose TTL has not passed.
 #[inline(always)]
 fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
     let found = ctx.ks.read(key);

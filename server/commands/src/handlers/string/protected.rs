@@ -16,13 +16,14 @@ use rondache_store::{
 use super::set::put_argument_as_string;
 use crate::handlers::ctx::{BlockingContext, Ctx};
 
-/// Replies to a read of a key that is missing or near expiry. Returns whether the client has got a live value.
+/// Replies to a read of a shielded key that is missing or near expiry. Returns whether it sent an unexpired value.
 #[cold]
 pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
     match shield_verdict(ctx, key)? {
         None | Some(ReadVerdict::Value) => match reply_value_and_get_deadline(ctx, key)? {
             Some(Some(deadline_ms)) if deadline_ms <= ctx.now_ms() => {
-                // Within a transaction or a script no key may expire.
+                // The value is past its TTL, but do not delete it here: no key may expire within a transaction or a
+                // script.
                 if ctx.waiting.is_in_transaction_or_script() {
                     return Ok(false);
                 }
@@ -36,8 +37,8 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandE
     Ok(false)
 }
 
-/// Writes the string at a key, or nil. The read was already counted. Returns the string's deadline, as
-/// [`Keyspace::deadline_ms`](rondache_store::keyspace::Keyspace::deadline_ms) does.
+/// Writes the string at a key, or nil, without counting a hit or miss. Returns the string's deadline: `None` if the key
+/// is missing, `Some(None)` if it has no TTL.
 pub(crate) fn reply_value_and_get_deadline(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
@@ -67,7 +68,8 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
     Ok(verdict)
 }
 
-/// Records what the shield has decided for a read. A client with a lease must not wait, because others wait for it.
+/// Stops a client that got a lease from waiting for other keys, because others wait for its load. Also counts a saved
+/// load if the read has waited and now gets the normal reply.
 pub(crate) fn note_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
     ctx.session.read_wait.is_over |= verdict == Some(ReadVerdict::Lease);
     if verdict.is_none() && ctx.has_waited_for_load() {
@@ -91,15 +93,15 @@ pub(super) fn store_if_protected(
         _ if adds => WriterKind::Adding,
         _ => WriterKind::Client,
     };
-    // Long values are not compared with the present one.
+    // The shield compares the new value with the stored one. Pass `None` for a long value, to skip that comparison.
     let value = args.long_arg_at(index).is_none().then(|| args.get(index));
     let Some(protected) = ctx.ks.prepare_protected_write(key, value, ttl, writer) else { return false };
     store_with_shield_ttl(ctx, key, args, index, protected);
     true
 }
 
-/// Stores an argument with the TTL and the marks that the shield has chosen. The effect contains both, so a replica
-/// treats the value in the same way after a failover.
+/// Stores an argument with the TTL and the flags (`Marks`) that the shield has chosen. Both are replicated, so that a
+/// replica treats the value in the same way after a failover.
 pub(crate) fn store_with_shield_ttl(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,

@@ -146,7 +146,7 @@ pub(super) fn getset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether the key counts as missing for NX. A value that is due counts as missing while a client loads the next one.
+/// Whether NX may write the key: it is missing, or the shield has told a client to reload its expiring value.
 pub(super) fn is_absent_for_nx(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
     let is_absent = !ctx.ks.exists(key) || ctx.ks.is_shielding() && ctx.ks.is_being_replaced(key);
     if !is_absent && ctx.ks.is_shielding() {
@@ -195,7 +195,7 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
     }
     put_argument_as_string(ctx, key, args, index, ttl);
     if adds && ctx.settings.shield.matching_rule(key.bytes).is_some() {
-        // The key may be a lock, so an EXPIRE that follows must not get the rule's jitter.
+        // Flag the key as a possible lock, so that a following EXPIRE does not get the shield rule's TTL jitter.
         ctx.ks.set_marks(key, Marks::NEVER_DUE);
     }
     ctx.notify_changed(key, EventClass::STRING, "set");
@@ -267,7 +267,8 @@ pub(super) struct SetOptions<'a> {
     pub(super) ttl: TtlOption<'a>,
     /// `GET`: reply with the old value.
     pub(super) get: bool,
-    /// `MARKS`: the marks that the shield has set at the owner. Only replicated commands use this option.
+    /// `MARKS`: the shield's flags for the value, such as "may be outdated". Only effects sent to replicas use this
+    /// option.
     pub(super) marks: Option<Marks>,
 }
 

@@ -71,8 +71,8 @@ fn merged_ranges_with_owners(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
     for range in &status.ranges {
         let Some(owner) = range.owner.filter(|owner| status.member(*owner).is_some()) else { continue };
         let mut replicas: Vec<u16> = range.replicas.iter().copied().filter(lives).collect();
-        // Clients choose a replica themselves, so the order has no meaning. Sorting lets more neighbouring runs be
-        // merged.
+        // Sort the replicas, so that more neighbouring slot ranges are equal and can be merged. Clients ignore the
+        // order.
         replicas.sort_unstable();
         match runs.last_mut() {
             Some((run, known)) if *known == owner && run.replicas == replicas && run.last + 1 == range.first => {
@@ -241,8 +241,8 @@ fn cluster_nodes_line(status: &ClusterStatus, member: &MemberStatus, role: &Node
     )
 }
 
-/// A member's slots, merged into the longest possible ranges, regardless of their replicas. Nodes learn of new replicas
-/// at different times, so ranges split by replica would make tools report that the nodes disagree.
+/// The slots that the member with index `place` owns, as the longest possible ranges. They are not split by replica:
+/// nodes learn of new replicas at different times, and tools would report that they disagree.
 fn ranges_owned_by(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for range in status.ranges.iter().filter(|range| range.owner == Some(place)) {
@@ -254,8 +254,8 @@ fn ranges_owned_by(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
     runs
 }
 
-/// `ROLE`: a node is a master. Its replicas are the nodes that replicate any of its slots. Only at the replica port can
-/// it be a replica.
+/// `ROLE`: reports this node as a master, with the nodes that replicate its slots. At the replica port it reports a
+/// replica instead, if this node replicates all slots of some owner.
 pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     let status = ctx.node.cluster_status();
     if let Some(master) = reported_master_addr(ctx, &status) {
@@ -281,8 +281,8 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Live members that replicate slots of this node. Clients pass their number to WAIT, so the list is cut to the number
-/// of replicas that every slot has.
+/// Live members that replicate slots of this node. The list is cut to the lowest replica count of any slot, because
+/// clients pass its length to WAIT.
 pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&MemberStatus> {
     let mut places: Vec<u16> = status
         .ranges

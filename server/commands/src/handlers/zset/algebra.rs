@@ -110,7 +110,7 @@ impl Options {
     }
 }
 
-/// The number of keys at `count_at`. Checks that all of them exist among the arguments.
+/// Parses the `numkeys` argument at `count_at`, and checks that at least so many arguments follow it.
 fn number_of_keys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usize, CommandError> {
     let count = args.integer(count_at)?;
     if count < 1 {
@@ -119,7 +119,7 @@ fn number_of_keys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usi
     usize::try_from(count).ok().filter(|&count| count < args.len() - count_at).ok_or(CommandError::Syntax)
 }
 
-/// A member. If a set stores it as an integer, its text has to be allocated.
+/// A member of a set or sorted set. It is owned only if a set stores it as an integer, which must be formatted.
 type Member<'a> = Cow<'a, [u8]>;
 type ScoredMembers<'a> = Vec<(Member<'a>, f64)>;
 
@@ -198,8 +198,8 @@ impl Operation {
     fn apply<'a>(self, mut sources: Vec<WeightedSource<'a>>, options: &Options) -> ScoredMembers<'a> {
         let mut result = match self {
             Self::Difference => difference(&sources),
-            // The smallest source first. It limits the work of an intersection, and determines the order in which
-            // floating-point scores are added, as in Redis.
+            // Sort the smallest source first. That limits the work of an intersection, and adds the floating-point
+            // scores in the same order as Redis.
             Self::Union | Self::Intersection => {
                 sources.sort_by_key(|source| source.held.len());
                 if self == Self::Union { union(&sources, options) } else { intersection(&sources, options) }

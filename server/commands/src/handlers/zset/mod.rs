@@ -142,7 +142,7 @@ impl AddOptions {
 /// `ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member …]`
 fn zadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    // The most common form has no options.
+    // Fast path for the most common form, `ZADD key score member`.
     if args.len() == 4
         && let Some(score) = parse_f64(args.get(2))
     {
@@ -361,7 +361,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         reply_members(&mut ctx.reply, picked.into_iter(), with_scores);
         return Ok(());
     }
-    // With repetitions, a small set can give a reply of any length.
+    // Check the reply's size first: a negative count repeats members, so even a small set can give a huge reply.
     if wanted > REPLY_SIZE_CHECK_THRESHOLD && !ctx.reply.has_room_for(estimated_reply_bytes(&set, wanted)) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
@@ -429,7 +429,7 @@ fn reply_members<'e>(
 
 /// Replaces the value of `key` with `set`, or deletes the key if the set is empty. Replies with the number of members.
 ///
-/// The effects contain the members and not the sources, because these may belong to slots of other nodes.
+/// Replicas get the resulting members instead of the command, because they may lack source keys in other slots.
 pub(super) fn store_zset_result(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet, event: &str) {
     ctx.reply.count(set.len());
     if set.is_empty() {

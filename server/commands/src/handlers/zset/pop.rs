@@ -100,7 +100,8 @@ impl PopRequest {
         };
         match self.end {
             PopEnd::Min if count == set.len() => _ = set.remove_ranks(0..count, visit),
-            // Remove one at a time, as the replicas do it. A removal in bulk would leave another order for ZSCAN.
+            // Remove one at a time, like the replicas' ZREM. A bulk removal would give owner and replicas different
+            // ZSCAN orders.
             PopEnd::Min => (0..count).for_each(|_| _ = set.remove_ranks(0..1, &mut visit)),
             // The highest member must come first in the reply, so pop one at a time.
             PopEnd::Max => {

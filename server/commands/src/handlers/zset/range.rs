@@ -47,7 +47,7 @@ impl<'a> Bounds<'a> {
         }
     }
 
-    /// The ranks of the range's members, from the lowest. With `reverse`, the ends count from the highest.
+    /// The ascending ranks of the range's members. With `reverse`, `start` and `stop` count from the highest score.
     fn ranks(&self, set: &ZSet, reverse: bool) -> Range<usize> {
         match self {
             Self::Scores(range) => set.ranks_in_score_range(range),
@@ -128,7 +128,7 @@ impl RangeCommandSyntax {
             return Err(CommandError::coded("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         let ends = (self.source_at + 1, self.source_at + 2);
-        // In descending order the upper end comes first.
+        // With REV, a score or lex range is given as `max min`, so swap the two arguments.
         let (min_at, max_at) = if reverse && by != RangeKind::Rank { (ends.1, ends.0) } else { ends };
         Ok(RangeQuery { bounds: Bounds::parse(by, args, min_at, max_at)?, reverse, with_scores, offset, count })
     }

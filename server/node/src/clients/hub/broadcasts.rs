@@ -27,7 +27,7 @@ thread_local! {
     static PUBLISHED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The bytes that the calling thread has queued since the last call.
+/// Returns and resets the number of pub/sub bytes that this thread has queued for other nodes.
 #[inline]
 pub fn take_published_bytes() -> usize {
     PUBLISHED_BYTES.take()
@@ -101,7 +101,7 @@ impl BroadcastQueue {
         self.filled.notified().await;
     }
 
-    /// Empties the queue. [`BroadcastQueue::note_sent`] must follow.
+    /// Takes all queued messages. The caller must pass them to [`BroadcastQueue::note_sent`] after sending them.
     pub fn take(&self) -> EncodedMessages {
         std::mem::take(&mut *self.queue.lock())
     }

@@ -1,4 +1,4 @@
-//! A link's outgoing queue for invalidations and for delayed replies, such as replies to blocked commands.
+//! The queue of invalidations and delayed replies, such as those of blocked commands, on a connection to another node.
 
 use std::task::{Context, Waker};
 
@@ -9,7 +9,7 @@ use rondache_protocol::bus::{
 };
 use rondache_request::encode::FRAME_LEN_MAX;
 
-/// Bytes of invalidations that wait for a link's socket. Beyond that, one invalidation of all keys replaces them.
+/// The most bytes of invalidations queued for one connection. Beyond it, one invalidation of all keys replaces them.
 const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Frames that other tasks queue for a link. The link's own task writes them to the socket.
@@ -49,7 +49,8 @@ impl DeferredFrameQueue {
             frames.extend_from_slice(reply);
             encoder.end_reply(frames, status);
             encoder.finish(frames, status);
-            // The reply of a blocked command is one value that arrived in a request, so it fits into a frame.
+            // Cannot fail: a blocked command replies with a value that once arrived in a request, so it fits into a
+            // frame.
             let _ = frame::finish(frames, begun, FRAME_LEN_MAX);
         });
     }
@@ -95,7 +96,7 @@ fn wake(mut queue: MutexGuard<'_, Queue>) {
 pub fn write_invalidation(stale: Invalidation<'_>, out: &mut Vec<u8>) {
     let begun = frame::begin(out, kind::INVALIDATE, 0);
     stale.encode(out);
-    // The key was part of a request, so it fits into a frame.
+    // Cannot fail: the key arrived in a request, so it fits into a frame.
     let _ = frame::finish(out, begun, FRAME_LEN_MAX);
 }
 

@@ -54,7 +54,7 @@ pub struct PushHub {
 #[derive(Debug, Default)]
 pub(crate) struct HubContext {
     interest: Interest,
-    /// `notify-keyspace-events`, including the kinds of channels.
+    /// `notify-keyspace-events`: the event classes, and the `K` and `E` flags.
     notify_events: RwLock<EventClass>,
     push_limit: RwLock<OutputLimit>,
     tracked_keys_max: AtomicUsize,
@@ -143,7 +143,7 @@ impl Observer for PushHub {
     }
 }
 
-/// Publishes an event to the kinds of channels in `enabled`. `send` gets the channel and the message.
+/// If `class` is enabled, calls `send(channel, message)` for the keyspace and keyevent channels that `enabled` selects.
 fn publish_keyspace_event(
     enabled: EventClass,
     class: EventClass,

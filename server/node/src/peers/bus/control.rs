@@ -51,7 +51,7 @@ pub enum Control {
     Busy,
     /// The copy of a gossip datagram, for networks that do not carry UDP.
     Datagram(Vec<u8>),
-    /// The sender cannot connect to this member. The receiver should try it, too.
+    /// The sender cannot connect to the named member, and asks the receiver to try connecting, too.
     Doubt(Identity),
     /// Tells a fellow member that their cluster must merge into the described cluster.
     Yield(Box<ClusterDescription>),

@@ -110,7 +110,7 @@ pub(crate) async fn dial(
     shake_hands(stream, credentials, purpose, expected).await
 }
 
-/// Connects to an address if it is admitted.
+/// Opens a TCP connection, if the settings allow peers at that address.
 pub(super) async fn connect(addr: SocketAddr, credentials: &Credentials) -> Result<TcpStream, DialError> {
     credentials.check_peer_allowed(addr.ip()).map_err(HelloError::Refusing)?;
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(|_| DialError::Timeout)?;
@@ -148,8 +148,8 @@ pub(super) async fn shake_hands(
     ))
 }
 
-/// Runs the dialing side of the handshake with a relay. Afterwards the stream carries bytes to and from the member
-/// `to`.
+/// Asks the node at the other end of `stream`, by a handshake, to act as a relay. Afterwards the stream carries bytes
+/// to and from the member `to`.
 pub(super) async fn shake_hands_with_relay(
     stream: &mut TcpStream,
     credentials: &Credentials,

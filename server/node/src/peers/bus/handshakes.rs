@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 
 /// The maximum number of concurrent handshakes. A legitimate handshake takes only two round trips.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
-/// At the limit, addresses with more handshakes than this lose one first. A node that opens all its links at once needs
-/// a few per thread.
+/// When too many handshakes run, one is aborted, preferably from an address that has more than this many. A node that
+/// opens all its links at once needs a few per thread.
 const PER_ADDRESS_SOFT_LIMIT: usize = 32;
 
 /// The running handshakes, the oldest first.

@@ -27,7 +27,7 @@ const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(2);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Queued messages are sent together up to this many bytes.
 const WRITE_BATCH_BYTES: usize = 64 * 1024;
-/// How long a link waits for a member that is not in the view yet.
+/// How long a link waits for its target to appear in this node's member list.
 const UNKNOWN_MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Link {

@@ -131,7 +131,8 @@ impl ControlLinks {
 }
 
 impl LinkRunner {
-    /// Runs links until this future is dropped. Sends members that are proven to be absent to `absent`.
+    /// Runs links until this future is dropped. Reports a member to `absent` if its address refuses connections, or now
+    /// belongs to another node.
     pub(in crate::peers) async fn run(
         mut self,
         credentials: Arc<Credentials>,

@@ -107,7 +107,8 @@ impl BusListener {
                             this.serve(stream, peer).await;
                         }
                     });
-                    // Yield, so that a handshake that this connection has displaced can close its socket.
+                    // `handshakes.begin` may have aborted an older handshake to make room. Yield, so that it closes its
+                    // socket.
                     yield_now().await;
                 }
                 Err(error) => {
@@ -201,7 +202,7 @@ impl BusListener {
         self.credentials.check_peer_allowed(info.addrs.bus.ip()).map_err(|refusal| refusal.to_string())?;
         self.credentials.check_version(info.protocol).await?;
         if self.view.borrow().get(&info.identity).is_some() {
-            // The node is already a member, and rejoins after a partition.
+            // Skip the check of the address: the node is already a member, and rejoins after a partition.
             return Ok(());
         }
         let checked = check_advertised_addr(info, &self.credentials).await;

@@ -50,9 +50,10 @@ pub struct DetachedStream {
 #[derive(Debug)]
 struct Cipher {
     records: RecordCipher,
-    /// Completes when the secret of the handshake is no longer valid.
+    /// Completes when the cluster secret used in the handshake is removed from the settings. Reads then fail.
     revoked: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    /// Received records that the reader had no room for, and an incomplete one. At most [`READ_LEN`].
+    /// Received bytes that are not decrypted yet, because their record is incomplete or the caller's buffer was full.
+    /// At most [`READ_LEN`].
     received: Vec<u8>,
     /// The decrypted rest of a record that is longer than the reader's whole buffer.
     opened: Vec<u8>,
@@ -224,8 +225,8 @@ impl Cipher {
         Poll::Ready(Ok(false))
     }
 
-    /// Decrypts the complete records in `sealed` that `buf` has room for. Returns the number of their bytes. `room` is
-    /// the free space of `buf` before anything was read into it.
+    /// Decrypts as many complete records of `sealed` as fit into `buf`. Returns how many bytes of `sealed` it has
+    /// consumed. `room` is the free space that `buf` had when the read began.
     fn decrypt_records(&mut self, sealed: &[u8], buf: &mut ReadBuf<'_>, room: usize) -> io::Result<usize> {
         let mut used = 0;
         while let Some(record) = record::first_complete(&sealed[used..]) {

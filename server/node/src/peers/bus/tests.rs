@@ -101,7 +101,7 @@ async fn listening_node_with_address_check(admits: AddressCheck) -> ListeningNod
     listen(credentials_with_address_check(1, "s", admits), streams, on_stream).await
 }
 
-/// A member that passes connections on to another.
+/// Starts a member that relays each accepted connection to the address `to`.
 async fn relay_to(to: SocketAddr) -> ListeningNode {
     let on_stream: OnStream = Arc::new(move |_, stream, credentials| {
         let credentials = credentials.clone();

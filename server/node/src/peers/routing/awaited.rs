@@ -1,4 +1,4 @@
-//! Slots whose writes wait for replicas (`write-acks`). Their replicas are made first.
+//! Slots whose writes wait for missing replicas (`write-acks`). These slots get their replicas before all others.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 

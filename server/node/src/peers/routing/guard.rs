@@ -19,22 +19,21 @@ pub struct FreezeGuard {
     gap_max_ms: AtomicU64,
     /// The time of the last heartbeat, by the boot-time clock in ms.
     beat_ms: AtomicU64,
-    /// When the latest heartbeat gap ended. `checked_ms` is the end of the latest gap after which the slots were
-    /// checked.
+    /// When the heartbeats last resumed after a freeze. Requests wait until `checked_ms` has caught up with this, which
+    /// means that slot ownership was checked again.
     gap_end_ms: AtomicU64,
     checked_ms: AtomicU64,
     opened: Notify,
-    /// When the latest finished long gap began. `taken_from_ms` is the start of the last gap that `take_long_gap`
-    /// reported.
+    /// The last heartbeat before the latest freeze of more than twice `gap_max_ms`. `taken_from_ms` is the same for the
+    /// last freeze that `take_long_gap` has reported.
     gap_from_ms: AtomicU64,
     taken_from_ms: AtomicU64,
 }
 
 impl FreezeGuard {
-    /// Turns the guard on. A gap of more than `gap_max_ms` between heartbeats closes it.
+    /// Turns the guard on. From now on, requests are held back after more than `gap_max_ms` without a heartbeat.
     pub fn arm(&self, gap_max_ms: u64, now_boot_ms: u64) {
-        // A guard that is already on keeps its last heartbeat: this call may be the first thing that runs after a
-        // freeze.
+        // Reset the heartbeat only if the guard was off. Otherwise a call right after a freeze would hide that freeze.
         if self.gap_max_ms.load(Ordering::Acquire) == 0 {
             self.beat_ms.store(now_boot_ms, Ordering::Relaxed);
         }
@@ -58,7 +57,7 @@ impl FreezeGuard {
 
     /// Records a heartbeat of the cluster's thread.
     pub fn record_heartbeat(&self, now_boot_ms: u64) {
-        // The heartbeat is stored last. Otherwise another thread could see it, and miss the gap.
+        // Store the heartbeat last. Otherwise another thread could see a fresh heartbeat before the freeze is recorded.
         self.gap_from_ms.store(self.long_gap_start_ms(now_boot_ms), Ordering::Release);
         self.gap_end_ms.store(self.gap_end_ms(now_boot_ms), Ordering::Release);
         self.beat_ms.store(now_boot_ms, Ordering::Release);
@@ -78,8 +77,8 @@ impl FreezeGuard {
         if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
     }
 
-    /// Lets requests run again after the gap that ended at `gap_end_ms`. A later gap still blocks them. Call it on
-    /// every tick.
+    /// Lets requests run again after the freeze that ended at `gap_end_ms`. A later freeze still blocks them. Call it
+    /// on every tick.
     pub fn reopen_after_gap(&self, gap_end_ms: u64) {
         self.checked_ms.store(gap_end_ms, Ordering::Release);
         self.opened.notify_waiters();

@@ -81,7 +81,7 @@ impl ReadRouteInputs {
     ) {
         let (table, view) = sources;
         let chosen_by = match read_from {
-            // The read routes are not used.
+            // Only owners serve reads, so ignore changes of the table and the view.
             ReadFrom::Owner => (0, 0, read_from),
             _ => (table.digest(), view.version, read_from),
         };

@@ -142,7 +142,7 @@ impl Driver {
 
     pub(super) async fn run(mut self) {
         let mut keys = self.credentials.watch_keys();
-        // The secrets may have changed since the sealer was made.
+        // Force one update of the secrets that encrypt datagrams: they may have changed before this subscription.
         keys.mark_changed();
         if self.sealer.is_none() {
             let mut search =
@@ -262,10 +262,11 @@ impl Driver {
         let Some(own) = self.describe_cluster(false) else { return };
         let is_mutual = |other: &ClusterDescription| other.at_seeds.contains(&own.facts.id);
         others.iter().for_each(|other| self.report_foreign_cluster(other.facts.id, "is among this node's seeds"));
-        // Consider only the highest-ranked cluster. Otherwise two lesser clusters could merge first, and then outrank
-        // it.
+        // Merge only into the cluster with the highest priority (largest, then oldest). Otherwise two smaller clusters
+        // could merge first, and then absorb it.
         let winner = others.into_iter().max_by_key(ClusterDescription::merge_priority).filter(is_mutual);
-        // Check versions now. A merging member drops its keys before the other cluster could refuse it.
+        // Merge only if all members support the other cluster's version. They drop their keys before they ask to join,
+        // so a refusal would come too late.
         let view = self.membership.view();
         let suits_all =
             |version| view.live().all(|member| version::check_compatible(version, member.info.protocol).is_ok());
@@ -386,7 +387,7 @@ impl Driver {
         {
             let (me, view) = (self.credentials.identity(), self.ends.view.borrow().clone());
             let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
-            // Further members get the keys with the next push-pull.
+            // Members beyond this limit get the keys with the next exchange of member lists.
             self.ends.links.send_all(others.take(EAGER_LINKS_MAX), &keys);
         }
     }
@@ -473,8 +474,8 @@ impl Driver {
             match output {
                 Output::Datagram { to, payload } => self.send_datagram(to, &payload),
                 Output::Control { to, message } => {
-                    // The keys are sent first, because members that the message names may use another key than the
-                    // receiver's.
+                    // Send the datagram encryption keys first: the message may name members whose key the receiver
+                    // lacks.
                     if let Some(keys) = self.datagram_keys_message() {
                         self.ends.links.send(to, &keys);
                     }

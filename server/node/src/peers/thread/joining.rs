@@ -172,7 +172,8 @@ impl ClusterSearch {
             } else {
                 (pause * 2).min(SEED_RETRY_BACKOFF_MAX)
             };
-            // Seeds that reply usually agree within a second or two, which is not worth a log line.
+            // Delay the first warning if the seeds reply but have no cluster yet. They usually form one in a second or
+            // two.
             let quiet_since = mentioned.or((is_answered && round.members.is_empty()).then_some(began));
             if quiet_since.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 mentioned = Some(Instant::now());
@@ -220,7 +221,7 @@ impl ClusterSearch {
     ) -> SearchRound {
         let mut round = SearchRound::default();
         let mut seeds = resolve(&self.seeds, &mut round.troubles).await;
-        // Behind NAT a node may be unable to reach its own address.
+        // Do not dial a seed that is this node's own address: behind NAT it may be unreachable from here.
         round.found.extend(seeds.extract_if(.., |addr| *addr == me.addrs.bus).map(|_| SeedProbeResult::Itself));
         let former = self.saved.iter().flat_map(|saved| &saved.members).map(|member| member.info.addrs.bus);
         let former = fastrand::choose_multiple(
@@ -245,7 +246,8 @@ impl ClusterSearch {
                     continue;
                 }
                 Ok((peer, answer)) => {
-                    // A new node must not start a new cluster beside a former member, whose snapshot would be useless there.
+                    // Let a restarted member start the cluster, rather than a new node. Its snapshot is useless in a
+                    // new cluster.
                     let is_returning = answer == Answer::Returning;
                     let found = match is_returning == own.is_some() {
                         true => SeedProbeResult::Seeker(peer.identity),

@@ -67,7 +67,8 @@ const INBOUND_CHANNEL_CAPACITY: usize = 256;
 const CONTROL_CHANNEL_CAPACITY: usize = 4096;
 /// Commands that may wait for the driver. Beyond that, the sender waits.
 const COMMAND_CHANNEL_CAPACITY: usize = 64;
-/// Reports of absent members that may wait for the driver. Further ones are dropped, because they are repeated.
+/// The most queued reports that a member's address refuses connections. Further ones are dropped, which is harmless
+/// because they are repeated.
 const ABSENT_MEMBER_CHANNEL_CAPACITY: usize = 64;
 /// Bytes of datagrams that the system buffers while the thread is busy.
 const UDP_BUFFER_LEN: usize = 1024 * 1024;
@@ -158,7 +159,8 @@ pub struct ClusterThreadHandles {
     pub net: ClusterNet,
     /// Control messages for the coordinator, each with its sender.
     pub control: mpsc::Receiver<(Identity, Control)>,
-    /// Control messages about scripts. They bypass the coordinator, which may wait for the shards of a script.
+    /// Control messages about long-running scripts. They bypass the coordinator, which may be blocked on a shard that
+    /// such a script has locked.
     pub scripts: mpsc::Receiver<(Identity, Control)>,
     /// The steps of a merge with another cluster.
     pub merges: mpsc::Receiver<ClusterMergeStep>,

@@ -24,7 +24,7 @@ pub(super) enum DriverCommand {
 pub enum ClusterMergeStep {
     /// This node's cluster has to merge into the described cluster.
     Yield(ClusterDescription),
-    /// A node of a cluster that merges into this one sends its changes, and waits for the answer.
+    /// A node whose cluster merges into this one asks to delete the keys that it has changed, and awaits the answer.
     Outdate(OutdatedKeys, oneshot::Sender<Answer>),
 }
 

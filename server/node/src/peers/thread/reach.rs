@@ -35,7 +35,8 @@ const UDP_SILENCE_MIN: Duration = Duration::from_secs(3);
 /// A member that gossips but cannot be reached is remembered for this long after its last datagram.
 const UNREACHABLE_MEMBER_RETENTION: Duration = Duration::from_secs(60);
 
-/// How long a member counts as relayed. A relayed connection is reopened every minute, so this is slightly longer.
+/// How long a member is reported as reachable only through a third node. Slightly more than the minute after which such
+/// a connection is reopened.
 const RELAYED_STATE_TTL: Duration = Duration::from_secs(65);
 
 #[derive(Debug)]
@@ -47,7 +48,7 @@ struct MemberReachability {
     is_unreachable: bool,
     /// When the member last gossiped although it was unreachable.
     gossiped: Option<Instant>,
-    /// The payloads that wait for the running check. `None`: no check runs.
+    /// The member's gossip, held back until the running check of its TCP reachability ends. `None`: no check runs.
     held: Option<Vec<Vec<u8>>>,
     /// When the member was last reached through a third node, unless it was reached directly since.
     relayed: Option<Instant>,
@@ -116,7 +117,8 @@ impl Reachability {
             .spawn(async move { (id, dial_direct_or_relayed(addr, &credentials, Purpose::Ask, to, others).await.0) });
     }
 
-    /// Waits for the end of a check, and returns the payloads that may be used now. `None`: no check is running.
+    /// Waits until a reachability check ends. If the member was reached, returns its gossip that was held back
+    /// meanwhile. `None`: no check is running.
     pub(super) async fn next_released_payloads(&mut self) -> Option<Vec<Vec<u8>>> {
         let Ok((id, path)) = self.checks.join_next().await? else { return Some(Vec::new()) };
         let Some(member) = self.members.get_mut(&id) else { return Some(Vec::new()) };

@@ -18,8 +18,8 @@ const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
 /// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
 /// for this many rounds, of a second or more each, in case the network comes up later than the node.
 const ROUNDS_AWAITING_SILENT_MEMBERS: u32 = 8;
-/// For how many rounds a former member waits for an older member to restart the cluster, before it restarts the cluster
-/// itself.
+/// For how many rounds of asking the seeds a restarted node leaves it to an older node to restart their cluster. Then
+/// it does so itself.
 const ROUNDS_AWAITING_OLDER_MEMBER: u32 = 16;
 
 /// An address where a member of the cluster may be.
@@ -79,10 +79,9 @@ pub enum SeedProbeResult {
     Itself,
     /// A node that also looks for a cluster.
     Seeker(Identity),
-    /// For a new node: a former member of a cluster, which is about to start it again.
+    /// This node was never in a cluster, but the seed was, and is about to restart that cluster.
     Former,
-    /// No node that matters: the connection was refused, or a former member has found a node that was never in a
-    /// cluster.
+    /// The connection was refused. Or the seed is ignored, because it was never in a cluster while this node was.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
     Silence,
@@ -108,7 +107,7 @@ impl BootstrapDecider {
         Self { rounds: 0, was_member, nodes_expected }
     }
 
-    /// How many more nodes a first start waits for.
+    /// How many more nodes must be found before a new cluster may start (`expect-nodes`).
     pub(crate) fn nodes_missing(&self, found: &[SeedProbeResult]) -> usize {
         let seekers = found
             .iter()
@@ -133,7 +132,7 @@ impl BootstrapDecider {
 
     fn should_restart_cluster(&mut self, me: Identity, found: &[SeedProbeResult]) -> bool {
         if found.contains(&SeedProbeResult::Refusal) {
-            // The cluster may be running, and this node may have the wrong secret.
+            // A node has refused the handshake, so keep waiting: the cluster may be running with another secret.
             self.rounds = 0;
             return false;
         }

@@ -165,8 +165,8 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
     for node in &nodes {
         node.wait_for_live_members(3).await;
     }
-    // Check that each node can decrypt the others' datagrams: no node is missing for longer than it takes to declare a
-    // death.
+    // Watch each node for 2 s, long enough to declare a member dead. All three must stay alive, which shows that they
+    // can decrypt each other's datagrams.
     for node in &nodes {
         let mut view = node.started.net.view.clone();
         let missed = timeout(Duration::from_secs(2), view.wait_for(|view| view.live().count() < 3)).await;
@@ -200,7 +200,7 @@ async fn changed_info_and_departure_reach_other_members() {
 async fn node_can_join_during_a_flood_of_invalid_datagrams() {
     let first = start_node(1, "s", &[]);
     let (bus, ended) = (first.bus, CancellationToken::new());
-    // The most expensive garbage for the receiver: it is recognised only by decrypting it.
+    // Flood with datagrams under a wrong key. They cost the receiver most, because only decryption exposes them.
     let garbage = Sealer::new(&DatagramKey::new([0; 32]), info(2, 1).identity).seal(&[0; 1300]).expect("a number");
     let floods: Vec<_> = (0..4)
         .map(|_| {

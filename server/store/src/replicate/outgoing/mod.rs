@@ -11,8 +11,8 @@
 //! A sender that batches records on a timer does not need acknowledgements to pace it. It lets the replica delay them
 //! while nothing waits for one. If a client begins to wait, the next frame asks for the acknowledgement.
 //!
-//! Bound: [`UNACKED_BYTES_MAX`], and the [`Backlog`] of all streams. Beyond it all waiting records are discarded. Every replica that the stream feeds is
-//! lost then, and is made again.
+//! Bound: [`UNACKED_BYTES_MAX`], and the [`Backlog`] of all streams. Beyond either, the stream *overflows*: all waiting
+//! records are discarded, and every slot that it replicates has to be synchronised again.
 
 #[cfg(test)]
 mod tests;
@@ -115,7 +115,8 @@ pub(crate) struct Appended {
     pub(crate) owes_wake: bool,
 }
 
-/// The stream has overflowed since the replica was started, so the replica is lost.
+/// The stream has exceeded its memory limit and dropped records since the replica was added. The replica is out of
+/// sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Overflowed;
 
@@ -137,7 +138,7 @@ pub struct Outgoing {
     pub to: Identity,
     /// The stream's index among the streams to the same node.
     pub stream: u16,
-    /// The id of this run of the stream. A replica that knows another id must start again.
+    /// A random id of this stream instance. A replica that remembers another id cannot resume where it stopped.
     pub session: u64,
     acked: AtomicU64,
     is_replica_full: AtomicBool,
@@ -167,13 +168,13 @@ struct SendBuffer {
     /// The length of the longest multi-frame record or value since the stream was last empty. The stream may exceed its
     /// limits to make room for it.
     record_len_max: usize,
-    /// The number of overflows.
+    /// How often the stream has discarded its unacknowledged records.
     generation: u64,
     records: u64,
     records_acked: u64,
     /// For each slot: the last frame with a record that the replica refused. At most one entry per slot.
     refused: BTreeMap<u16, u64>,
-    /// The last frame that an overflow has discarded. Later acknowledgements say nothing about it.
+    /// The last frame that an overflow has discarded. Frames up to it never count as applied, despite later acks.
     discarded: u64,
     /// Events that are reported when their position is acknowledged. At most two per slot.
     marks: VecDeque<(u64, StreamEvent)>,
@@ -239,7 +240,7 @@ impl Outgoing {
         })
     }
 
-    /// The number of overflows so far. A replica that is started now is lost when this changes.
+    /// How often the stream has discarded its records. Replicas that were added under a lower count are out of sync.
     pub(crate) fn overflow_count(&self) -> u64 {
         self.buffer.lock().generation
     }
@@ -307,7 +308,7 @@ impl Outgoing {
         self.wake_sender();
     }
 
-    /// Discards all waiting records. The replicas that the stream feeds are lost.
+    /// Discards all unacknowledged records. Every slot that this stream replicates has to be synchronised again.
     pub fn discard_unacked(&self) {
         self.buffer.lock().discard_on_overflow();
         self.wake_sender();
@@ -428,8 +429,8 @@ impl Outgoing {
         std::mem::take(&mut self.buffer.lock().events)
     }
 
-    /// Continues after a new connection. `applied` is the position that the replica reports. Later frames are sent
-    /// again. If the position is lower than an earlier one, the replica has lost data, and all of its slots are lost.
+    /// Resumes after a reconnect: resends the frames after `applied`, the position that the replica reports. If that is
+    /// below an earlier acknowledgement, the replica has lost data, and its slots have to be synchronised again.
     pub fn resume(&self, applied: u64) {
         if applied < self.acked_position() {
             self.discard_unacked();
@@ -545,7 +546,8 @@ impl SendBuffer {
             || self.counted_bytes > 0 && self.backlog.is_exceeded_by(self.counted_bytes, 2 * self.record_len_max)
     }
 
-    /// Updates the backlog. A stream that keeps up has less than a full frame, and does not touch the shared counters.
+    /// Sets this stream's share of the node's backlog. Less than a full frame counts as 0, so that a stream that keeps
+    /// up never touches the shared counters.
     fn set_held_bytes(&mut self, bytes: usize) {
         self.held_bytes = bytes;
         let counted = if bytes < FRAME_LEN_MAX { 0 } else { bytes };
@@ -622,7 +624,7 @@ impl SendBuffer {
             || if self.is_ack_delayed { has_records || self.is_ack_awaited() } else { has_records && !is_under_way }
     }
 
-    /// Whether a client or a slot waits for an acknowledgement.
+    /// Whether a client or a queued `StreamEvent` waits for an acknowledgement.
     fn is_ack_awaited(&self) -> bool {
         self.is_hurried || !self.waiting.is_empty() || !self.marks.is_empty()
     }
@@ -643,7 +645,8 @@ impl SendBuffer {
         self.unacked_bytes -= frame.bytes.len();
         self.set_held_bytes(self.held_bytes - frame.bytes.capacity());
         self.records_acked = frame.records;
-        // The sender may still use the buffer.
+        // Keep the buffer for reuse, unless the sender still holds the frame, the pool is full or the buffer is too
+        // large.
         if let Some(frame) = Arc::into_inner(frame)
             && self.spare.len() < SPARE_BUFFERS_MAX
             && frame.bytes.capacity() <= (8 * frame.bytes.len()).clamp(ALWAYS_REUSABLE_CAPACITY, FRAME_LEN_MAX / 2)
@@ -676,7 +679,7 @@ pub enum StreamEvent {
     Synced {
         /// The slot.
         slot: u16,
-        /// The epoch in which the replica was started.
+        /// The owner's epoch in which the slot was copied to the replica.
         epoch: u64,
     },
     /// The replica has applied all effects of a parked slot.
@@ -686,7 +689,7 @@ pub enum StreamEvent {
         /// The owner's epoch.
         epoch: u64,
     },
-    /// The replica is lost.
+    /// The replica is out of sync, because its stream has overflowed and dropped records.
     Lost {
         /// The slot.
         slot: u16,

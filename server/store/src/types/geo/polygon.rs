@@ -43,7 +43,7 @@ impl Polygon {
             self.corners.iter().map(of).fold((f64::MAX, f64::MIN), |(min, max), at| (min.min(at), max.max(at)))
         };
         let ((west, east), (south, north)) = (span(|corner| corner.longitude), span(|corner| corner.latitude));
-        // The centre of a wide polygon can be outside of its bounds.
+        // Clamp the centre to the bounding box, because that of a wide polygon can lie outside of it.
         let center = Position {
             longitude: self.center.longitude.max(west).min(east),
             latitude: self.center.latitude.max(south).min(north),

@@ -44,7 +44,7 @@ impl Search {
     /// The distance from the centre in metres, if the position lies within the shape.
     pub fn distance_if_inside(&self, position: Position) -> Option<f64> {
         if let Shape::Box { width_m, height_m } = self.shape {
-            // The latitude is the cheaper test.
+            // Check the north-south distance first, because it is cheaper to compute.
             if latitude_distance_m(position.latitude, self.center.latitude) > height_m / 2.0 {
                 return None;
             }
@@ -66,12 +66,12 @@ impl Search {
         self.score_ranges_covering(self.bounds(), 1)
     }
 
-    /// The score ranges that cover any bounds around the centre. Cells that are too small are doubled up to
-    /// `doublings_max` times.
+    /// The score ranges of the centre's geohash cell and its neighbours. If those do not cover `bounds`, the cell size
+    /// is doubled, up to `doublings_max` times.
     pub(super) fn score_ranges_covering(&self, bounds: Bounds, doublings_max: u32) -> Vec<ScoreRange> {
         let mut cells: Vec<Cell> = Vec::with_capacity(9);
         for cell in self.covering_cells(bounds, doublings_max) {
-            // On a coarse grid neighbours on opposite sides are one cell.
+            // Skip duplicates: on a coarse grid, opposite neighbours wrap around to the same cell.
             if !cells.contains(&cell) {
                 cells.push(cell);
             }
@@ -129,7 +129,7 @@ impl Search {
             step += 1;
         }
         step -= 2;
-        // Cells are narrower on the ground towards the poles.
+        // Use larger cells near the poles, where a degree of longitude is shorter.
         let latitude = self.center.latitude.abs();
         step -= i32::from(latitude > 66.0) + i32::from(latitude > 80.0);
         step.clamp(1, MAX_BITS_PER_COORDINATE as i32) as u32

@@ -340,8 +340,8 @@ impl Hash {
         }
     }
 
-    /// The encoding, the field count and the bytes of a packed hash, or `None` for a table. There is no limit on the
-    /// bytes, because a compressed hash is stored flat at any length.
+    /// The encoding, the field count and the bytes of a packed hash, or `None` for a table. Unlike `flatten` it has no
+    /// size limit, because a packed hash of any length may be compressed into its entry.
     pub(crate) fn as_packed(&self) -> Option<(FlatEncoding, u16, &[u8])> {
         let Repr::Packed(packed) = &self.0 else { return None };
         Some((packed.shape(), u16::try_from(packed.count).ok()?, &packed.buf[..]))

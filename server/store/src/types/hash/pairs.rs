@@ -18,7 +18,8 @@ const LONG_HEAD_LEN: usize = 9;
 pub(super) struct Pairs {
     pub(super) buf: Buffer,
     pub(super) count: u32,
-    /// Whether the hash has outgrown the limits of `listpack`. It then has a table's order and cursors.
+    /// Whether the hash has outgrown the `listpack` limits. It then mimics a `hashtable`'s field order and HSCAN
+    /// cursors.
     pub(super) acts_as_table: bool,
 }
 
@@ -78,7 +79,7 @@ impl Pairs {
         is_new
     }
 
-    /// Removes a field. Returns whether it existed. In a table's order the last field takes its place.
+    /// Removes a field, and returns whether it existed. With `acts_as_table`, the last field moves into the hole.
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
         let Some(place) = self.find(field) else { return false };
         let last = if self.acts_as_table { self.fields_with_byte_ranges(place.end).last() } else { None };

@@ -8,7 +8,7 @@ const SPLIT_THRESHOLD: usize = 32 * 1024;
 const SEGMENT_COUNT: u32 = 256;
 const SEGMENT_BITS: u32 = SEGMENT_COUNT.ilog2();
 
-/// Maps hash fragments to slots.
+/// Maps the upper 32 bits of a member's hash (its *fragment*) to its position in the entry array (its *slot*).
 #[derive(Clone, Debug)]
 pub(super) enum HashIndex {
     One(IndexSegment),
@@ -26,7 +26,7 @@ impl HashIndex {
         Self::One(IndexSegment::with_capacity(capacity.min(SPLIT_THRESHOLD)))
     }
 
-    /// The slot with this fragment for which `is_it` returns true.
+    /// Among the entry positions with this hash fragment, returns the one for which `is_it` returns true.
     #[inline]
     pub(super) fn find(&self, fragment: u32, is_it: impl FnMut(usize) -> bool) -> Option<usize> {
         match self {
@@ -65,7 +65,7 @@ impl HashIndex {
         }
     }
 
-    /// Records that the entry with this fragment moved to another slot.
+    /// Records that the entry with this hash fragment has moved in the entry array.
     pub(super) fn update_slot(&mut self, fragment: u32, from: u32, to: u32) {
         if let Some((run, fragment)) = self.segment_mut(fragment) {
             run.update_slot(fragment, from, to);
@@ -138,7 +138,7 @@ impl IndexSegment {
         ((u64::from(fragment) * self.homes as u64) >> 32) as usize
     }
 
-    /// The slot with this fragment for which `is_it` returns true.
+    /// Among the entry positions with this hash fragment, returns the one for which `is_it` returns true.
     #[inline]
     fn find(&self, wanted: u32, mut is_it: impl FnMut(usize) -> bool) -> Option<usize> {
         for &word in self.words.get(self.home_position(wanted)..)? {
@@ -210,7 +210,7 @@ impl IndexSegment {
         }
     }
 
-    /// Records that the entry with this fragment moved to another slot.
+    /// Records that the entry with this hash fragment has moved in the entry array.
     fn update_slot(&mut self, fragment: u32, from: u32, to: u32) {
         if let Some(at) = self.position(fragment, from) {
             self.words[at] = pack_word(fragment, to);
@@ -222,7 +222,7 @@ impl IndexSegment {
         *self = Self::from_sorted(self.members(), self.len, homes);
     }
 
-    /// Fragments and slots in ascending order of fragments.
+    /// Each member's hash fragment and position in the entry array, in ascending order of fragments.
     fn members(&self) -> impl Iterator<Item = (u32, u32)> {
         let words = self.words.iter().filter(|&&word| word != FREE_WORD);
         words.map(|&word| (hash_fragment_of(word), word as u32))

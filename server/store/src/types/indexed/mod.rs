@@ -98,7 +98,7 @@ impl<E: Entry> IndexedTable<E> {
 
     #[inline]
     fn hash_fragment_of(&self, key: &[u8]) -> u32 {
-        // The largest fragment marks a free place in the index.
+        // Avoid `u32::MAX`, which marks a free position in the index.
         ((self.hash.hash_member(key) >> 32) as u32).min(u32::MAX - 1)
     }
 
@@ -263,7 +263,7 @@ impl<T> SegmentedVec<T> {
                 last.push(value);
             }
             _ => {
-                // A hash with deadlines is a table from its first field on, so a table begins small.
+                // Start with room for one entry: even a hash with a single field is a table if that field has a TTL.
                 let first_room = if self.pieces.is_empty() { 1 } else { ENTRIES_PER_PIECE / 8 };
                 self.pieces.reserve_exact(usize::from(self.pieces.is_empty()));
                 let mut piece = Vec::with_capacity(first_room);

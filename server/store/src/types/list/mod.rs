@@ -252,8 +252,8 @@ impl List {
         }
     }
 
-    /// Makes a newly built list compact if it is within the limits. The stricter limit of lists that shrank does not
-    /// apply.
+    /// Converts a newly built list to a listpack if it is one chunk within the limit. A list that shrinks, by contrast,
+    /// is converted only at half of the limit.
     pub fn compact(&mut self, limits: &EncodingLimits) {
         self.convert_to_packed_if_small(limits.list_chunk_limit());
     }
@@ -342,7 +342,7 @@ impl PartialEq for List {
 
 impl Eq for List {}
 
-/// The chunks of a list. A compact list has only the current one.
+/// The chunks that an iterator can move on to. `One`: none, because the list is a single listpack.
 #[derive(Clone, Copy, Debug)]
 enum Chunks<'a> {
     One,

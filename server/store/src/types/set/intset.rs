@@ -131,7 +131,7 @@ pub(super) fn parse_canonical(text: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // Negative numbers are accumulated, because the smallest one has no positive counterpart.
+        // Accumulate the number as a negative one, because `i64::MIN` has no positive counterpart.
         number = number.checked_mul(10)?.checked_sub(i64::from(digit - b'0'))?;
     }
     if negative { Some(number) } else { number.checked_neg() }

@@ -40,7 +40,7 @@ pub enum Keep {
 pub struct Trim {
     /// The entries to keep.
     pub keep: Keep,
-    /// Whether only whole nodes are removed, which is cheap.
+    /// Whether only whole stream nodes are removed, as with XTRIM's `~`. That is cheap, but may keep extra entries.
     pub only_nodes: bool,
     /// The largest number of entries to remove.
     pub max: usize,
@@ -101,9 +101,9 @@ impl Log {
         self.note_appended(id);
     }
 
-    /// Appends an encoded entry, and leaves the counters as they are. `fields` are the names that most neighbouring
-    /// entries use. `own` is 0 if the entry uses them too, and otherwise the number of its own fields, whose names are
-    /// in `cells`. Returns `false` if its id is not higher than all others.
+    /// Appends an already encoded entry, without counting it in `added`. `fields` are the field names that its stream
+    /// node shares. `own` is 0 if the entry uses those. Otherwise it is the entry's number of fields, and `cells`
+    /// includes their names. Returns `false` unless `id` is higher than all others.
     #[must_use]
     pub fn append_encoded(
         &mut self,
@@ -247,10 +247,10 @@ impl Log {
         }
     }
 
-    /// The entries-read counter of a group that advances from `before`, where the counter was `read`, to `id`.
+    /// A consumer group's new `entries-read` after it reads `id`. `before` is its previous id, `read` its old counter.
     #[must_use]
     pub(super) fn advanced_entries_read(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
-        // Entries between two ids may also have been trimmed.
+        // Adding 1 is right only if no entry between `before` and `id` was trimmed or deleted.
         let is_trimmed = self.first_entry_id().is_none_or(|first| before < first);
         match read {
             Some(read) if !is_trimmed && !self.has_deletion_from(before) => Some(read.saturating_add(1)),

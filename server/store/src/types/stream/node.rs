@@ -18,9 +18,9 @@ use crate::{
     util::number,
 };
 
-/// The first byte of a long cell, whose length follows in four bytes. A lower first byte is the length itself.
+/// Starts a long field or value, whose length follows in four bytes. A lower first byte is the length itself.
 const LONG_CELL_MARKER: u8 = 0xf0;
-/// A cell's first byte is this plus the number of bytes of the integer that follows.
+/// A value that is stored as an integer starts with one byte: this plus the integer's width in bytes.
 const INTEGER_CELL_BASE: u8 = 0xf0;
 /// Only texts with a length in this range are stored as integers.
 const INTEGER_TEXT_LEN: std::ops::RangeInclusive<usize> = 2..=20;

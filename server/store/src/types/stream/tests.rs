@@ -176,7 +176,7 @@ fn lag_is_unknown_only_while_removed_entries_may_lie_ahead() {
     assert_eq!(group.entries_read, None);
     group.advance(&log, id(5));
     assert_eq!((group.entries_read, group.lag(&log)), (Some(5), Some(0)));
-    // Trimming beyond the gap makes the count certain again.
+    // Once the stream is trimmed past the deleted entry 3, the lag is known again.
     log.trim(Trim::exactly(Keep::From(id(4))));
     assert_eq!(Group::new(Id::MIN, None).lag(&log), Some(2));
     assert_eq!(Group::new(id(9), None).lag(&log), None);

@@ -129,7 +129,7 @@ impl CompactZSet {
 fn encode_score(score: f64) -> ([u8; 8], usize) {
     let integer = score as i64;
     let fits = |width: &usize| matches!(integer >> (8 * width - 1), 0 | -1);
-    // The comparison of bits keeps the sign of -0.
+    // Store an integer only if it converts back to the same bits. Comparing with `==` would turn -0 into 0.
     match [2, 4, 6].into_iter().find(fits).filter(|_| (integer as f64).to_bits() == score.to_bits()) {
         Some(width) => (integer.to_le_bytes(), width),
         None => (score.to_le_bytes(), 8),

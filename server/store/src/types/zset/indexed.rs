@@ -16,7 +16,7 @@ use super::range::ScoreRange;
 use super::tree::{ScorePosition, ScoredId, Tree};
 use crate::types::{bytestr::ByteStr, hashing::MemberHash};
 
-/// Up to this many slots the vector doubles. Beyond it grows by a quarter, to leave less memory unused.
+/// The vector of members doubles up to this length. Beyond it, it grows by a quarter, to leave less memory unused.
 const CAPACITY_DOUBLING_LEN_MAX: usize = 4096;
 /// The table shrinks when its capacity is more than this many times its length.
 const SHRINK_CAPACITY_RATIO: usize = 4;
@@ -84,7 +84,7 @@ impl IndexedZSet {
             + self.member_heap_bytes
     }
 
-    /// The entry in a slot. Slots are numbered from 0, without gaps.
+    /// The member and score at index `id` of the member vector, which has no gaps.
     pub(super) fn entry_in_slot(&self, id: usize) -> Option<(&[u8], f64)> {
         self.slots.get(id).map(|slot| (slot.member.as_bytes(), slot.score))
     }
@@ -93,7 +93,8 @@ impl IndexedZSet {
         self.slots.get(id as usize).map_or(&[], |slot| slot.member.as_bytes())
     }
 
-    /// The index of the table for a hash. It uses the middle bits, because each table uses the lowest and the highest.
+    /// Selects one of the tables in `index`. It uses the hash's middle bits, because each table uses the lowest and
+    /// highest.
     fn index_part_of(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.index.len() - 1)
     }
@@ -202,7 +203,7 @@ impl IndexedZSet {
         self.remove_id(id).map(|slot| slot.1)
     }
 
-    /// Removes the member in slot `id`. The last slot moves there.
+    /// Removes the member at index `id` of `slots`. The last member moves there.
     pub(super) fn remove_id(&mut self, id: u32) -> Option<(ByteStr, f64)> {
         let score = self.slots.get(id as usize)?.score;
         self.remove_from_tree(id, score);

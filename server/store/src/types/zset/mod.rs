@@ -294,9 +294,8 @@ impl ZSet {
     /// Visits about `count` entries, and returns the cursor for the next call. Cursor 0 starts a scan, and is returned
     /// at its end.
     ///
-    /// An entry that exists from the first call to the last is visited at least once: the scan goes from the last slot
-    /// to the first, and a removal only moves an entry to a lower slot. A compact set is visited completely in one
-    /// call.
+    /// An entry that exists from the first call to the last is visited at least once: the scan goes through the member
+    /// vector backwards, and a removal only moves entries towards its start. A `listpack` is visited in one call.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], f64)) -> u64 {
         let Repr::Indexed(indexed) = &self.0 else {
             self.iter().for_each(|(member, score)| visit(member, score));

@@ -309,7 +309,7 @@ impl Leaf {
             self.insert_at(at, entry);
             return None;
         }
-        // If entries arrive in ascending order, a split leaves a full leaf behind.
+        // When appending, keep this leaf full instead of halving it, so that ascending inserts waste no space.
         let kept = if at == LEAF_CAPACITY { LEAF_CAPACITY } else { LEAF_CAPACITY / 2 };
         let mut right = self.split_off(kept);
         if at <= kept && at < LEAF_CAPACITY {

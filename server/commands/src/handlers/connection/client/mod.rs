@@ -200,8 +200,8 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Clients whose waits at other nodes are being ended. None of them may take an element that is pushed after the reply
-/// to CLIENT KILL or CLIENT UNBLOCK, so that reply waits for them.
+/// Delays the reply to CLIENT KILL or CLIENT UNBLOCK until the affected clients' blocked commands at other nodes have
+/// ended. Otherwise one of them could still pop an element that is pushed after the reply.
 struct RemoteUnblocks {
     ended: CancellationToken,
     guard: Arc<DropGuard>,

@@ -111,7 +111,7 @@ impl<'a> TrackingRequest<'a> {
         let existing = session.pushes.tracking.iter().flat_map(|state| &state.prefixes).map(|prefix| &**prefix);
         let mut all: Vec<(&[u8], usize)> =
             self.prefixes.iter().map(|prefix| &**prefix).chain(existing).zip(0..).collect();
-        // If any prefixes overlap, two neighbours in this order do.
+        // Sort, so that it is enough to compare neighbours: if any prefixes overlap, two adjacent ones do.
         all.sort_unstable();
         if let Some(&[one, other]) = all.array_windows().find(|[(short, _), (long, _)]| long.starts_with(short)) {
             let (first, second) = if one.1 < other.1 { (one, other) } else { (other, one) };

@@ -37,7 +37,7 @@ pub(super) struct BcastPrefixes {
 #[derive(Debug, Default)]
 struct TrackedPrefix {
     trackers: HashMap<u64, Arc<Tracker>>,
-    /// The changed keys, with the last change of each.
+    /// The changed keys that are not sent yet, and who has changed each.
     changed: KeyedMap<Box<[u8]>, ChangeSource>,
 }
 
@@ -73,7 +73,8 @@ impl BcastPrefixes {
         }
         for (prefix, entry) in self.prefixes.lock().iter_mut() {
             if key.starts_with(prefix) {
-                // A client that is not told of the last change must still hear of an earlier one.
+                // Merge with any earlier change of the key, so that a client that skips one of them (NOLOOP) still
+                // hears of the other.
                 let known = entry.changed.entry(key.into()).or_insert(change);
                 known.origin = if known.origin == change.origin { change.origin } else { 0 };
                 known.is_local |= change.is_local;

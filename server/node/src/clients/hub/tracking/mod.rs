@@ -80,7 +80,8 @@ pub struct Tracking {
     broadcast: BcastPrefixes,
     /// Whether the table may still contain ids of clients that have left.
     has_stale_ids: AtomicBool,
-    /// Whether clients may cache keys that the table lacks, because another node's report of a read can be lost.
+    /// Whether other nodes may report reads by this node's clients. Such a report can be lost, so an empty `table` then
+    /// does not prove that clients have cached nothing.
     expects_reads: AtomicBool,
     /// Other nodes with tracking clients.
     followers: FollowerNodeLinks,
@@ -137,8 +138,8 @@ impl Tracking {
         Box::new(TrackingState { tracker, caching: false, prefixes: all })
     }
 
-    /// Ends tracking for a connection. [`Tracking::tidy`] removes its ids from the table later. Until then changes must
-    /// still be checked: if the client starts again, its old records must not be outdated.
+    /// Ends tracking for a connection. [`Tracking::tidy`] removes its id from the table later. Until then writes keep
+    /// updating the table, so that its entries are still correct if the client enables tracking again.
     pub(crate) fn disable(&self, state: &TrackingState) {
         let client = &state.tracker.client;
         {
@@ -157,8 +158,8 @@ impl Tracking {
         self.trim_table(KEYS_TRIMMED_PER_READ);
     }
 
-    /// Records a read if `reader` is a client of this node. Otherwise reports it to all following nodes, so that the
-    /// client's entry node records it. The key's shard must be locked.
+    /// Records a read if `reader` is a client of this node. Otherwise reports it to all nodes with tracking clients, so
+    /// that the client's entry node records it. The key's shard must be locked.
     pub fn report_read(&self, reader: GlobalClientId, key: &[u8]) {
         if !self.record_read_if_local_client(reader, key) {
             self.followers.send(Invalidation::ReadBy(reader, key));
@@ -267,7 +268,8 @@ impl Tracking {
         self.writers.remove(id);
     }
 
-    /// Registers a worker's origin id. Other nodes refer to this node's clients by origin id and client id.
+    /// Registers the id by which other nodes know one of this node's workers, so that its clients are recognised as
+    /// local.
     pub fn register_worker_origin(&self, origin: u64) {
         self.writers.register_worker_origin(origin);
     }
@@ -298,8 +300,8 @@ impl Tracking {
         self.flush_bcast_invalidations();
         self.trim_table(KEYS_TRIMMED_PER_TICK);
         if self.has_stale_ids.swap(false, Ordering::Relaxed) {
-            // Check each id, even if no client tracks at present: the records of a client that starts at this moment
-            // must stay.
+            // Check each id instead of clearing the table when nobody tracks: a client may be enabling tracking right
+            // now.
             self.table.retain_clients(|id| self.trackers.contains_key(&id));
             let len = self.trackers_len.lock();
             self.live.interest.set_tracking(*len > 0 || !self.followers.is_empty());
@@ -392,13 +394,13 @@ impl FollowerNodeLinks {
 
 // NOLOOP across nodes: recognises a client's own writes when they run at a node other than its entry node.
 
-/// Identifies a client across the cluster: the origin id of its worker, and its client id at its entry node.
+/// Identifies a client across the cluster: the cluster-wide id of its worker thread (origin id), and its client id.
 pub(crate) type GlobalClientId = (u64, u64);
 
-/// A placeholder for any origin id of this node. It is never sent to another node.
+/// In a `GlobalClientId`, stands for any worker of this node. It is never sent to another node.
 pub const LOCAL_ORIGIN_ID: u64 = 0;
 
-/// The clients of other nodes that write here, and the origin ids of this node's workers.
+/// Translates between cluster-wide client ids and this node's own client ids.
 ///
 /// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
 #[derive(Debug, Default)]

@@ -9,11 +9,11 @@ use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use rondache_store::types::hashing::{KeyedHashBuilder, KeyedMap};
 
-/// The number of parts, a power of two. Much larger than the number of threads, so that they seldom wait for each
-/// other, and large enough that a pass over one part is short.
+/// The number of separately locked partitions of the table, a power of two. It is large, so that threads seldom contend
+/// and scanning one partition is quick.
 const PARTITION_COUNT: usize = 256;
 
-/// The table's byte budget per key name. The total budget is at least [`KEY_BYTES_BUDGET_MIN`].
+/// Key names may take this many bytes times `tracking-table-max-keys` in total, but at least [`KEY_BYTES_BUDGET_MIN`].
 const BUDGET_BYTES_PER_KEY: usize = 128;
 const KEY_BYTES_BUDGET_MIN: usize = 16 * 1024 * 1024;
 

@@ -86,7 +86,7 @@ impl Tracker {
                 stale.write(reply);
             })
         } else {
-            // RESP2 has no type of message that a client can distinguish from a reply.
+            // Drop the invalidation: a RESP2 client would mistake it for a reply.
             return;
         };
         target.mailbox.push(message.into(), limit);
