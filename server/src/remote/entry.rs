@@ -271,6 +271,15 @@ impl<'e> EntryNode<'e> {
         let range = first.request.start..last.request.end;
         let (manner, first_target) = (first.manner, first.target);
         let worker = &mut *self.worker;
+        // A later command of the pipeline may have changed the client's user.
+        let user = match manner.user {
+            id if id == self.session.user_id() => self.session.login.user.clone(),
+            0 => None,
+            id => match worker.runner.settings.users.by_id(id) {
+                Some(user) => Some(user.clone()),
+                None => return,
+            },
+        };
         let mut served = ForwardedGroupState {
             ends: std::mem::take(&mut worker.ends),
             first: WriteId { origin: worker.links.origin(), number: first.number },
@@ -289,7 +298,7 @@ impl<'e> EntryNode<'e> {
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
         // Pass on the user, for the ACL checks of commands that scripts call. The requests themselves are already
         // checked.
-        session.login.user.clone_from(&self.session.login.user);
+        session.login.user = user;
         session.adopt_request_options(&manner, worker.links.origin());
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
         session.modes.reads_replicas = self.session.modes.reads_replicas;
@@ -325,7 +334,8 @@ impl<'e> EntryNode<'e> {
         {
             adopt_local_watch(self.session, watch);
         }
-        if let BatchEnd::Blocked(blocked) = end {
+        if let BatchEnd::Blocked(mut blocked) = end {
+            blocked.is_silent = remote.items[indexes[0]].is_silent;
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
             self.blocked_locally = Some(blocked);
             served.ends.push((Status::Done, replies.len()));
@@ -403,9 +413,8 @@ impl RemoteRequestCollector for RemoteBatch {
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
         let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-        // A transaction that waits for replicas still needs the client's WATCH, so no later command may start before it
-        // has run.
-        let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && lacks_replicas && session.watch.is_some();
+        // A transaction that is delayed on this node still needs the client's WATCH, so no later command may start first.
+        let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && session.watch.is_some();
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
             || keeps_watch
@@ -417,9 +426,12 @@ impl RemoteRequestCollector for RemoteBatch {
                     | ExecutionTarget::Units
                     | ExecutionTarget::FirstReady
             );
+        // A request for an own slot only has to follow a split command. The next batch runs it as any local request.
+        let is_local = matches!(place, ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot)
+            if !self.gathers.is_empty() && executor.node.cluster.routing.is_mine(slot));
         // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
         // blocking.
-        if is_last && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
+        if (is_last || is_watch || is_local) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
         // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's

@@ -210,3 +210,26 @@ fn message_does_not_overtake_the_write_before_it() {
         client.read_until("+PONG|");
     }
 }
+
+#[test]
+fn split_command_in_the_pipeline_changes_nothing_for_a_local_watch() {
+    let cluster = Cluster::start(2);
+    let (local, mut client) = (cluster.key_owned_by(0, 0), cluster.connect(0));
+    let split = format!("MSET {{{local}}}x 1 {} 1", cluster.key_owned_by(1, 0));
+    for first in [format!("WATCH {local}|{split}"), format!("{split}|WATCH {local}")] {
+        client.assert_reply(&format!("{first}|MULTI|SET {local} 1|EXEC"), "+OK|+OK|+OK|+QUEUED|*1|+OK|");
+    }
+}
+
+#[test]
+fn delayed_script_runs_as_the_user_who_sent_it() {
+    let cluster = Cluster::start(2);
+    let (key, marker) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
+    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(key.as_bytes()));
+    client.assert_reply("ACL SETUSER app on >p ~* +@all -set|AUTH app p", "+OK|+OK|");
+    cluster.set_route(0, slot, Route::Parked);
+    client.send(&format!("EVAL redis.call('SET',KEYS[1],1) 1 {key}|RPUSH {marker} sent|RESET"));
+    other.query_text(&format!("BLPOP {marker} 0"));
+    cluster.assign_slot(slot, 0);
+    assert!(client.read_line().contains("no permissions"));
+}

@@ -6,7 +6,7 @@ use std::{future::poll_fn, io, task::Poll};
 use rondache_commands::executor::batch::DelayReason;
 use rondache_node::{
     clients::client::Client,
-    session::Session,
+    session::{ReplyMode, Session},
     state::{
         blocked::{BlockedHandle, BlockedReply, Unblocked},
         unacked,
@@ -63,6 +63,11 @@ impl Connection {
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
                 self.pending.splice(0..0, blocked.encode_request(rest_ms));
+                if blocked.is_silent && self.session.modes.reply_mode == ReplyMode::On {
+                    // The first attempt has used up CLIENT REPLY SKIP.
+                    self.session.modes.reply_mode = ReplyMode::Skipping;
+                    self.session.update_is_plain();
+                }
                 self.session.remote.preface =
                     Some(Preface { turn: blocked.queue_position(), ..Preface::default() }.into());
                 true
