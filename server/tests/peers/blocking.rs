@@ -1,5 +1,8 @@
 //! Blocking commands through any node.
 
+use rondache_node::peers::routing::Route;
+use rondache_protocol::slot::slot_of;
+
 use super::support::Cluster;
 
 #[test]
@@ -140,4 +143,20 @@ fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
     waits.send_all(&["BZPOPMIN a b 0"]);
     while other.query_line(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
     assert!(waits.read_line().starts_with("-UNBLOCKED "));
+}
+
+#[test]
+fn client_that_ends_before_its_earlier_replies_are_sent_pops_nothing() {
+    let cluster = Cluster::start(2);
+    let (key, list) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
+    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(key.as_bytes()));
+    client.send("PING");
+    client.transport().peek(&mut [0]).expect("a reply, which stays unread so that the connection is reset");
+    cluster.set_route(0, slot, Route::Parked);
+    client.send(&format!("GET {key}|BLPOP {list} 0"));
+    cluster.wait_for_blocked(0);
+    drop(client);
+    cluster.assign_slot(slot, 1);
+    assert!((0..100_000).any(|_| other.query_text("CLIENT LIST TYPE normal").lines().count() == 1));
+    other.assert_reply(&format!("RPUSH {list} job|LLEN {list}"), ":1|:1|");
 }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! a freeze ──── the rows of the members ──────┐            ┌─► Serve
-//! a stop ────── which members have parked ────┼─► prove ───┼─► Wait:  requests wait, and the caller asks again
+//! a stop ────── which members have parked ────┼─► judge ───┼─► Wait:  requests wait, and the caller asks again
 //! a restart ─── the files of the members ─────┘            └─► Flush: the data is dropped, and the loss is reported
 //! ```
 //!

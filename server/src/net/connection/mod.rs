@@ -158,10 +158,10 @@ impl Connection {
             if let Some(key) = self.remote.take()
                 && !self.wait_for_remote(key, &mut end).await
             {
-                return;
+                return self.abandon_if_blocked(&end);
             }
             if !self.unsent.is_empty() && !self.write_unsent().await {
-                return;
+                return self.abandon_if_blocked(&end);
             }
             let goes_on = match end {
                 BatchEnd::Drained | BatchEnd::Flush => true,
@@ -250,11 +250,13 @@ impl Connection {
         }
         // Append the push messages that the commands have caused, after their replies.
         if let Some(reason) = self.drain_mailbox(out) {
+            _ = turn.map(|end| self.abandon_if_blocked(&end));
             return Poll::Ready(self.begin_close(worker, reason, out));
         }
         if !out.is_empty() && (self.close_if_over_output_limit(worker, out.len()) || !self.send(worker, out)) {
             self.unsent.clear();
             worker.runner.long.iter_mut().for_each(|long| long.truncate(0));
+            _ = turn.map(|end| self.abandon_if_blocked(&end));
             return Poll::Ready(BatchEnd::Close);
         }
         match turn {
@@ -307,6 +309,13 @@ impl Connection {
         self.had_long_arg |=
             from == len && len > COPIED_ARG_LEN_MAX && worker.runner.batch.is_single_long_request(COPIED_ARG_LEN_MAX);
         Poll::Ready(turn)
+    }
+
+    /// Call this if the connection ends before it waits for a batch's blocked command, which would still pop an element.
+    fn abandon_if_blocked(&self, end: &BatchEnd) {
+        if let BatchEnd::Blocked(blocked) = end {
+            blocked.abandon(&self.node);
+        }
     }
 
     fn count_received(&self, worker: &Worker, len: usize) {
