@@ -256,6 +256,14 @@ impl<'e, 's> Executor<'e, 's> {
             match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
+                // As below. An error in a transaction's queue has this outcome at its EXEC.
+                Err(_)
+                    if self.retry_age_ms().is_some()
+                        && session.transaction.is_none()
+                        && !spec.flags.contains(Flags::READONLY) =>
+                {
+                    return Outcome::Unknown;
+                }
                 Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }

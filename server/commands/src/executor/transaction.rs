@@ -85,7 +85,7 @@ impl Executor<'_, '_> {
         let executed = match self.exec_queue(session, &transaction, out) {
             // Reply `UNKNOWN` to a retry: the error would imply that nothing ran, but the first attempt may have been
             // executed.
-            Err(_) if self.retry_age_ms().is_some() && !transaction.is_broken => Ok(Outcome::Unknown),
+            Err(_) if self.retry_age_ms().is_some() => Ok(Outcome::Unknown),
             executed => executed,
         };
         self.ks.release();
