@@ -109,8 +109,11 @@ fn decode_entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usi
 
 /// Reads the length that follows each listpack entry (seven bits per byte), and checks that it equals `len`.
 fn skip_back_length(reader: &mut Reader<'_>, len: usize) -> Result<(), Malformed> {
-    let stored = reader.read_bytes(back_length_width(len))?;
-    let value = stored.iter().fold(0_usize, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
+    let first = reader.read_byte()?;
+    // The greatest length of each width has one more byte, a leading zero. Valkey 9.1 leaves that out.
+    let is_short = first != 0 && len > 128 && back_length_width(len - 1) < back_length_width(len);
+    let rest = reader.read_bytes(back_length_width(len) - 1 - usize::from(is_short))?;
+    let value = rest.iter().fold(usize::from(first & 0x7f), |sum, byte| sum << 7 | usize::from(byte & 0x7f));
     if value == len { Ok(()) } else { Err(Malformed) }
 }
 
@@ -193,5 +196,18 @@ impl ListpackBuilder {
         listpack.extend_from_slice(&self.entries);
         listpack.push(END);
         listpack
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_a_length_at_the_limit_of_its_width_are_read() {
+        for (len, bytes) in [(128, &[1, 0x80][..]), (16_383, &[0, 0xff, 0xff]), (16_383, &[0x7f, 0xff])] {
+            let mut reader = Reader::new(bytes);
+            assert!(skip_back_length(&mut reader, len).is_ok() && reader.is_at_end(), "{bytes:?}");
+        }
     }
 }
