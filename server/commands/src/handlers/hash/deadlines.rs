@@ -378,7 +378,7 @@ fn set_fields(
     let limits = &ctx.settings.encoding;
     edit_or_insert_hash(ctx.ks, key, request.fields.names(), |hash| {
         for (field, value) in request.fields.pairs() {
-            if request.deadlines == HsetexTtlOption::Keep {
+            if request.deadlines == HsetexTtlOption::Keep || deadline_ms.is_some() {
                 hash.insert_keeping_deadline(field, value, now_ms, limits);
             } else {
                 hash.insert(field, value, now_ms, limits);

@@ -320,8 +320,14 @@ fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_va
         return Ok(());
     }
     write_pairs_header(&mut ctx.reply, wanted, with_values);
+    // If most fields have expired, each draw from the hash itself would scan all of them.
+    let live = (hash.len(now_ms) < hash.total_len() / 4 * 3).then(|| Vec::from_iter(hash.iter(now_ms)));
     for _ in 0..wanted {
-        if let Some(pair) = hash.random(ctx.rng, now_ms) {
+        let drawn = match &live {
+            Some(live) => ctx.rng.choice(live).copied(),
+            None => hash.random(ctx.rng, now_ms),
+        };
+        if let Some(pair) = drawn {
             write_pair(&mut ctx.reply, pair, with_values);
         }
         if ctx.reply.is_truncated() {

@@ -248,18 +248,25 @@ fn intersection<'a>(sources: &[WeightedSource<'a>], options: &Options) -> Scored
 }
 
 fn difference<'a>(sources: &[WeightedSource<'a>]) -> ScoredMembers<'a> {
-    let mut result = Vec::new();
-    let Some((first, others)) = sources.split_first() else { return result };
-    // Check the largest sources first, because they most likely contain a member.
-    let mut others = others.to_vec();
-    others.sort_by_key(|other| std::cmp::Reverse(other.held.len()));
+    let Some((first, others)) = sources.split_first() else { return Vec::new() };
+    let mut left = KeyedMap::with_hasher(KeyedHashBuilder);
     first.held.for_each(|member, score| {
-        if !others.iter().any(|other| other.held.score(&member).is_some()) {
-            result.push((member, score));
-        }
+        left.insert(member, score);
         ControlFlow::Continue(())
     });
-    result
+    // Walk the smaller side, so that the time is linear in the size of all sources.
+    for other in others {
+        if other.held.len() > left.len() {
+            left.retain(|member, _| other.held.score(member).is_none());
+            left.shrink_to(2 * left.len());
+        } else {
+            other.held.for_each(|member, _| {
+                left.remove(&member);
+                ControlFlow::Continue(())
+            });
+        }
+    }
+    left.into_iter().collect()
 }
 
 /// The set or sorted set at a key, if there is one.

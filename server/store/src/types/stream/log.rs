@@ -139,8 +139,12 @@ impl Log {
     /// Returns the last node's field names if they equal `fields`, to share their memory. Otherwise returns `fields`.
     #[must_use]
     pub fn intern_field_names(&self, fields: FieldNames) -> FieldNames {
+        // A dump repeats the names in each node, so long shared ones would make it far larger than the stream.
+        const SHARED_BYTES_MAX: usize = 1024;
         match self.nodes.back() {
-            Some(node) if node.fields.iter().eq(fields.iter()) => node.fields.clone(),
+            Some(node) if fields.memory_usage() <= SHARED_BYTES_MAX && node.fields.iter().eq(fields.iter()) => {
+                node.fields.clone()
+            }
             _ => fields,
         }
     }
