@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// The largest number of entries, tombstones included.
-const ENTRIES_MAX: usize = USERS_MAX + 64 * 1024;
+const ENTRIES_MAX: usize = 2 * (USERS_MAX + 64 * 1024);
 /// The maximum length of a value, and the approximate maximum length of a message.
 const VALUE_LEN_MAX: usize = 4 * 1024 * 1024;
 /// The number of tombstones that are kept of each kind. A node that has missed more deletions than this can resurrect
@@ -428,7 +428,9 @@ impl Catalog {
 
     fn is_within_limits(&self, change: &Change) -> bool {
         let len = change.item.1.len() + change.value.as_ref().map_or(0, String::len);
-        len <= VALUE_LEN_MAX && (self.entries.len() < ENTRIES_MAX || self.entries.contains_key(&change.item))
+        // Scripts must leave room for users and settings.
+        let entries_max = if change.item.0 == Kind::Script { ENTRIES_MAX / 2 } else { ENTRIES_MAX };
+        len <= VALUE_LEN_MAX && (self.entries.len() < entries_max || self.entries.contains_key(&change.item))
     }
 
     /// Merges the changes of another node. Returns the items that have to be applied.
