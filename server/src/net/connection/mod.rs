@@ -506,7 +506,8 @@ impl Connection {
         self.set_charged_buffer_bytes(bytes);
         let client = &self.session.client;
         let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received_len());
-        let query = (self.pending.len() + long, self.pending.capacity() + long);
+        let apart = long + self.read_ahead.len() * READ_BUF_LEN;
+        let query = (self.pending.len() + apart, self.pending.capacity() + apart);
         for (known, now) in [(&client.query.0, query.0), (&client.query.1, query.1)] {
             if known.load(Ordering::Relaxed) != now {
                 known.store(now, Ordering::Relaxed);

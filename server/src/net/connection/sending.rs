@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use rondache_node::memory::Memory;
 use rondache_system::clock;
 use tokio::time::{Instant, interval_at};
 
@@ -73,7 +74,9 @@ impl Connection {
 
     fn read_ahead_within_budget(&mut self, cx: &mut Context<'_>) {
         let chunks_max = self.node.settings.load().query_buffer_len_max / READ_BUF_LEN;
-        while self.read_ahead.len() < chunks_max && self.node.memory.fits_in_flight_budget(READ_BUF_LEN) {
+        // Half of the budget stays free for the large requests of others.
+        let has_room = |memory: &Memory| memory.fits_in_flight_budget(memory.in_flight_bytes() as usize);
+        while self.read_ahead.len() < chunks_max && has_room(&self.node.memory) {
             let unfilled = self.read_ahead.pop_back_if(|last| last.len() < READ_BUF_LEN);
             let mut chunk = unfilled.unwrap_or_else(|| Vec::with_capacity(READ_BUF_LEN));
             let read =
