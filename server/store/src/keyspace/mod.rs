@@ -573,7 +573,10 @@ impl<'s> Keyspace<'s> {
     pub fn notify_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         // Invalidate the key's lease tokens. Skip deletions, where `note_removal` does it, and TTL changes, expiry and
         // eviction, which do not mean that the origin's value has changed.
-        if self.is_shielding() && !class.intersects(EventClass::GENERIC | EventClass::EXPIRED | EventClass::EVICTED) {
+        if self.is_shielding()
+            && (event == "restore"
+                || !class.intersects(EventClass::GENERIC | EventClass::EXPIRED | EventClass::EVICTED))
+        {
             self.invalidate_tokens(key);
         }
         self.signal_modified_as(key, change_kind_of_event(event));
