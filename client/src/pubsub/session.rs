@@ -59,6 +59,8 @@ pub(super) struct Session {
     changes: mpsc::UnboundedReceiver<ChannelChange>,
     ready: Option<oneshot::Sender<Result<(), ClientError>>>,
     failures: u32,
+    /// After a reconnect: the channels that the node has neither confirmed nor refused yet.
+    unconfirmed: usize,
 }
 
 impl Session {
@@ -71,7 +73,7 @@ impl Session {
         changes: mpsc::UnboundedReceiver<ChannelChange>,
         ready: oneshot::Sender<Result<(), ClientError>>,
     ) -> Self {
-        Self { inner, kind, slot, channels, events, changes, ready: Some(ready), failures: 0 }
+        Self { inner, kind, slot, channels, events, changes, ready: Some(ready), failures: 0, unconfirmed: 0 }
     }
 
     /// Runs until the subscription is dropped, or the client is closed or dropped.
@@ -154,6 +156,7 @@ impl Session {
         let mut quiet_for = 0u32;
         // At first, subscribe to all channels in one command, so that any refusal reaches the caller. After a
         // reconnect, subscribe one by one, so that a refused channel does not affect the others.
+        self.unconfirmed = if self.ready.is_some() { 0 } else { self.channels.len() };
         let groups = if self.ready.is_some() { vec![&self.channels[..]] } else { self.channels.chunks(1).collect() };
         for channels in groups {
             write(&mut stream, &Cmd::new(self.kind.subscribe_command()).args(channels)).await?;
@@ -207,6 +210,19 @@ impl Session {
         write(stream, &cmd).await
     }
 
+    /// Tells the application of a reconnect once no channel can miss a message any more.
+    async fn count_confirmation(&mut self) -> Result<(), DisconnectReason> {
+        let is_last = self.unconfirmed == 1;
+        self.unconfirmed = self.unconfirmed.saturating_sub(1);
+        if self.unconfirmed == 0 {
+            self.failures = 0;
+        }
+        if is_last {
+            self.events.send(SubscriptionEvent::Resubscribed).await.map_err(|_| DisconnectReason::Dropped)?;
+        }
+        Ok(())
+    }
+
     async fn handle_incoming(&mut self, value: Value) -> Result<(), DisconnectReason> {
         let message = match value {
             Value::Push(message) => message,
@@ -214,7 +230,7 @@ impl Session {
                 return match other.as_error() {
                     Some(text) if self.ready.is_none() && text.starts_with(b"NOPERM") => {
                         tracing::warn!(refusal = %text.escape_ascii(), "cannot subscribe to a channel");
-                        Ok(())
+                        self.count_confirmation().await
                     }
                     Some(text) => Err(DisconnectReason::Refused(ServerError::parse(text))),
                     // The reply to a PING.
@@ -225,15 +241,10 @@ impl Session {
         let event = match Push::parse(message) {
             Push::Message(message) => SubscriptionEvent::Message(message),
             Push::Subscribed => {
-                let is_again = self.ready.is_none() && std::mem::take(&mut self.failures) > 0;
                 if let Some(ready) = self.ready.take() {
-                    self.failures = 0;
                     let _ = ready.send(Ok(()));
                 }
-                if !is_again {
-                    return Ok(());
-                }
-                SubscriptionEvent::Resubscribed
+                return self.count_confirmation().await;
             }
             // The node ended a subscription that we still want. That means its slot has moved, so reconnect.
             Push::Unsubscribed(channel) if self.channels.contains(&channel) => return Err(DisconnectReason::Moved),
