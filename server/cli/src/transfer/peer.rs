@@ -1,7 +1,7 @@
 //! A server that keys are read from or written to. A broken connection is reopened.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io::{self, Write as _},
     thread,
     time::{Duration, Instant},
@@ -176,23 +176,22 @@ impl ServerConnection {
 
     /// The databases that have keys, each with its number of keys.
     pub(super) fn key_counts_by_db(&mut self) -> Result<Vec<(usize, u64)>> {
-        if !self.members.is_empty() {
-            // Use DBSIZE, which waits for a failover. INFO would omit the keys of a member that does not reply.
-            let mut counts = Vec::new();
-            for db in 0..rondache_store::DATABASES {
-                if let Value::Integer(keys @ 1..) = self.query_in_db(db, &[b"DBSIZE"])? {
-                    counts.push((db, keys.unsigned_abs()));
-                }
-            }
-            return Ok(counts);
-        }
         let parse = |(name, value): (String, String)| {
             Some((
                 name.strip_prefix("db")?.parse().ok()?,
                 value.strip_prefix("keys=")?.split(',').next()?.parse().ok()?,
             ))
         };
-        Ok(self.info_fields("keyspace")?.into_iter().filter_map(parse).filter(|(_, keys)| *keys > 0).collect())
+        let mut counts: BTreeMap<usize, u64> = self.info_fields("keyspace")?.into_iter().filter_map(parse).collect();
+        // INFO leaves out the keys of a member that does not reply. DBSIZE waits for the failover.
+        for db in 0..if self.members.is_empty() { 0 } else { rondache_store::DATABASES } {
+            match self.query_in_db(db, &[b"DBSIZE"]) {
+                Ok(Value::Integer(keys)) => _ = counts.insert(db, keys.unsigned_abs()),
+                Err(TransferError::Client(ClientError::Refused { refusal, .. })) if refusal.starts_with("NOPERM") => {}
+                other => _ = other?,
+            }
+        }
+        Ok(counts.into_iter().filter(|(_, keys)| *keys > 0).collect())
     }
 
     /// Runs one SCAN. Returns key names and the next cursor, which is `None` at the end. The first cursor is 0.
