@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_client::{Client, ClientBuilder, Cmd};
+use rondache_client::{Client, ClientError, Cmd};
 
 use crate::{
     Error, Result,
@@ -26,9 +26,7 @@ const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
 pub(crate) struct Cache<'a> {
     config: &'a Config,
     for_keys: Client,
-    /// Builds a new client for each INVALIDATE. With that command's long timeout, a reused connection could hide a
-    /// frozen node.
-    for_prefixes: ClientBuilder,
+    for_prefixes: Client,
 }
 
 impl<'a> Cache<'a> {
@@ -47,7 +45,8 @@ impl<'a> Cache<'a> {
                 builder = builder.tls_name(name);
             }
         }
-        let for_prefixes = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
+        let patient = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
+        let for_prefixes = patient.build_lazy().map_err(ClientError::from)?;
         let cache = Self { config, for_keys: builder.build().await?, for_prefixes };
         cache.check_no_overlap_with_kept_keys().await?;
         for template in config.tables.values().flat_map(|table| &table.keys) {
@@ -86,7 +85,7 @@ impl<'a> Cache<'a> {
     pub(crate) async fn invalidate(&self, prefixes: BTreeSet<&str>) -> Result<()> {
         for prefix in prefixes {
             self.check_no_overlap_with_kept_keys().await?;
-            let keys: u64 = self.for_prefixes.clone().build().await?.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
+            let keys: u64 = self.for_prefixes.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
             tracing::info!(prefix, keys, "invalidated");
             metrics::PREFIX_INVALIDATIONS.add(1);
         }
