@@ -54,7 +54,7 @@ const SEQUENCE_NUMBERS_PER_MS: u64 = 1 << 20;
 /// The size of the replay window: by how many sequence numbers datagrams may be reordered.
 const REPLAY_WINDOW_LEN: u64 = 128;
 /// The largest number of datagram keys that a node keeps. Each part of a cluster that restarts separately makes one.
-const KEYS_MAX: usize = 8;
+const KEYS_MAX: usize = 128;
 /// The largest number of senders with a replay window. Datagrams of further senders are rejected as replays.
 const SENDERS_MAX: usize = 1 << 16;
 
@@ -270,7 +270,7 @@ mod tests {
         assert!(!receiver.add_decryption_key(&DatagramKey::new([2; 32])), "it is known");
         assert!(receiver.open(&sealer(2, 8, 5).seal(b"news").unwrap()).is_ok());
         assert!(sealer(1, 7, 5).open(&receiver.seal(b"news").unwrap()).is_ok(), "it seals with its own key");
-        for other in 3..=20 {
+        for other in 3..=200 {
             receiver.add_decryption_key(&DatagramKey::new([other; 32]));
         }
         assert_eq!(receiver.keys().count(), KEYS_MAX);

@@ -13,6 +13,7 @@ use rondache_cluster::{
     member::{MemberInfo, View},
     membership::{
         GossipSettings, Membership, Output,
+        exchange::MemberRecord,
         seal::{DATAGRAM_LEN_MAX, DatagramKey, SealError, Sealer},
     },
 };
@@ -35,7 +36,7 @@ use super::{
 use crate::{
     peers::{
         bus::{
-            control::{Answer, ClusterDescription, Control, Question},
+            control::{Answer, CONTROL_FRAME_KIND, ClusterDescription, Control, Question, to_frame},
             credentials::Credentials,
             dial::{dial, send_one_way},
             links::ControlLinks,
@@ -256,6 +257,7 @@ impl Driver {
         }
         if let Some(welcome) = welcome {
             self.add_datagram_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
+            self.send_datagram_keys_to(&welcome.members);
             self.membership.on_seed_member_list(self.now_ms(), welcome.members);
         }
         self.at_seeds = others.iter().map(|other| other.facts.id).collect();
@@ -389,6 +391,25 @@ impl Driver {
             let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
             // Members beyond this limit get the keys with the next exchange of member lists.
             self.ends.links.send_all(others.take(EAGER_LINKS_MAX), &keys);
+        }
+    }
+
+    /// Sends this node's keys to the members that a seed sees alive, but this node does not. They may be unable to
+    /// decrypt its gossip, and would then never learn that it is alive. Such members have no control link.
+    fn send_datagram_keys_to(&mut self, members: &[MemberRecord]) {
+        let Some(Ok(frame)) = self.datagram_keys_message().map(|keys| to_frame(CONTROL_FRAME_KIND, &keys)) else {
+            return;
+        };
+        let view = self.membership.view();
+        let lost = members.iter().filter(|it| it.dead_for_ms.is_none() && !view.is_alive(&it.info.identity));
+        for MemberRecord { info, .. } in lost.take(ONE_OFF_CONNECTIONS_MAX) {
+            let (addr, to, credentials, frame) =
+                (info.addrs.bus, info.identity, self.credentials.clone(), frame.clone());
+            self.probes.spawn(async move {
+                if let Ok((mut stream, _)) = dial(addr, &credentials, Purpose::Control, Some(to)).await {
+                    let _ = stream.send(&frame).await;
+                }
+            });
         }
     }
 

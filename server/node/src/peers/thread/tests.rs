@@ -19,7 +19,11 @@ use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{ClusterThreadHandles, Options, bind, joining::ClusterSearch, seeds::Seed, start};
-use crate::peers::{bus::credentials::ClusterFacts, saved::SavedCluster, status::GossipStats};
+use crate::peers::{
+    bus::credentials::ClusterFacts,
+    saved::{SavedCluster, SavedMember},
+    status::GossipStats,
+};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -241,4 +245,28 @@ async fn forged_and_foreign_datagrams_are_dropped_and_counted() {
     .await
     .expect("they are counted");
     assert_eq!(first.started.net.view().members.len(), 1);
+}
+
+#[tokio::test]
+async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seeds() {
+    let first = start_node(1, "s", &[]);
+    let (facts, shutdown) = (first.wait_until_joined().await, CancellationToken::new());
+    // The way to the first node is closed at first.
+    let proxy = tokio::net::TcpSocket::new_v4().unwrap();
+    proxy.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let mut saved = SavedMember { info: first.me.clone(), seen_ms: rondache_system::clock::unix_ms() };
+    saved.info.addrs.bus = proxy.local_addr().unwrap();
+    let (mut options, bus) = options(2, "s", &shutdown);
+    options.search.saved = Some(SavedCluster { name: "shop".to_owned(), facts, dir_id: None, members: vec![saved] });
+    let second = start_node_with(options, &shutdown, bus);
+    second.wait_until_joined().await;
+    let (proxy, target) = (proxy.listen(8).unwrap(), first.bus);
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = proxy.accept().await {
+            let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    second.wait_for_live_members(2).await;
+    first.wait_for_live_members(2).await;
 }
