@@ -16,8 +16,8 @@ use tokio::{
 
 use super::seeds::Seed;
 
-/// Timeout for resolving a seed.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for resolving a seed. The C library waits 5 s for a dead name server before it asks the next.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for one name server's answer.
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
