@@ -28,9 +28,9 @@ type SlotNode = (String, u16, String, Vec<String>);
 fn send_http_request(port: u16, request: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    stream.write_all(request.as_bytes()).unwrap();
     let mut answer = Vec::new();
     // The node may close the connection while the request is still being sent.
+    let _ = stream.write_all(request.as_bytes());
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }
