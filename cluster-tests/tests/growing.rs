@@ -164,3 +164,19 @@ fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
     eprintln!("the join took {:?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(45));
 }
+
+#[test]
+fn move_that_has_waited_since_before_the_first_join_loses_no_element() {
+    let mut cluster = ClusterProcess::start(1, &[]);
+    let mut workers = [(); 40].map(|()| cluster.nodes[0].connect_raw());
+    workers.iter_mut().zip(0..).for_each(|(worker, at)| worker.send(&format!("BRPOPLPUSH s{at} d{} 0", 7 * at)));
+    wait_for_blocked(&mut cluster, workers.len());
+    cluster.add();
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    let mut control = cluster.nodes[0].connect_raw();
+    for (worker, at) in workers.iter_mut().zip(0..) {
+        control.assert_reply(&format!("RPUSH s{at} job"), ":1|");
+        worker.reply();
+        control.assert_reply(&format!("EXISTS s{at} d{}", 7 * at), ":1|");
+    }
+}

@@ -158,7 +158,7 @@ fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedComma
         ..waiting.circumstances
     });
     // The slot may have moved to another owner since the change.
-    let is_here = !executor.terms.is_clustered || executor.node.cluster.routing.is_mine(db.slot_of(bytes));
+    let is_here = !executor.terms.is_clustered || waiting.are_keys_local(executor.node);
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
         _ if !is_here || waiting.is_replaced.load(Relaxed) => RetryOutcome::StillBlocked,
         _ if waiting.wakes_on_delete => rerun_handler(executor, waiting, command, &args),

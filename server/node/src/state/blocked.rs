@@ -19,6 +19,7 @@ use rondache_request::{
     args::{Args, OwnedArgs},
     encode::request_with_timeout,
     error::CommandError,
+    keys::for_each_slot,
     timeout::TimeoutReply,
 };
 use rondache_store::{
@@ -77,6 +78,16 @@ pub struct BlockedCommand {
 }
 
 impl BlockedCommand {
+    /// Whether this node owns the slots of all keys of the command, including BLMOVE's destination.
+    #[must_use]
+    pub fn are_keys_local(&self, node: &Node) -> bool {
+        let (db, mut is_local) = (node.store.database(self.circumstances.db), true);
+        for_each_slot(db, command::spec(self.command), &self.args.as_args(), |slot| {
+            is_local &= node.cluster.routing.is_mine(slot)
+        });
+        is_local
+    }
+
     fn write_timeout(&self, reply: &mut ReplyWriter<'_>) {
         self.load.iter().filter(|_| self.on_timeout == TimeoutReply::Null).for_each(WaitGuard::count_nil);
         self.on_timeout.write(reply);
@@ -355,12 +366,10 @@ impl BlockedHandle {
         self.waiting.client.id
     }
 
-    /// Whether this node owns the slots of all keys that the command waits for.
+    /// Whether this node owns the slots of all keys of the command.
     #[must_use]
     pub fn are_keys_local(&self, node: &Node) -> bool {
-        let routing = &node.cluster.routing;
-        let db = node.store.database(self.waiting.circumstances.db);
-        !routing.is_clustered() || self.waiting.keys.iter().all(|key| routing.is_mine(db.slot_of(key)))
+        !node.cluster.routing.is_clustered() || self.waiting.are_keys_local(node)
     }
 
     /// Withdraws the command without a reply, because one of its keys now belongs to another node. Returns `false` if a
