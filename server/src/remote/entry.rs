@@ -303,7 +303,9 @@ impl<'e> EntryNode<'e> {
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
         session.modes.reads_replicas = self.session.modes.reads_replicas;
         session.pushes.tracking = self.session.pushes.tracking.take();
-        let watch = self.session.watch.take_if(|_| manner.is_watched);
+        // Otherwise the session's watch is from a later command of the pipeline.
+        let owns_watch = !manner.is_unit || matches!(&remote.kind, Kind::Transaction(it) if it.keeps_watch);
+        let watch = self.session.watch.take_if(|_| manner.is_watched && owns_watch);
         let is_unwatched = manner.is_watched && watch.is_none();
         // If another node held the client's WATCH, changes may have been missed, so use a watch that aborts EXEC. A
         // retry of a transaction that has already run still gets its stored reply.
