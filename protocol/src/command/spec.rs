@@ -190,6 +190,8 @@ impl CommandSpec {
     /// Marks a command that runs other commands. Call it after [`flags`](Self::flags).
     pub(crate) const fn runs_commands(mut self) -> Self {
         self.flags = self.flags.union(Flags::RUNS_COMMANDS);
+        // As in Valkey, `+@read` allows no script.
+        self.acl = self.acl.difference(AclCategories::READ);
         if !self.flags.contains(Flags::READONLY) {
             self.flags = self.flags.union(Flags::WRITE);
         }

@@ -337,10 +337,22 @@ fn rules_may_name_commands_that_only_other_servers_have() {
 fn select_that_fails_in_a_transaction_opens_no_other_database() {
     let node = NodeProcess::start_standalone(&[]);
     node.connect_raw().assert_reply("SET k hidden|ACL SETUSER one on >p ~* +@all db=1,8", "+OK|+OK|");
-    for (addr, db) in [(node.addr(), "01"), (node.addr(), "+1"), (node.addr(), "08"), (node.configured_addr("redirect-listen"), "1")] {
+    for (addr, db) in
+        [(node.addr(), "01"), (node.addr(), "+1"), (node.addr(), "08"), (node.configured_addr("redirect-listen"), "1")]
+    {
         let mut wire = Wire::connect(addr);
         wire.send(&format!("AUTH one p|MULTI|SELECT {db}|GET k|EXEC|PING"));
         let replies = wire.read_until("+PONG|");
         assert!(replies.contains("-EXECABORT") && !replies.contains("hidden"), "{replies}");
+    }
+}
+
+#[test]
+fn right_to_read_allows_no_script() {
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.assert_reply("ACL SETUSER reader on >p ~* +@read|AUTH reader p", "+OK|+OK|");
+    for command in ["EVAL_RO", "EVALSHA_RO", "FCALL_RO"] {
+        assert!(wire.query_text(&format!("{command} return 0")).starts_with("NOPERM"), "{command}");
     }
 }

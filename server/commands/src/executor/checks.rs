@@ -3,6 +3,7 @@
 
 use rondache_acl::{call::Call, log::Context};
 use rondache_node::{
+    Node,
     peers::obstacles::ObstacleCause,
     report::audit::Event,
     session::{
@@ -245,18 +246,19 @@ impl Executor<'_, '_> {
     /// Adds an administrative command to the audit log, after it has run or was sent to other nodes.
     #[inline]
     pub(crate) fn audit_if_flagged(&self, session: &mut Session, planned: &PreparedCommand<'_>) {
-        if std::mem::take(&mut session.login.needs_audit_line) {
-            self.add_to_audit(session, planned);
+        if std::mem::take(&mut session.login.needs_audit_line)
+            && let Some(index) = planned.index
+        {
+            add_to_audit(self.node, session, index, &planned.args);
         }
     }
+}
 
-    #[cold]
-    fn add_to_audit(&self, session: &Session, planned: &PreparedCommand<'_>) {
-        let audit = &self.node.records.audit;
-        if let Some(index) = planned.index.filter(|_| audit.is_on()) {
-            let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, &planned.args).name());
-            audit.add(&Event::Command { user: session.user_name(), client, command: &command });
-        }
+#[cold]
+pub(crate) fn add_to_audit(node: &Node, session: &Session, index: u16, args: &Args<'_>) {
+    if node.records.audit.is_on() {
+        let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, args).name());
+        node.records.audit.add(&Event::Command { user: session.user_name(), client, command: &command });
     }
 }
 

@@ -17,7 +17,7 @@
 pub(crate) mod acks;
 pub mod batch;
 pub mod blocking;
-mod checks;
+pub(crate) mod checks;
 pub mod execute;
 mod foreign;
 #[cfg(any(test, feature = "testing"))]

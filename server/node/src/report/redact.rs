@@ -17,6 +17,7 @@ pub(crate) fn is_secret_arg(spec: &CommandSpec, args: &Args<'_>, index: usize) -
     }
 }
 
+/// An unknown name counts as secret: it may be `masterauth`, or a mistyped `requirepass`.
 fn is_secret_parameter(name: &[u8]) -> bool {
-    parameters::lookup(&String::from_utf8_lossy(name)).is_some_and(|parameter| parameter.is_secret)
+    parameters::lookup(&String::from_utf8_lossy(name)).is_none_or(|parameter| parameter.is_secret)
 }
