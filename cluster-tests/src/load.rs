@@ -297,7 +297,7 @@ fn value_of(index: u64, len: usize) -> String {
     value
 }
 
-/// Compares counters and lists with what was acknowledged. Returns the differences.
+/// Compares counters, strings and the lengths of lists with the acknowledged writes. Returns the differences.
 ///
 /// # Errors
 /// A read fails.

@@ -119,7 +119,7 @@ impl ConsoleStatsCollector {
         if is_step {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));
             pulse = self.counters.traffic_since(&before);
-            node.store.take_sample_census(now_ms);
+            node.store.reconcile_sample_with_keys(now_ms);
         }
         pulse.observed = node.collect_advice_stats();
         *node.survey.pulse.lock() = pulse;

@@ -208,7 +208,7 @@ impl Coordinator {
         let mut owners =
             self.slots.unsettled_slots().filter_map(|slot| Some((self.slots.get(slot), self.table.owner(slot)?)));
         owners.any(|(state, owner)| {
-            self.members.standing(&owner) == Standing::Unknown && state.is_in_unknown_node_grace_period()
+            self.members.standing(&owner) == Standing::Unknown && state.still_waits_for_unknown_nodes()
         })
     }
 

@@ -285,7 +285,7 @@ impl Slot {
 
     /// Whether the slot still waits for nodes that gossip has not reported yet, rather than treating them as gone.
     #[must_use]
-    pub fn is_in_unknown_node_grace_period(&self) -> bool {
+    pub fn still_waits_for_unknown_nodes(&self) -> bool {
         self.waited_ms < UNKNOWN_NODE_WAIT_MS
     }
 
@@ -485,7 +485,7 @@ impl Step<'_> {
     /// Whether the node is alive, dead or gone. An unknown node counts as gone after `UNKNOWN_NODE_WAIT_MS`.
     fn standing(&self, node: &Identity) -> Standing {
         match (self.context.standing)(node) {
-            Standing::Unknown if !self.slot.is_in_unknown_node_grace_period() => Standing::Gone,
+            Standing::Unknown if !self.slot.still_waits_for_unknown_nodes() => Standing::Gone,
             standing => standing,
         }
     }

@@ -170,7 +170,7 @@ impl Mailbox {
         self.len() == 0
     }
 
-    /// Sets the number of bytes that wait for a full socket. Only the connection's task may call it.
+    /// Sets the number of output bytes that the socket has not taken yet. Only the connection's task may call it.
     #[inline]
     pub fn set_unsent(&self, bytes: usize) {
         if self.unsent_bytes.load(Ordering::Relaxed) != bytes {

@@ -55,7 +55,7 @@ const EVICTION_SAMPLES: usize = 16;
 /// A write increments [`Memory::long_evictions`] each time it has evicted this many keys.
 const LONG_EVICTION_KEYS: u64 = 1024;
 
-/// The largest step by which the effective limit falls.
+/// A lowered memory limit takes effect in steps of this size, or of twice this size on a node that holds replicas.
 const LIMIT_STEP_BYTES: u64 = 256 * 1024;
 
 /// [`Memory::raise_limit_to_defer_eviction`] raises the effective limit by at most the limit divided by this.

@@ -12,7 +12,7 @@ use rondache_protocol::bus::identity::Identity;
 
 use super::{Options, STEP_MS};
 
-/// Without a fault a replica has a write after this time, also if its connection breaks once or twice.
+/// The longest time that a write takes to reach a replica while no fault is injected. It allows for two reconnects.
 const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
 const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;

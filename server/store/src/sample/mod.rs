@@ -9,7 +9,7 @@
 //! would distort any count of hits. So those come from a sample of the reads.
 //!
 //! Both samples shrink when the traffic grows. A command never waits for them: while their lock is taken, it records
-//! nothing. [`Store::take_sample_census`] repairs what that leaves out, and finds the keys that come and go with their
+//! nothing. [`Store::reconcile_sample_with_keys`] repairs what that leaves out, and finds the keys that come and go with their
 //! slots.
 //!
 //! The command's own thread runs the miniatures. A queue to another thread would need more memory than the whole
@@ -384,7 +384,7 @@ impl Store {
 
     /// Reconciles the sample with the keys that the node owns. It gives up if a long command holds a shard. The caller
     /// must not hold any shard.
-    pub fn take_sample_census(&self, now_ms: u64) {
+    pub fn reconcile_sample_with_keys(&self, now_ms: u64) {
         for shard in 0..SHARDS {
             let mut next = (0, 0);
             loop {

@@ -144,11 +144,11 @@ fn census_finds_keys_that_came_and_went_without_a_command() {
     let names = || (0..2000).map(|number| format!("key:{number}"));
     names().for_each(|name| cache.with_key(&name, |ks, key| ks.put_string(key, b"v", Ttl::Clear)));
     assert_eq!(cache.family("key:").keys, 0);
-    cache.store.take_sample_census(cache.now_ms);
+    cache.store.reconcile_sample_with_keys(cache.now_ms);
     let family = cache.family("key:");
     assert!((1600..2400).contains(&family.keys) && family.keys_never_read == family.keys, "{family:?}");
     names().for_each(|name| _ = cache.with_key(&name, |ks, key| ks.take(key)));
-    (0..2).for_each(|_| cache.store.take_sample_census(cache.now_ms));
+    (0..2).for_each(|_| cache.store.reconcile_sample_with_keys(cache.now_ms));
     assert_eq!(cache.family("key:").keys, 0);
 }
 

@@ -407,7 +407,7 @@ fn restore_selected_db(ctx: &mut Ctx<'_, '_>, db: usize) {
     ctx.ks.select_db(db);
 }
 
-/// An error for a script that called a command it may not call.
+/// The error for a `redis.call` that is rejected before its command runs.
 fn refused_call_error(text: &'static str) -> CommandError {
     CommandError::coded(text)
 }
