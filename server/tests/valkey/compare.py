@@ -7,6 +7,7 @@ The exit code is 1 otherwise.
 
 import argparse
 import contextlib
+import itertools
 import os
 import re
 import shutil
@@ -30,6 +31,8 @@ RUN_TIMEOUT_S = 900
 SILENCE_MAX_S = 60
 START_TIMEOUT_S = 20
 RUNS_MAX = 6
+# The suite listens just below its base port. Among the ephemeral ports, a client could take that one first.
+SUITE_PORTS = itertools.cycle(range(21000, 29000, 100))
 DIFFERENCES = tomllib.loads(Path(__file__).with_name("differences.toml").read_text())
 
 
@@ -87,7 +90,7 @@ def run_unit(name, unit, skipped, log):
             file = Path(folder, f"tests/unit/{unit}.tcl")
             file.write_text(re.sub(r'(?m)^(start_server \{tags \{"\w+) external:skip', r"\1", file.read_text()))
         port = free_port()
-        suite = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", port, "--baseport", free_port()]
+        suite = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", port, "--baseport", next(SUITE_PORTS)]
         suite += ["--durable", "--tags", TAGS, "--timeout", SILENCE_MAX_S, "--single", f"unit/{unit}"]
         suite += ["--tls"] * (unit == "tls") + [word for test in skipped for word in ("--skiptest", test)]
         env = os.environ | {"TERM": "dumb", "VALKEY_BIN_DIR": str(options.valkey.parent)}
