@@ -21,7 +21,7 @@ fn parse(stream: &[u8], piece_len: usize) -> Outcome {
                 Ok(ParseStep::Request { argc, end }) => {
                     assert_eq!(argc, args.len());
                     if argc > 0 {
-                        requests.push(args.iter().map(|arg| arg.of(&buf).to_vec()).collect());
+                        requests.push(args.iter().map(|arg| arg.bytes_in(&buf).to_vec()).collect());
                     }
                     end
                 }

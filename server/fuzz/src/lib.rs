@@ -93,7 +93,7 @@ impl World {
 pub fn check_in_lua(script: &str, arguments: &[&[u8]]) {
     let script = format!("return assert((function() {script} end)()) and 'it holds'");
     let words = [&[b"EVAL_RO".as_slice(), script.as_bytes(), b"1", OWN_KEY], arguments].concat();
-    let request = rondache_protocol::resp::client::request(&words);
+    let request = rondache_protocol::resp::client::encode_request(&words);
     World::with(|world| {
         let mut payload = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
