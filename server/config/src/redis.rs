@@ -276,10 +276,10 @@ pub(crate) fn finalize_settings(settings: &mut Settings) {
 
 /// CONFIG REWRITE: replaces the lines of the parameters whose values differ from those in `started`.
 pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Settings) -> String {
-    // Do not write a cluster secret that did not come from this file: it was generated, or is kept elsewhere.
+    // Do not write a cluster secret that did not come from this file: it was generated, or has its own file.
     let is_foreign = |it: &Parameter| {
         it.name.starts_with("cluster-")
-            && (started.cluster.secret.is_empty() || crate::rewrite::is_in_secret_file(it, settings))
+            && (started.cluster.secret.is_empty() || settings.cluster.secret_file.contains_secret(&it.get(settings)))
     };
     let may_change = |it: &&Parameter| (!it.is_fixed || it.name == "user") && !is_foreign(it);
     let changed: Vec<_> =

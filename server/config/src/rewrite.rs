@@ -85,7 +85,7 @@ fn rewritten_toml_text(text: &str, settings: &Settings) -> Result<String, TomlEr
 }
 
 /// Whether the value in force was read from a secret file, so that it must not be written to the configuration file.
-pub(crate) fn is_in_secret_file(parameter: &Parameter, settings: &Settings) -> bool {
+fn is_in_secret_file(parameter: &Parameter, settings: &Settings) -> bool {
     match parameter.name {
         "requirepass" => {
             let file = &settings.password_file;

@@ -501,7 +501,7 @@ impl ReplicaAssigner<'_> {
 
     /// Balances the nodes' loads by moving replicas. An overloaded node can be stuck, because every node with room
     /// already has a copy of its slots. Further rounds then move replicas between the other nodes, to make room
-    /// elsewhere.
+    /// on those.
     fn even_out(&mut self) {
         self.balance_once();
         for _ in 0..BALANCING_ROUNDS_MAX {

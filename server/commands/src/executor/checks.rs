@@ -3,9 +3,7 @@
 
 use rondache_acl::{call::Call, log::Context};
 use rondache_node::{
-    Node,
     peers::obstacles::ObstacleCause,
-    report::audit::Event,
     session::{
         Session,
         transaction::{Transaction, end},
@@ -27,7 +25,7 @@ use super::{
     execute::{Executor, Outcome, PreparedCommand},
     place::changes_session,
 };
-use crate::handlers::{connection, ctx::Command, resolve_subcommand, scripting, server::debug};
+use crate::handlers::{acl::add_to_audit, connection, ctx::Command, resolve_subcommand, scripting, server::debug};
 
 /// The flags of commands that CLIENT PAUSE … WRITE delays.
 const WRITE_PAUSE_FLAGS: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
@@ -251,14 +249,6 @@ impl Executor<'_, '_> {
         {
             add_to_audit(self.node, session, index, &planned.args);
         }
-    }
-}
-
-#[cold]
-pub(crate) fn add_to_audit(node: &Node, session: &Session, index: u16, args: &Args<'_>) {
-    if node.records.audit.is_on() {
-        let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, args).name());
-        node.records.audit.add(&Event::Command { user: session.user_name(), client, command: &command });
     }
 }
 

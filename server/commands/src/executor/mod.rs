@@ -17,7 +17,7 @@
 pub(crate) mod acks;
 pub mod batch;
 pub mod blocking;
-pub(crate) mod checks;
+mod checks;
 pub mod execute;
 mod foreign;
 #[cfg(any(test, feature = "testing"))]

@@ -101,7 +101,7 @@ impl Executor<'_, '_> {
     }
 
     /// On a single node, notes a command that a cluster would refuse, to warn the operator. Scripts are noted
-    /// elsewhere.
+    /// when they run.
     #[inline(never)]
     pub(super) fn record_if_cluster_would_refuse(
         &self,

@@ -9,10 +9,12 @@ use rondache_acl::{
     user::DEFAULT_USER,
     users::{UsersError, valid_name},
 };
+use rondache_node::{Node, report::audit::Event, session::Session};
 use rondache_protocol::command::{self, AclCategories, CommandSpec, lookup};
 use rondache_request::{
     args::{Args, OwnedArgs},
     error::{CommandError, CommandResult},
+    table::LastCommand,
 };
 
 use super::{
@@ -326,5 +328,14 @@ fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
     for (name, number) in numbers {
         reply.bulk(name.as_bytes());
         reply.integer(number as i64);
+    }
+}
+
+/// Writes a command to the audit log, if there is one.
+#[cold]
+pub(crate) fn add_to_audit(node: &Node, session: &Session, index: u16, args: &Args<'_>) {
+    if node.records.audit.is_on() {
+        let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, args).name());
+        node.records.audit.add(&Event::Command { user: session.user_name(), client, command: &command });
     }
 }

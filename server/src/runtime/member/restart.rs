@@ -132,7 +132,7 @@ impl Coordination {
         }
         restart.remains.cluster = Some(cluster);
         restart.offers.insert(self.node.cluster.identity, restart.remains.offer.clone());
-        self.discard_snapshot_if_unsafe(true);
+        self.discard_snapshot_if_outdated(true);
         if role != JoinedAs::Member && !self.restart.may_restore() {
             self.claim_vacant_slots(&SlotBits::from_predicate(|slot| slot < self.coordinator.table().slots()), false);
         }
@@ -216,7 +216,7 @@ impl Coordination {
             Phase::Vacant => {
                 restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
                 let is_member_wait_over = self.is_member_wait_over();
-                self.discard_snapshot_if_unsafe(!is_member_wait_over);
+                self.discard_snapshot_if_outdated(!is_member_wait_over);
                 if is_member_wait_over {
                     self.load_or_claim_own_slots();
                 }
@@ -333,7 +333,7 @@ impl Coordination {
         self.restart.phase = Phase::Opened(clock::instant());
         self.restart.offers.clear();
         self.node.snapshots.awaits_members.store(false, Relaxed);
-        self.discard_snapshot_if_unsafe(false);
+        self.discard_snapshot_if_outdated(false);
         // Report an unusable snapshot as a problem, not as data loss: other members have its keys, or have reported the
         // loss.
         for refusal in self.restart.remains.refusals.drain(..) {
@@ -403,7 +403,7 @@ impl Coordination {
 
     /// Gives up loading the snapshot if the members' announcements show that it may be outdated, or if no slot needs
     /// it.
-    fn discard_snapshot_if_unsafe(&mut self, awaits_members: bool) {
+    fn discard_snapshot_if_outdated(&mut self, awaits_members: bool) {
         let Restart { remains, offers, phase, .. } = &mut self.restart;
         let Some(found) = remains.snapshot.take() else { return };
         let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *phase == Phase::Vacant);

@@ -537,7 +537,7 @@ impl ScriptRun<'_, '_, '_> {
         self.ctx.node.check_transaction_memory(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.lock_command_keys(spec, named, args).map_err(|error| (Some(counted), error))?;
         if named.flags.contains(Flags::AUDITED) {
-            crate::executor::checks::add_to_audit(self.ctx.node, self.ctx.session, index, args);
+            crate::handlers::acl::add_to_audit(self.ctx.node, self.ctx.session, index, args);
         }
         self.has_called = true;
         if writes && !self.has_written {
