@@ -190,7 +190,7 @@ fn decode_node(
     if items.next_integer()? != 0 || fields_len == 0 {
         return Err(Malformed);
     }
-    let fields = stream.log.intern_field_names(FieldNames::from_cells(cells, fields_len));
+    let mut fields = stream.log.intern_field_names(FieldNames::from_cells(cells, fields_len));
     let mut kept = 0;
     for _ in 0..entries.checked_add(removed).ok_or(Malformed)? {
         let flags = items.next_integer()?;
@@ -213,7 +213,7 @@ fn decode_node(
         items.next_integer()?;
         if flags & FLAG_REMOVED == 0 {
             kept += 1;
-            if !stream.log.append_encoded(id, &fields, own, cells, limit) {
+            if !stream.log.append_encoded(id, &mut fields, own, cells, limit) {
                 return Err(Malformed);
             }
         }

@@ -6,6 +6,7 @@ use crate::{
     types::{
         hash::{FieldDeadline, Hash},
         item::Item,
+        limits::ChunkLimit,
         list::List,
         set::Set,
         stream::{Entry, Id, Stream},
@@ -225,6 +226,26 @@ fn streams_of_earlier_versions_get_the_missing_counters() {
         assert_eq!(entry_lines(&stream), ["7-0 f=v"]);
         assert_eq!((stream.log.added, group.entries_read), (added, Some(entries_read)));
         assert!(group.consumers().all(|consumer| (consumer.pending_len(), consumer.active_ms) == (1, Some(9))));
+    }
+}
+
+#[test]
+fn dump_of_a_restored_stream_stays_in_proportion_to_its_payload_and_memory() {
+    let dump_of = |stream: &Stream| dump(Value::Object(&stream.clone().into_object()), NOW_MS).unwrap();
+    let one_node = ChunkLimit { max_bytes: usize::MAX, max_count: usize::MAX };
+    for (name_len, value_len) in [(1000, 1), (1100, 1), (20_000, 1), (20_000, 500)] {
+        let (name, value, mut crafted) = (vec![b'f'; name_len], vec![b'v'; value_len], Stream::default());
+        for ms in 1..=2000 {
+            crafted.log.append(Id { ms, seq: 0 }, std::iter::once((&name[..], &value[..])), one_node);
+        }
+        let payload = dump_of(&crafted);
+        let mut restored = restore_stream(&payload);
+        assert!(restored == crafted);
+        assert!(dump_of(&restored).len() < 3 * payload.len(), "{name_len} {value_len}");
+        for ms in (1..=2000).filter(|ms| ms % 40 != 0) {
+            assert!(restored.log.remove(Id { ms, seq: 0 }));
+        }
+        assert!(dump_of(&restored).len() < 12 * restored.log.memory_usage(), "{name_len} {value_len}");
     }
 }
 

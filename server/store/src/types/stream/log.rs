@@ -6,10 +6,16 @@ use super::{
     id::Id,
     node::{CellBuf, Entry, FieldNames, Node},
 };
-use crate::types::{limits::ChunkLimit, packed::Packed};
+use crate::types::{
+    limits::ChunkLimit,
+    packed::{PACKED_BYTES_MAX, Packed},
+};
 
 /// A new stream node preallocates as much as the previous one used, up to this size, so that it rarely reallocates.
 const NODE_PREALLOCATION_MAX: usize = 4096;
+/// Stream nodes never share longer field names. A dump repeats the names in each node, so it would be far larger than
+/// the stream.
+const SHARED_NAMES_BYTES_MAX: usize = 1024;
 
 /// Entries with ascending ids.
 #[derive(Clone, Debug, Default)]
@@ -104,11 +110,13 @@ impl Log {
     /// Appends an already encoded entry, without counting it in `added`. `fields` are the field names that its stream
     /// node shares. `own` is 0 if the entry uses those. Otherwise it is the entry's number of fields, and `cells`
     /// includes their names. Returns `false` unless `id` is higher than all others.
+    ///
+    /// `fields` may be replaced with a copy, which the caller passes with the next entry.
     #[must_use]
     pub fn append_encoded(
         &mut self,
         id: Id,
-        fields: &FieldNames,
+        fields: &mut FieldNames,
         own: usize,
         cells: &CellBuf,
         limit: ChunkLimit,
@@ -117,7 +125,21 @@ impl Log {
             return false;
         }
         let shares_fields = self.nodes.back().is_some_and(|node| node.fields.is_shared_with(fields));
+        // Each stream node copies long names. It may grow to their size, so that the copies stay in proportion to the
+        // entries.
+        let has_long_names = fields.memory_usage() > SHARED_NAMES_BYTES_MAX;
+        let limit = if has_long_names {
+            ChunkLimit {
+                max_bytes: limit.max_bytes.max(fields.memory_usage()).min(PACKED_BYTES_MAX),
+                max_count: usize::MAX,
+            }
+        } else {
+            limit
+        };
         if !shares_fields || !self.last_node_has_room(cells.len(), limit) {
+            if shares_fields && has_long_names {
+                *fields = fields.unshared();
+            }
             self.begin_node(id, fields.clone());
         }
         if let Some(node) = self.nodes.back_mut() {
@@ -139,10 +161,8 @@ impl Log {
     /// Returns the last node's field names if they equal `fields`, to share their memory. Otherwise returns `fields`.
     #[must_use]
     pub fn intern_field_names(&self, fields: FieldNames) -> FieldNames {
-        // A dump repeats the names in each node, so long shared ones would make it far larger than the stream.
-        const SHARED_BYTES_MAX: usize = 1024;
         match self.nodes.back() {
-            Some(node) if fields.memory_usage() <= SHARED_BYTES_MAX && node.fields.iter().eq(fields.iter()) => {
+            Some(node) if fields.memory_usage() <= SHARED_NAMES_BYTES_MAX && node.fields.iter().eq(fields.iter()) => {
                 node.fields.clone()
             }
             _ => fields,

@@ -67,6 +67,11 @@ impl FieldNames {
         self.count == names.len() && self.iter().all(|own| names.next().is_some_and(|name| own == Item::Bytes(name)))
     }
 
+    /// A copy with an allocation of its own.
+    pub(super) fn unshared(&self) -> Self {
+        Self { cells: Arc::from(&*self.cells), count: self.count }
+    }
+
     /// Whether `self` and `other` point to the same allocation.
     pub(super) fn is_shared_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.cells, &other.cells)
