@@ -53,6 +53,7 @@ pub(crate) mod sentinel;
 pub mod server;
 pub(crate) mod set;
 pub(crate) mod shield;
+mod sources;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub mod timing;

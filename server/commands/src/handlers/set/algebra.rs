@@ -1,6 +1,6 @@
 //! SUNION, SINTER, SDIFF, the commands that store their results, and SINTERCARD.
 
-use std::{borrow::Cow, ops::Range};
+use std::ops::Range;
 
 use rondache_request::{
     args::Args,
@@ -9,20 +9,25 @@ use rondache_request::{
 use rondache_store::{
     key::Key,
     keyspace::{Keyspace, Ttl},
-    object::{Object, WrongType},
+    object::{CollectionType, Kind, Object, WrongType},
     observer::EventClass,
     types::{item::Item, limits::EncodingLimits, set::Set},
 };
 
 use super::reply_item;
-use crate::handlers::ctx::Ctx;
+use crate::handlers::{ctx::Ctx, sources::Sources};
 
-/// The sets at the arguments from `from` on. `None` for a missing key.
-fn read_sets<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, from: usize) -> Result<Vec<Option<Cow<'k, Set>>>, WrongType> {
-    args.from(from).map(|bytes| ks.read_object::<Set>(&ks.key(bytes))).collect()
+/// Reads the keys at a range of arguments.
+fn read_sets<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, keys: Range<usize>) -> Result<Sources<'k>, WrongType> {
+    Sources::read(ks, keys.map(|at| args.get(at)), &[Kind::Set])
 }
 
-fn union(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
+/// The set of each key. `None` for a missing key.
+fn sets_of<'a>(sources: &'a Sources<'_>) -> Vec<Option<&'a Set>> {
+    sources.iter().map(|object| object.and_then(Set::from_object)).collect()
+}
+
+fn union(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
     let mut result = Set::new();
     let mut digits = itoa::Buffer::new();
     for item in sets.iter().flatten().flat_map(|set| set.iter()) {
@@ -35,9 +40,9 @@ fn union(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
 ///
 /// Either looks up the first set's members in the others, or removes the others' members from a copy of the first set.
 /// It chooses the way with fewer operations.
-fn difference(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
+fn difference(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
     let Some((Some(first), others)) = sets.split_first() else { return Set::new() };
-    let mut others: Vec<&Set> = others.iter().filter_map(Option::as_deref).collect();
+    let mut others: Vec<&Set> = others.iter().flatten().copied().collect();
     let mut result = Set::new();
     let mut digits = itoa::Buffer::new();
     let lookups = first.len().saturating_mul(others.len() + 1) / 2;
@@ -59,17 +64,17 @@ fn difference(sets: &[Option<Cow<'_, Set>>], limits: &EncodingLimits) -> Set {
     result
 }
 
-type SetOperation = fn(&[Option<Cow<'_, Set>>], &EncodingLimits) -> Set;
+type SetOperation = fn(&[Option<&Set>], &EncodingLimits) -> Set;
 
 fn reply_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: SetOperation) -> CommandResult {
-    let result = combine(&read_sets(ctx.ks, args, 1)?, &ctx.settings.encoding);
+    let result = combine(&sets_of(&read_sets(ctx.ks, args, 1..args.len())?), &ctx.settings.encoding);
     ctx.reply.set(result.len());
     result.iter().for_each(|item| reply_item(&mut ctx.reply, item));
     Ok(())
 }
 
 fn store_combined(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, combine: SetOperation) -> CommandResult {
-    let result = combine(&read_sets(ctx.ks, args, 2)?, &ctx.settings.encoding);
+    let result = combine(&sets_of(&read_sets(ctx.ks, args, 2..args.len())?), &ctx.settings.encoding);
     store_result(ctx, args, result);
     Ok(())
 }
@@ -94,38 +99,17 @@ pub(super) fn sdiffstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     store_combined(ctx, args, difference)
 }
 
-/// The sets at a range of arguments, the smallest first. `None` if one is missing, because the intersection is empty
-/// then.
-fn sets_to_intersect<'k>(
-    ks: &'k Keyspace<'_>,
-    args: &Args<'_>,
-    keys: Range<usize>,
-) -> Result<Option<Vec<Cow<'k, Set>>>, WrongType> {
-    let mut sets = Vec::with_capacity(keys.len());
-    let mut is_complete = true;
-    for index in keys {
-        match ks.read_object::<Set>(&ks.key(args.get(index)))? {
-            Some(set) => sets.push(set),
-            None => is_complete = false,
-        }
-    }
+/// The members that all sets contain. There are none if a key is missing.
+fn intersection<'a>(sources: &'a Sources<'_>) -> impl Iterator<Item = Item<'a>> {
+    let mut sets: Vec<&Set> = sets_of(sources).into_iter().collect::<Option<_>>().unwrap_or_default();
     sets.sort_by_key(|set| set.len());
-    Ok(is_complete.then_some(sets))
-}
-
-/// The members that all of `sets` contain. The smallest set must come first.
-fn intersection<'k>(sets: &'k [Cow<'k, Set>]) -> impl Iterator<Item = Item<'k>> {
-    let others = sets.get(1..).unwrap_or_default();
-    let members = sets.first().into_iter().flat_map(|set| set.iter());
-    members.filter(move |item| others.iter().all(|set| set.contains_item(*item)))
+    let members = sets.first().copied().into_iter().flatten();
+    members.filter(move |item| sets[1..].iter().all(|set| set.contains_item(*item)))
 }
 
 /// `SINTER key [key …]`
 pub(super) fn sinter(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let Some(sets) = sets_to_intersect(ctx.ks, args, 1..args.len())? else {
-        ctx.reply.set(0);
-        return Ok(());
-    };
+    let sets = read_sets(ctx.ks, args, 1..args.len())?;
     let open = ctx.reply.begin_aggregate();
     let mut found = 0;
     for item in intersection(&sets) {
@@ -139,11 +123,9 @@ pub(super) fn sinter(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SINTERSTORE destination key [key …]`
 pub(super) fn sinterstore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let mut result = Set::new();
-    if let Some(sets) = sets_to_intersect(ctx.ks, args, 2..args.len())? {
-        let mut digits = itoa::Buffer::new();
-        for item in intersection(&sets) {
-            result.add(item.as_bytes(&mut digits), &ctx.settings.encoding);
-        }
+    let mut digits = itoa::Buffer::new();
+    for item in intersection(&read_sets(ctx.ks, args, 2..args.len())?) {
+        result.add(item.as_bytes(&mut digits), &ctx.settings.encoding);
     }
     store_result(ctx, args, result);
     Ok(())
@@ -165,8 +147,7 @@ pub(super) fn sintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         limit = args.integer_at_least(at + 1, 0, "ERR LIMIT can't be negative")?;
     }
     let count_max = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
-    let count =
-        sets_to_intersect(ctx.ks, args, 2..keys_end)?.map_or(0, |sets| intersection(&sets).take(count_max).count());
+    let count = intersection(&read_sets(ctx.ks, args, 2..keys_end)?).take(count_max).count();
     ctx.reply.count(count);
     Ok(())
 }
@@ -227,7 +208,7 @@ mod tests {
             for item in first.iter().filter(|item| !others.iter().any(|set| set.contains_item(*item))) {
                 expected.add(&item.to_vec(), &EncodingLimits::default());
             }
-            let sets: Vec<Option<Cow<'_, Set>>> = std::iter::once(&first).chain(&others).map(Cow::Borrowed).map(Some).collect();
+            let sets: Vec<Option<&Set>> = std::iter::once(&first).chain(&others).map(Some).collect();
             prop_assert_eq!(difference(&sets, &EncodingLimits::default()), expected);
         }
     }

@@ -113,3 +113,16 @@ fn scan_returns_every_member_once() {
     met.dedup();
     assert_eq!(met.len(), 300);
 }
+
+#[test]
+fn each_repetition_of_a_source_key_takes_part_in_the_result() {
+    let mut node = Harness::without_ttl_jitter();
+    node.run("SADD a x y");
+    node.run("SADD b y z");
+    let keys = ["a b"; 20].join(" ");
+    for (command, len) in [("SUNIONSTORE", ":3|"), ("SINTERSTORE", ":1|"), ("SDIFFSTORE", ":0|")] {
+        assert_eq!(node.run(&format!("{command} r {keys}")), len, "{command}");
+    }
+    node.run(&format!("ZUNIONSTORE r 42 {keys} none b"));
+    assert_eq!(node.run("ZMSCORE r x y z"), "*3|$2|20|$2|41|$2|21|");
+}

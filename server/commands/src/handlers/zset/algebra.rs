@@ -10,7 +10,7 @@ use rondache_request::{
 };
 use rondache_store::{
     keyspace::Keyspace,
-    object::{Kind, Object, WrongType},
+    object::{Kind, Object},
     types::{
         hashing::{KeyedHashBuilder, KeyedMap},
         item::Item,
@@ -21,7 +21,7 @@ use rondache_store::{
 };
 
 use super::{reply_members, store_zset_result};
-use crate::handlers::ctx::Ctx;
+use crate::handlers::{ctx::Ctx, sources::Sources};
 
 /// How the scores of a member in several sets are combined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -269,9 +269,6 @@ fn difference<'a>(sources: &[WeightedSource<'a>]) -> ScoredMembers<'a> {
     left.into_iter().collect()
 }
 
-/// The set or sorted set at a key, if there is one.
-type SourceObject<'k> = Option<Cow<'k, Object>>;
-
 /// Parses the keys, whose number is at `count_at`, and the options after them.
 fn read_sources_and_options<'k>(
     ks: &'k Keyspace<'_>,
@@ -279,19 +276,15 @@ fn read_sources_and_options<'k>(
     count_at: usize,
     accepts: AcceptedOptions,
     command: &str,
-) -> Result<(Vec<SourceObject<'k>>, Options), CommandError> {
+) -> Result<(Sources<'k>, Options), CommandError> {
     let keys = number_of_keys(args, count_at, command)?;
     let first = count_at + 1;
-    let found = (first..first + keys).map(|at| match ks.read(&ks.key(args.get(at))).map(|entry| entry.value()) {
-        None => Ok(None),
-        Some(value) if matches!(value.kind(), Kind::Set | Kind::ZSet) => Ok(value.as_object()),
-        Some(_) => Err(WrongType),
-    });
-    Ok((found.collect::<Result<Vec<_>, _>>()?, Options::parse(args, first + keys, keys, accepts)?))
+    let found = Sources::read(ks, args.from(first).take(keys), &[Kind::Set, Kind::ZSet])?;
+    Ok((found, Options::parse(args, first + keys, keys, accepts)?))
 }
 
-fn weighted_sources<'a>(found: &'a [SourceObject<'_>], options: &Options) -> Vec<WeightedSource<'a>> {
-    let held = found.iter().map(|object| SourceSet::from_object(object.as_deref()));
+fn weighted_sources<'a>(found: &'a Sources<'_>, options: &Options) -> Vec<WeightedSource<'a>> {
+    let held = found.iter().map(SourceSet::from_object);
     held.enumerate().map(|(index, held)| WeightedSource { held, weight: options.weight(index) }).collect()
 }
 
