@@ -243,21 +243,29 @@ fn increment_score(
 /// `ZREM key member [member …]`
 fn zrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let removed = match ctx.ks.object_mut::<ZSet>(&key)? {
-        Some(mut set) => args.from(2).filter(|member| set.remove(member).is_some()).count(),
-        None => 0,
-    };
-    finish_removal(ctx, &key, removed, "zrem");
-    Ok(())
+    remove_members(ctx, &key, "zrem", |set| args.from(2).filter(|member| set.remove(member).is_some()).count())
 }
 
-/// Reports a removal, deletes an empty set, and replies with the number of removed members.
-fn finish_removal(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, removed: usize, event: &str) {
+/// Calls `remove`, which returns the number of removed members, and replies with that number. Deletes an emptied set.
+fn remove_members(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    event: &str,
+    remove: impl FnOnce(&mut ZSet) -> usize,
+) -> CommandResult {
+    let (removed, is_empty) = match ctx.ks.object_mut::<ZSet>(key)? {
+        Some(mut set) => (remove(&mut set), set.is_empty()),
+        None => (0, false),
+    };
     if removed > 0 {
         ctx.notify_changed(key, EventClass::ZSET, event);
-        ctx.ks.remove_if_empty::<ZSet>(key);
+        // The check saves a second lookup of the key.
+        if is_empty {
+            ctx.ks.remove_if_empty::<ZSet>(key);
+        }
     }
     ctx.reply.count(removed);
+    Ok(())
 }
 
 /// `ZCARD key`

@@ -9,7 +9,7 @@ use rondache_request::{
 };
 use rondache_store::types::zset::{Iter, LexRange, ScoreRange, ZSet};
 
-use super::{finish_removal, reply_members, store_zset_result};
+use super::{remove_members, reply_members, store_zset_result};
 use crate::handlers::ctx::Ctx;
 
 /// Whether a range is given by ranks, by scores, or lexicographically.
@@ -124,6 +124,8 @@ impl RangeCommandSyntax {
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
+        // As in Valkey, a range of ranks accepts `LIMIT offset -1`, and ignores it.
+        let offset = if by == RangeKind::Rank { 0 } else { offset };
         if with_scores && by == RangeKind::Lex {
             return Err(CommandError::coded("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
@@ -246,15 +248,7 @@ pub(super) fn zremrangebylex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandR
 fn remove_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: RangeKind, event: &str) -> CommandResult {
     let key = ctx.key(args, 1);
     let bounds = Bounds::parse(by, args, 2, 3)?;
-    let removed = match ctx.ks.object_mut::<ZSet>(&key)? {
-        Some(mut set) => {
-            let ranks = bounds.ranks(&set, false);
-            set.remove_ranks(ranks, |_, _| {})
-        }
-        None => 0,
-    };
-    finish_removal(ctx, &key, removed, event);
-    Ok(())
+    remove_members(ctx, &key, event, |set| set.remove_ranks(bounds.ranks(set, false), |_, _| {}))
 }
 
 #[cfg(test)]

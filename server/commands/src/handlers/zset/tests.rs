@@ -91,3 +91,26 @@ fn options_decide_which_scores_are_taken() {
     assert!(admits(AddOptions::LT, Some(1.0), 0.0) && !admits(AddOptions::LT, Some(1.0), 1.0));
     assert!(admits(AddOptions::GT, None, -1.0) && admits(AddOptions::LT, None, 1.0));
 }
+
+#[test]
+fn range_of_ranks_ignores_a_limit_without_a_count() {
+    let mut harness = Harness::without_ttl_jitter();
+    harness.run("ZADD z 1 a 2 b 3 c");
+    for line in ["ZRANGE z 0 -1", "ZREVRANGE z 0 1", "ZRANGESTORE d z 1 2"] {
+        for offset in [-1, 1, 9] {
+            assert_eq!(harness.run(&format!("{line} LIMIT {offset} -1")), harness.run(line), "{line} {offset}");
+        }
+    }
+}
+
+#[test]
+fn sorted_set_is_deleted_only_with_its_last_member() {
+    let mut harness = Harness::without_ttl_jitter();
+    for line in ["ZREM z a", "ZREMRANGEBYRANK z 0 0", "ZREMRANGEBYSCORE z 1 1", "ZREMRANGEBYLEX z - [a"] {
+        for (members, exists) in [("1 a", ":0|"), ("1 a 2 b", ":1|")] {
+            harness.run(&format!("ZADD z {members}"));
+            assert_eq!(harness.run(line), ":1|", "{line}");
+            assert_eq!(harness.run("DEL z"), exists, "{line}");
+        }
+    }
+}
