@@ -118,3 +118,18 @@ fn no_message_follows_the_end_of_a_slow_subscription() {
     (0..200).for_each(|_| drop(slow.reply()));
     slow.expect("*3|$11|unsubscribe|$1|c|:0|");
 }
+
+#[test]
+fn queued_messages_precede_a_transaction_that_ends_their_subscription() {
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut slow, mut publisher) = (Wire::connect_resp3(node.addr()).0, node.connect_raw());
+    for (commands, reply) in [("UNSUBSCRIBE", "*1|"), ("PING|UNSUBSCRIBE", "*2|+PONG|")] {
+        slow.assert_reply("SUBSCRIBE c", ">3|$9|subscribe|$1|c|:1|");
+        slow.assert_reply("MULTI", "+OK|");
+        commands.split('|').for_each(|command| slow.assert_reply(command, "+QUEUED|"));
+        (0..200).for_each(|_| drop(publisher.query(&["PUBLISH", "c", &"m".repeat(100_000)])));
+        slow.send("EXEC");
+        (0..200).for_each(|_| drop(slow.receive().unwrap()));
+        slow.expect(&format!("{reply}>3|$11|unsubscribe|$1|c|:0|"));
+    }
+}

@@ -4,7 +4,7 @@ use rondache_acl::{call::Call, log::Context};
 use rondache_node::{
     peers::obstacles::ObstacleCause,
     session::{
-        Session, Watch,
+        ReplyMode, Session, Watch,
         transaction::{Transaction, end},
     },
 };
@@ -37,6 +37,11 @@ struct QueuedCommand<'q> {
 impl QueuedCommand<'_> {
     fn has_flags(&self, flags: Flags) -> bool {
         self.command.spec.flags.contains(flags)
+    }
+
+    fn unsubscribes(&self) -> bool {
+        const INDEXES: [u16; 3] = [index_of("unsubscribe"), index_of("punsubscribe"), index_of("sunsubscribe")];
+        INDEXES.contains(&self.index)
     }
 }
 
@@ -210,12 +215,30 @@ impl Executor<'_, '_> {
         if is_guarded && let Some(place) = self.check_writes(commands)? {
             return Ok(Outcome::lacking_replicas(place));
         }
-        let reply_from = out.len();
+        let mut reply_from = out.len();
         self.ks.clear_written_slots();
         self.ks.begin_transaction();
         self.reply_writer(session, out).array(commands.len());
-        for queued in commands {
+        // Queued messages must precede a reply that ends their subscription. They are counted before the first other
+        // command, because the messages and invalidations that it causes must follow the reply.
+        let (leading, rest) = commands.split_at(commands.iter().take_while(|queued| queued.unsubscribes()).count());
+        for queued in leading {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);
+        }
+        let earlier_messages =
+            commands.iter().any(QueuedCommand::unsubscribes).then(|| session.client.mailbox.received_count());
+        for queued in rest {
+            self.run_queued(session, queued.command, queued.index, &queued.args, out);
+        }
+        // A suppressed reply would be discarded together with the messages.
+        if let Some(received) = earlier_messages
+            && session.modes.reply_mode == ReplyMode::On
+            && !session.caller.is_node()
+        {
+            let reply = out.split_off(reply_from);
+            session.client.mailbox.take_up_to(received, out);
+            reply_from = out.len();
+            out.extend_from_slice(&reply);
         }
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
         if self.terms.caller.is_node()
