@@ -17,6 +17,7 @@ mod model;
 use rondache_protocol::bus::identity::{ClusterId, Identity};
 
 use crate::{
+    member::Standing,
     ownership::{Context, PartitionPolicy},
     restart::{Offer, SnapshotHeader},
     table::Row,
@@ -153,10 +154,12 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // Require replies from the owner, from all nodes in the row, or from a quorum. Each of these would know of
-            // a failover during the freeze.
-            let mut holders = row.holders().filter(|node| known_before.contains(node));
-            let are_enough = has_answered(&row.owner) || holders.all(has_answered) || has_quorum;
+            // A takeover needs no quorum, but it asks the slot's holders first. So a quorum may not know that a silent
+            // holder serves the slot, unless the quorum includes another holder.
+            let holders = || row.holders().filter(|node| known_before.contains(node));
+            let has_ended = |node| matches!((context.standing)(node), Standing::Ended | Standing::Gone);
+            let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));
+            let are_enough = has_answered(&row.owner) || holders().all(has_answered) || does_quorum_know;
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
             // Require a reply from a node that was not frozen too, unless all members have replied or writes need a

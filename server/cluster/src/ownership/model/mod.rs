@@ -249,6 +249,17 @@ fn properties_hold_for_three_nodes() {
     check_all_configurations(3, 2, ExplorationBudget(1, 1, 1));
 }
 
+/// The beginning of the search within larger bounds: the second fault comes while the first is being handled.
+#[test]
+fn properties_hold_just_after_two_faults_among_three_nodes() {
+    for policy in [Available, Majority] {
+        let bounds = ExplorationBudget(2, 1, 0);
+        let config =
+            Config { nodes: 3, replicas: 1, policy, write_acks: 0, is_whole_database: false, bounds, planted: None };
+        config.checker().target_max_depth(14).spawn_bfs().join().assert_properties();
+    }
+}
+
 #[test]
 fn properties_hold_for_four_nodes() {
     check_all_configurations(4, 1, ExplorationBudget(1, 1, 0));
