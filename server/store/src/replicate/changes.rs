@@ -7,10 +7,7 @@
 //! Expiry and eviction are listed, too, although they make no value wrong. Otherwise the loser of a partition would
 //! keep keys that the winner no longer has.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use hashbrown::HashMap;
 use rondache_protocol::{
@@ -22,14 +19,15 @@ use super::{
     EMPTY_EFFECT, Role, ShardSlotStates, ShardSlots, control::SlotControl, pending::PendingEffects, slot_index_in_shard,
 };
 use crate::{
-    DATABASES, SHARDS, Store, entry::EntryRef, keyspace::WrittenSlot, shard::Shard, shield::load::WrappingTime,
-    table::hash_key,
+    DATABASES, SHARDS, SLOTS_PER_SHARD, Store, entry::EntryRef, keyspace::WrittenSlot, shard::Shard,
+    shield::load::WrappingTime, table::hash_key,
 };
 
 /// A shard's change list may always hold this many changes, whatever the memory limit.
 const CHANGE_LIST_CAPACITY_MIN: usize = 16;
-/// The maximum length of a shard's change list. One command may have to scan the whole list.
-const CHANGE_LIST_CAPACITY_MAX: usize = 256 * 1024;
+/// The maximum length of a shard's change list. One write may have to scan the whole list, with the shard locked. After
+/// an overflow, a single busy slot still has as many changes as another node is ever sent.
+const CHANGE_LIST_CAPACITY_MAX: usize = 2 * SENT_CHANGES_MAX;
 
 /// The safety margin when two nodes have changed the same key during a partition. This node keeps its value only if it
 /// replaced the key more than this long after the other node's change. Otherwise it deletes the key. The margin is
@@ -171,14 +169,16 @@ impl Shard {
         if has_room(&slots.changes) {
             return;
         }
-        let more = (capacity / 2).max(CHANGE_LIST_CAPACITY_MIN);
+        let more = (capacity / 2).min(CHANGE_LIST_CAPACITY_MAX.saturating_sub(capacity)).max(CHANGE_LIST_CAPACITY_MIN);
         let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
             && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
         if capacity > 0 && !may_grow {
             dedup_changes(&mut slots.changes);
             if !has_room(&slots.changes) {
                 let lost = truncate_to_latest(&mut slots.changes, capacity / 2, whole);
-                lost.into_iter().for_each(|(slot, seq)| slots.note_change_dropped(slot, seq));
+                for (state, seq) in slots.states.iter_mut().zip(lost) {
+                    state.listed_from = state.listed_from.max(seq);
+                }
             }
         }
         if may_grow || slots.changes.len() >= capacity {
@@ -210,7 +210,7 @@ impl Shard {
         let of_slot = slots.changes.iter().filter(|change| change.slot == slot);
         let mut listed: Vec<ChangeEntry> = of_slot.filter_map(weigh).collect();
         dedup_changes(&mut listed);
-        let lost = truncate_to_latest(&mut listed, len_max, whole).remove(&slot).unwrap_or(0);
+        let lost = truncate_to_latest(&mut listed, len_max, whole)[slot_index_in_shard(slot)];
         let change = |&ChangeEntry { hash, seq, at_ms, db, kind, .. }: &ChangeEntry| Change {
             hash,
             seq,
@@ -277,16 +277,12 @@ impl ShardSlotStates {
                 }
             }
             if !is_kept && change.kind != Kind::Absent {
-                self.note_change_dropped(change.slot, change.seq);
+                let state = self.state_mut(change.slot);
+                state.listed_from = state.listed_from.max(change.seq);
             }
             is_kept
         });
         self.changes = changes;
-    }
-
-    fn note_change_dropped(&mut self, slot: u16, seq: u64) {
-        let state = self.state_mut(slot);
-        state.listed_from = state.listed_from.max(seq);
     }
 }
 
@@ -301,15 +297,26 @@ impl ChangeEntry {
 
 /// Keeps one change of each kind for each key, with the latest time.
 fn dedup_changes(changes: &mut Vec<ChangeEntry>) {
-    let (mut places, mut kept) = (HashMap::with_capacity(changes.len()), Vec::<ChangeEntry>::new());
-    for change in changes.drain(..).rev() {
-        let place = *places.entry((change.hash, change.slot, change.db, change.kind)).or_insert(kept.len());
-        match kept.get_mut(place) {
-            Some(known) => known.merge_latest(&change),
-            None => kept.push(change),
+    const VACANT: u32 = u32::MAX;
+    // The indexes of the kept changes, by linear probing. A general map would hash each key's hash again.
+    let mask = (4 * changes.len()).next_power_of_two() - 1;
+    let mut places = vec![VACANT; mask + 1];
+    let subject = |change: &ChangeEntry| (change.hash, change.slot, change.db, change.kind);
+    let mut first_kept = changes.len();
+    for at in (0..changes.len()).rev() {
+        let change = changes[at];
+        let mut probe = change.hash as usize & mask;
+        while places[probe] != VACANT && subject(&changes[places[probe] as usize]) != subject(&change) {
+            probe = (probe + 1) & mask;
+        }
+        if places[probe] == VACANT {
+            first_kept -= 1;
+            (places[probe], changes[first_kept]) = (first_kept as u32, change);
+        } else {
+            changes[places[probe] as usize].merge_latest(&change);
         }
     }
-    changes.extend(kept.into_iter().rev());
+    changes.drain(..first_kept);
 }
 
 fn is_whole_database(whole: u16, db: u8) -> bool {
@@ -318,24 +325,21 @@ fn is_whole_database(whole: u16, db: u8) -> bool {
 
 /// Truncates the list to its latest `len` changes. One flush entry per slot, meaning "any key may have changed",
 /// replaces the dropped overwrites and deletions. Returns each slot's highest dropped sequence number.
-fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> HashMap<u16, u64> {
-    let (mut lost, mut flushes) = (HashMap::new(), BTreeMap::new());
-    for change in changes.drain(..changes.len().saturating_sub(len)) {
+fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> [u64; SLOTS_PER_SHARD] {
+    let (mut lost, mut flushes) = ([0; SLOTS_PER_SHARD], [None; SLOTS_PER_SHARD]);
+    let dropped = ..changes.len().saturating_sub(len);
+    for &change in &changes[dropped] {
+        let index = slot_index_in_shard(change.slot);
         if change.kind != Kind::Absent {
-            let seq: &mut u64 = lost.entry(change.slot).or_default();
-            *seq = change.seq.max(*seq);
+            lost[index] = change.seq.max(lost[index]);
         }
         if change.kind.outdates_earlier_value() && !is_whole_database(whole, change.db) {
-            let flush = flushes.entry(change.slot).or_insert(ChangeEntry {
-                hash: 0,
-                db: ALL_DATABASES,
-                kind: Kind::Flush,
-                ..change
-            });
+            let flush =
+                flushes[index].get_or_insert(ChangeEntry { hash: 0, db: ALL_DATABASES, kind: Kind::Flush, ..change });
             flush.merge_latest(&change);
         }
     }
-    changes.splice(..0, flushes.into_values());
+    changes.splice(dropped, flushes.into_iter().flatten());
     lost
 }
 
@@ -516,5 +520,26 @@ mod tests {
         let mut changes = vec![at(3, 900), at(4, 100)];
         dedup_changes(&mut changes);
         assert!(matches!(changes[..], [ChangeEntry { seq: 4, at_ms: 900, .. }]), "{changes:?}");
+    }
+
+    #[test]
+    fn latest_change_of_each_key_stays_in_its_order() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for len in 0..200 {
+            // Many of these hashes begin at the same place.
+            let random = |seq| ChangeEntry {
+                hash: rng.u64(..9) << rng.u8(..12),
+                seq,
+                at_ms: 0,
+                slot: 0,
+                db: rng.u8(..2),
+                kind: Kind::Edit,
+            };
+            let all = Vec::from_iter((0..len).map(random));
+            let is_latest = |a: &&ChangeEntry| all.iter().all(|b| (a.hash, a.db) != (b.hash, b.db) || a.seq >= b.seq);
+            let mut kept = all.clone();
+            dedup_changes(&mut kept);
+            assert!(kept.iter().map(|change| change.seq).eq(all.iter().filter(is_latest).map(|change| change.seq)));
+        }
     }
 }

@@ -12,8 +12,7 @@
 //! | `content` | deletes and compares all keys of a slot |
 //! | [`changes`] | the keys that were changed lately, for nodes that come back with data |
 //!
-//! Everything here happens under the lock of the slot's shard, and so in the order of execution. A node that was never
-//! in a cluster has no replication state, and no cost for it.
+//! Everything here happens under the lock of the slot's shard, and so in the order of execution.
 
 pub(crate) mod append;
 pub mod changes;
