@@ -116,6 +116,10 @@ impl<'e> EntryNode<'e> {
             worker.links.recycle_batch(remote);
             return (end, None);
         }
+        if let Kind::Plain(PlainBatchState { begins_watch: true, .. }) = remote.kind {
+            // The owner may still hold a watch that this batch has ended. The WATCH would add its keys to that one.
+            worker.links.release_client_state(self.session.client.id);
+        }
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
         // Send the client's address and name if a request may enter the owner's slow log. A client with a name always
         // sends them, because the owner may log even fast commands.
@@ -271,15 +275,6 @@ impl<'e> EntryNode<'e> {
         let range = first.request.start..last.request.end;
         let (manner, first_target) = (first.manner, first.target);
         let worker = &mut *self.worker;
-        // A later command of the pipeline may have changed the client's user.
-        let user = match manner.user {
-            id if id == self.session.user_id() => self.session.login.user.clone(),
-            0 => None,
-            id => match worker.runner.settings.users.by_id(id) {
-                Some(user) => Some(user.clone()),
-                None => return,
-            },
-        };
         let mut served = ForwardedGroupState {
             ends: std::mem::take(&mut worker.ends),
             first: WriteId { origin: worker.links.origin(), number: first.number },
@@ -298,14 +293,12 @@ impl<'e> EntryNode<'e> {
         let mut session = Session::new(self.session.client.clone(), Caller::Node);
         // Pass on the user, for the ACL checks of commands that scripts call. The requests themselves are already
         // checked.
-        session.login.user = user;
+        session.login.user.clone_from(&self.session.login.user);
         session.adopt_request_options(&manner, worker.links.origin());
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
         session.modes.reads_replicas = self.session.modes.reads_replicas;
         session.pushes.tracking = self.session.pushes.tracking.take();
-        // Otherwise the session's watch is from a later command of the pipeline.
-        let owns_watch = !manner.is_unit || matches!(&remote.kind, Kind::Transaction(it) if it.keeps_watch);
-        let watch = self.session.watch.take_if(|_| manner.is_watched && owns_watch);
+        let watch = self.session.watch.take_if(|_| manner.is_watched);
         let is_unwatched = manner.is_watched && watch.is_none();
         // If another node held the client's WATCH, changes may have been missed, so use a watch that aborts EXEC. A
         // retry of a transaction that has already run still gets its stored reply.
@@ -433,7 +426,7 @@ impl RemoteRequestCollector for RemoteBatch {
             if !self.gathers.is_empty() && executor.node.cluster.routing.is_mine(slot));
         // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
         // blocking.
-        if (is_last || is_watch || is_local) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
+        if (is_last || is_local) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
         // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's
@@ -786,7 +779,7 @@ fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
 /// Moves a WATCH into the client's session, if it waited for an owner and then ran on this node. Otherwise the
 /// transaction would abort although no key has changed.
 fn adopt_local_watch(session: &mut Session, watch: Watch) {
-    // Adopt the WATCH only if later commands of the batch have neither ended it nor begun a local one.
+    // Adopt the WATCH only if no later command of the batch has ended it, and the client has no local one.
     if session.remote.watched != Slots::None && session.watch.is_none() {
         (session.watch, session.remote.watched) = (Some(watch), Slots::None);
     }

@@ -392,6 +392,9 @@ impl LinkServer {
         let is_unwatched = manner.is_watched && session.watch.is_none();
         if is_unwatched {
             session.watch = Some(Watch::broken());
+        } else if manner.is_unit && !manner.is_watched && session.watch.is_some() {
+            // The client has ended its watch in this pipeline. The entry node releases it only after the replies.
+            forget_watch(session, &mut self.node.keyspace());
         }
         let writer_id = session.client.id;
         if manner.is_noloop {

@@ -6,6 +6,7 @@ mod blocking;
 mod formed;
 mod idle;
 mod many;
+mod pipelines;
 mod pubsub;
 mod replicas;
 mod scripts;

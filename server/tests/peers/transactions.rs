@@ -233,3 +233,14 @@ fn delayed_script_runs_as_the_user_who_sent_it() {
     cluster.assign_slot(slot, 0);
     assert!(client.read_line().contains("no permissions"));
 }
+
+#[test]
+fn watch_that_has_ended_in_the_same_pipeline_aborts_nothing() {
+    let cluster = Cluster::start(2);
+    let key = cluster.key_owned_by(1, 0);
+    for next in [&*format!("WATCH {key}"), "CLIENT TRACKING ON NOLOOP"] {
+        let mut client = cluster.connect(0);
+        client.assert_reply(&format!("WATCH {key}|SET {key} 1"), "+OK|+OK|");
+        client.assert_reply(&format!("UNWATCH|{next}|MULTI|INCR {key}|EXEC"), "+OK|+OK|+OK|+QUEUED|*1|:2|");
+    }
+}

@@ -370,11 +370,6 @@ impl Batch {
     }
 }
 
-#[inline]
-fn is_publish(command: u16) -> bool {
-    registry::by_index(command).is_some_and(|command| command.spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE))
-}
-
 fn is_read(command: u16) -> bool {
     registry::by_index(command).is_some_and(|command| {
         let flags = command.spec.flags;
@@ -393,9 +388,8 @@ fn run_one(
     out: &mut Vec<u8>,
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
-    // Delay a publish until earlier remote requests have finished, so that a subscriber can read what they wrote.
     if let BatchMode::Collect(remote) = mode
-        && planned.index.is_some_and(is_publish)
+        && planned.index.and_then(registry::by_index).is_some_and(|command| command.is_barrier)
         && remote.has_requests()
     {
         return Some(BatchEnd::Before(DelayReason::Replies));

@@ -238,6 +238,8 @@ pub struct Command {
     pub spec: &'static CommandSpec,
     /// The function that executes the command.
     pub handler: Handler,
+    /// Whether the command waits until the earlier remote requests of its pipeline have their replies.
+    pub(crate) is_barrier: bool,
 }
 
 /// Handlers with their commands' names in the command table.

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use rondache_protocol::command::{self};
+use rondache_protocol::command::{self, CommandSpec, ConnectionEffect, Flags};
 
 use super::{
     acl, bitmap, connection,
@@ -17,10 +17,17 @@ static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
         .zip(0..)
         .map(|(spec, index)| {
             let (_, handler) = handlers.iter().find(|(name, _)| *name == spec.name)?;
-            Some(Command { index, spec, handler: *handler })
+            Some(Command { index, spec, handler: *handler, is_barrier: is_barrier(spec) })
         })
         .collect()
 });
+
+/// Whether a command must not overtake remote requests. A subscriber must be able to read what they have written. And a
+/// request whose slot moves to the entry node runs there with the session's user and watch, so these must not be newer.
+fn is_barrier(spec: &CommandSpec) -> bool {
+    use ConnectionEffect::{LogsIn, Resets, Watches};
+    spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE) || matches!(spec.connection, LogsIn | Resets | Watches)
+}
 
 /// The command at an index that [`command::lookup`] returned.
 #[inline]
