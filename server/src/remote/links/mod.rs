@@ -761,6 +761,15 @@ fn assign_replies(
         match status {
             // Retry this request, too: it ran after a write to the same slot that a change of owner has lost.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
+            // An owner of version 0.1 that stops before EXEC sends its last `+OK` or `+QUEUED`. It may run later requests
+            // for the slot, and then the transaction cannot be sent again without changing their order.
+            Status::Done if item.manner.is_unit && remote.replies.get(from) == Some(&b'+') => {
+                let slot = item.slot;
+                remote.set_request_state(index, State::Waiting);
+                if remote.items[index + 1..].iter().any(|later| later.slot == slot) {
+                    remote.fail_if_unsent(index, ForwardFailure::Unreachable);
+                }
+            }
             Status::Done | Status::Leased => {
                 answered.has_progress = true;
                 remote.set_request_state(index, State::Done { from, len });
