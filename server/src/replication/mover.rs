@@ -174,7 +174,11 @@ impl Mover {
             fills.push_back((slot, to));
             return if others > 0 { Step::Wait(1) } else { Step::Wait(BACKLOG_SLEEP_MS) };
         }
-        let step = self.replication.node.store.with_slot_control(slot, |control| control.send_fill_chunk(to, now_ms));
+        let step = self
+            .replication
+            .node
+            .store
+            .with_slot_control(slot, |control| control.send_fill_chunk(to, now_ms, clock::boot_ms()));
         let bytes = match step {
             FillStep::More(bytes) => {
                 self.turn_bytes += bytes;

@@ -161,7 +161,7 @@ impl NodeStorage {
                 Order::Admit { to, theirs, row } => {
                     let is_begun = codec::encode(row)
                         .is_ok_and(|row| control.begin_partial_resync(&streams[0], theirs, &row, now_ms));
-                    match is_begun.then(|| control.send_fill_chunk(*to, now_ms)) {
+                    match is_begun.then(|| control.send_fill_chunk(*to, now_ms, clock::boot_ms())) {
                         Some(FillStep::More(_)) => replication.enqueue_slot_copy(slot, *to),
                         Some(FillStep::Done(_) | FillStep::Gone) => {}
                         None => replication.report_event(slot, Event::Lost { epoch: row.epoch, to: *to }),

@@ -30,11 +30,15 @@ impl TestNode {
     }
 
     fn retry_status(&self, number: u64) -> RetryStatus {
+        self.retry_status_at_age(number, 0)
+    }
+
+    fn retry_status_at_age(&self, number: u64, age_ms: u32) -> RetryStatus {
         let circumstances = CommandContext::background_at(NOW_MS);
         let options = rondache_store::keyspace::Options { retention: self.retention(), ..Default::default() };
         let mut keyspace = Keyspace::with_options(&self.node.store, &NoObserver, circumstances, options);
         keyspace.hold_shard(usize::from(slot()) % rondache_store::SHARDS);
-        keyspace.retry_status(slot(), WriteId { origin: 9, number }, 0)
+        keyspace.retry_status(slot(), WriteId { origin: 9, number }, age_ms)
     }
 
     /// How many replicas have confirmed all of these writes.
@@ -89,6 +93,26 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
         }
         assert_eq!(node.retry_status(4), RetryStatus::NotExecuted, "what failed may be tried again");
     }
+}
+
+#[test]
+fn new_replica_knows_up_to_when_the_owner_has_forgotten_writes() {
+    const HOUR_MS: u32 = 3_600_000;
+    let set_hour = |hour: u32| {
+        clock::simulated::set(Some(clock::simulated::Times { unix_ms: NOW_MS, boot_ms: (hour * HOUR_MS).into() }));
+    };
+    set_hour(1);
+    let mut world = World::new(2, 1);
+    world.assign_slot_to_first_node(slot());
+    world.0[0].run_forwarded_write(1, &format!("INCR {KEY}"));
+    set_hour(2);
+    world.0[0].run_forwarded_write(2, &format!("INCR {KEY}"));
+    world.replicate(slot(), 0, 1);
+    for node in &world.0 {
+        assert_eq!(node.retry_status_at_age(1, HOUR_MS), RetryStatus::Forgotten);
+        assert_eq!(node.retry_status_at_age(3, HOUR_MS - 1), RetryStatus::NotExecuted);
+    }
+    clock::simulated::set(None);
 }
 
 #[test]

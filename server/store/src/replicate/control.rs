@@ -298,10 +298,10 @@ impl SlotControl<'_> {
     }
 
     /// Sends the next part of the slot to a replica that is being filled.
-    pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64) -> FillStep {
+    pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64, now_boot_ms: u64) -> FillStep {
         let (slot, limits) = (self.slot, &self.store.changes);
         let changes = |shard: &mut Shard| shard.changes_of(slot, limits, SENT_CHANGES_MAX, limits.now_ms());
-        let step = self.shard.fill_chunk(slot, to, changes, now_ms, self.wakes);
+        let step = self.shard.fill_chunk(slot, to, changes, now_ms, now_boot_ms, self.wakes);
         if matches!(step, FillStep::Done(_)) {
             self.advance_past_listed_changes(now_ms);
         }

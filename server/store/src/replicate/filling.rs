@@ -152,6 +152,7 @@ impl Shard {
         to: rondache_protocol::bus::identity::Identity,
         changes: impl FnOnce(&mut Self) -> ChangeList,
         now_ms: u64,
+        now_boot_ms: u64,
         wakes: &mut SendersToWake,
     ) -> FillStep {
         let Some(state) = self.slots.as_deref_mut().map(|slots| slots.state_mut(slot)) else { return FillStep::Gone };
@@ -207,7 +208,7 @@ impl Shard {
         let Some(slots) = self.slots.as_deref_mut() else { return FillStep::Gone };
         if let Some(listed) = listed.filter(|_| is_kept) {
             is_kept = link.append(now_ms, wakes, |buf| {
-                slots.recent.for_each_in_slot(slot, |write| put_write_reply(buf, slot, at.epoch, write));
+                slots.recent.export_slot(slot, now_boot_ms, |write| put_write_reply(buf, slot, at.epoch, write));
                 put_changes(buf, slot, at.epoch, &listed.changes);
                 put_fill_end(buf, slot, at);
             });

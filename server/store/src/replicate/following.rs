@@ -175,7 +175,7 @@ impl SlotControl<'_> {
     pub fn remember_write(&mut self, epoch: u64, retention: Retention, write: &WriteWithReply<'_>) {
         let slot = self.slot;
         if self.state().at.epoch == epoch {
-            self.slots().recent.put(slot, retention, write);
+            self.slots().recent.import(slot, retention, write);
         }
     }
 }

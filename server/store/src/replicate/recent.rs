@@ -18,6 +18,10 @@ const REPLY_BYTES_PER_SHARD_MAX: usize = 128 * 1024;
 /// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
 
+/// In a slot's copy, an id with this origin is no write: its number is the age in ms of the newest write that the owner
+/// has removed. Version 0.1 rejects unknown records, but stores this one as a write that is never retried.
+const FORGOTTEN_ORIGIN: u64 = u64::MAX;
+
 /// Whether the earlier attempt of a retried write was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetryStatus {
@@ -157,8 +161,21 @@ impl RecentWrites {
         }
     }
 
-    /// Calls `visit` with each write of a slot, oldest first.
-    pub(crate) fn for_each_in_slot(&self, slot: u16, mut visit: impl FnMut(&WriteWithReply<'_>)) {
+    /// Stores a record of another node's [`RecentWrites::export_slot`].
+    pub(crate) fn import(&mut self, slot: u16, retention: Retention, write: &WriteWithReply<'_>) {
+        if write.id.origin != FORGOTTEN_ORIGIN {
+            return self.put(slot, retention, write);
+        }
+        let removed_ms = retention.now_boot_ms.saturating_sub(write.id.number);
+        self.forgotten_before_ms = self.forgotten_before_ms.max(removed_ms + 1);
+    }
+
+    /// Calls `visit` with the records for a new replica: up to when writes were removed, then each write of the slot.
+    pub(crate) fn export_slot(&self, slot: u16, now_boot_ms: u64, mut visit: impl FnMut(&WriteWithReply<'_>)) {
+        if let Some(removed_ms) = self.forgotten_before_ms.checked_sub(1) {
+            let id = WriteId { origin: FORGOTTEN_ORIGIN, number: now_boot_ms.saturating_sub(removed_ms) };
+            visit(&WriteWithReply { id, reply: None });
+        }
         for (remembered, from) in self.iter().filter(|(remembered, _)| remembered.slot == slot) {
             let reply = self.reply_at(remembered, from);
             visit(&WriteWithReply { id: remembered.id, reply: reply.as_deref() });
