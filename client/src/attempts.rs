@@ -2,7 +2,7 @@
 
 use std::{
     io::ErrorKind,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,9 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(10), longest: Du
 /// The number of redirections that are followed without a wait.
 const REDIRECTS_WITHOUT_BACKOFF: u32 = 2;
 
+/// Lets a Redis or Valkey node run the next command or transaction in a slot that the node is still importing.
+pub(crate) static ASKING: LazyLock<Cmd> = LazyLock::new(|| Cmd::new("ASKING"));
+
 /// The state of a call's attempts.
 #[derive(Default)]
 pub(crate) struct Attempts {
@@ -31,7 +34,7 @@ pub(crate) struct Attempts {
     /// The node that the last redirection named.
     target: Option<Arc<NodeLink>>,
     /// Whether the redirection was ASK, which applies only to this request.
-    pub(crate) asking: bool,
+    asking: bool,
     /// Set after repeated redirections. The next attempt goes to a node's main port, which forwards the command to the
     /// owner instead of replying with MOVED.
     through_entry: bool,
@@ -45,6 +48,12 @@ impl Attempts {
     /// Whether no attempt has failed yet.
     pub(crate) fn is_first(&self) -> bool {
         self.redirects == 0 && self.retries == 0
+    }
+
+    /// Whether the next attempt must begin with [`ASKING`]. Call this once for each attempt.
+    #[inline]
+    pub(crate) fn take_asking(&mut self) -> bool {
+        std::mem::take(&mut self.asking)
     }
 
     /// Returns the node for the next attempt.

@@ -9,7 +9,7 @@ use rondache_protocol::{command::TimeoutArg, resp::value::Value};
 
 use crate::{
     Cmd,
-    attempts::Attempts,
+    attempts::{ASKING, Attempts},
     call::reply_to_result,
     conn::{Failure, FailureKind, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, LinkError},
@@ -44,7 +44,7 @@ impl Inner {
     async fn wait_until_unresponsive(&self, link: &NodeLink) {
         let (config, mut failures) = (&self.config.link, 0);
         while failures < 2 {
-            tokio::time::sleep(config.keepalive).await;
+            tokio::time::sleep(config.keepalive.min(config.silence_max)).await;
             match link.conn().request(Payload::One(&Cmd::new("PING")), Instant::now() + config.silence_max).await {
                 Ok(Outcome::Failed(_)) | Err(Refusal::Down(_)) => failures += 1,
                 _ => failures = 0,
@@ -69,10 +69,12 @@ impl Inner {
             let loan = self.blocking.borrow(&link.addr, &self.runtime)?;
             let conn = loan.conn().ok_or(ClientError::Closed)?;
             trace::record_attempt(&link);
+            let both = [&*ASKING, cmd];
+            let payload = if attempts.take_asking() { Payload::Many(&both) } else { Payload::One(cmd) };
             let sent_at = Instant::now();
             let outcome = tokio::select! {
                 biased;
-                outcome = conn.request(Payload::One(cmd), deadline) => outcome,
+                outcome = conn.request(payload, deadline) => outcome,
                 () = self.wait_until_unresponsive(&link) => {
                     let kind = FailureKind::Link(LinkError::Silent(self.config.link.silence_max));
                     Ok(Outcome::Failed(Failure { kind, sent: true, replies: Vec::new() }))
@@ -83,17 +85,21 @@ impl Inner {
                 }
             };
             link.metrics.record(cmd.table_index(), sent_at.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
-            let error = match outcome {
-                Ok(Outcome::One(value)) => match reply_to_result(value) {
+            let reply = match outcome {
+                Ok(Outcome::One(value)) => Ok(value),
+                Ok(Outcome::Many(mut values)) => values.pop().ok_or(ClientError::Closed),
+                Ok(Outcome::Failed(failure)) => Err(request_error(conn.name(), &failure, started.elapsed())),
+                Err(refusal) => Err(refusal_error(conn.name(), refusal)),
+            };
+            let error = match reply {
+                Ok(value) => match reply_to_result(value) {
                     Ok(value) => return Ok((value, loan)),
                     Err(error) => {
                         loan.give_back();
                         error
                     }
                 },
-                Ok(Outcome::Many(_)) => ClientError::Closed,
-                Ok(Outcome::Failed(failure)) => request_error(conn.name(), &failure, started.elapsed()),
-                Err(refusal) => refusal_error(conn.name(), refusal),
+                Err(error) => error,
             };
             let pause =
                 attempts.retry_delay_or_error(self, resend == ResendRule::Always, slot, &link, error.clone())?;

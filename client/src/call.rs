@@ -10,7 +10,7 @@ use tokio::time::timeout_at;
 
 use crate::{
     Cmd,
-    attempts::Attempts,
+    attempts::{ASKING, Attempts},
     config::WhenBusy,
     conn::{Conn, Outcome, Payload, Refusal, refusal_error, request_error},
     error::{ClientError, ServerError},
@@ -79,8 +79,7 @@ impl Inner {
         self.check_usable()?;
         let target = self.with_topology(|topology| attempts.next_target(topology, slot));
         let link = target.ok_or(ClientError::Closed)?;
-        let asking = std::mem::take(&mut attempts.asking);
-        let outcome = self.attempt_on_node(&link, cmd, asking, now, deadline).await;
+        let outcome = self.attempt_on_node(&link, cmd, attempts.take_asking(), now, deadline).await;
         Ok(outcome.map_err(|error| (link, error)))
     }
 
@@ -97,11 +96,9 @@ impl Inner {
         // Apply `attempt_timeout` only to small commands that can always be resent. Others may take until the deadline.
         let is_brief = cmd.resend_rule() == ResendRule::Always && cmd.encoded_len() < LARGE_REQUEST_BYTES;
         let until = if is_brief { deadline.min(now + self.config.attempt_timeout) } else { deadline };
-        let prefix;
         let both;
         let payload = if asking {
-            prefix = Cmd::new("ASKING");
-            both = [&prefix, cmd];
+            both = [&*ASKING, cmd];
             Payload::Many(&both)
         } else {
             Payload::One(cmd)

@@ -14,7 +14,7 @@ use rondache_protocol::{
 
 use crate::{
     Cmd,
-    attempts::Attempts,
+    attempts::{ASKING, Attempts},
     call::{LARGE_REQUEST_BYTES, reply_to_result},
     conn::{Outcome, Payload, refusal_error, request_error},
     error::ClientError,
@@ -29,6 +29,8 @@ struct BatchEntry<'a> {
     cmd: &'a Cmd,
     slot: Option<u16>,
     attempts: Attempts,
+    /// Whether the current attempt sends ASKING before the command.
+    is_asking: bool,
     result: Option<Result<Value, ClientError>>,
 }
 
@@ -65,6 +67,13 @@ impl Inner {
                 Box::pin(self.read_by_policy(cmd, slot, started, deadline)).await
             }
             Routing::Slot(slot) => self.call_with_retries(cmd, Some(slot), started, deadline).await,
+            // INVALIDATE may take minutes. A shared connection cannot distinguish that from a frozen node.
+            Routing::Any
+                if deadline - started > self.config.link.silence_max
+                    && cmd.spec().is_some_and(|spec| spec.name == "invalidate") =>
+            {
+                Box::pin(self.execute_blocking(cmd, started, deadline)).await
+            }
             Routing::Any => self.call_with_retries(cmd, None, started, deadline).await,
             // Boxed to keep the future of a usual call small.
             Routing::Split => Box::pin(self.execute_split(cmd, started, deadline)).await,
@@ -104,7 +113,8 @@ impl Inner {
         let mut entries: Vec<BatchEntry<'_>> = Vec::with_capacity(cmds.len());
         let mut alone: Vec<usize> = Vec::new();
         for cmd in cmds {
-            let mut entry = BatchEntry { cmd, slot: None, attempts: Attempts::default(), result: None };
+            let mut entry =
+                BatchEntry { cmd, slot: None, attempts: Attempts::default(), is_asking: false, result: None };
             match self.slot_if_batchable(cmd) {
                 Ok(Some(slot)) => entry.slot = slot,
                 Ok(None) => alone.push(entries.len()),
@@ -160,11 +170,13 @@ impl Inner {
         let now = Instant::now();
         let until = deadline.min(now + self.config.attempt_timeout);
         let sent = groups.iter().map(|group| {
-            let cmds: Vec<&Cmd> = group.places.iter().filter_map(|place| entries.get(*place)).map(|e| e.cmd).collect();
+            let batch = || group.places.iter().filter_map(|place| entries.get(*place));
+            let cmds: Vec<&Cmd> =
+                batch().flat_map(|entry| entry.is_asking.then(|| &*ASKING).into_iter().chain([entry.cmd])).collect();
             // Commands that must not be repeated, or that take long to send, may use all the time until the call's
             // deadline.
             let is_brief = Payload::Many(&cmds).encoded_len() < LARGE_REQUEST_BYTES;
-            let until = if is_brief && cmds.iter().all(|cmd| cmd.resend_rule() == ResendRule::Always) {
+            let until = if is_brief && batch().all(|entry| entry.cmd.resend_rule() == ResendRule::Always) {
                 until
             } else {
                 deadline
@@ -179,7 +191,7 @@ impl Inner {
         for (group, (outcome, after, latency)) in groups.into_iter().zip(outcomes) {
             self.record_in_breaker(&group.link, &outcome, latency);
             let name = group.link.name();
-            let (replies, error) = match outcome {
+            let (mut replies, error) = match outcome {
                 Ok(Outcome::Many(replies)) => (replies, ClientError::Closed),
                 Ok(Outcome::One(reply)) => (vec![reply], ClientError::Closed),
                 Ok(Outcome::Failed(mut failure)) => {
@@ -187,6 +199,12 @@ impl Inner {
                 }
                 Err(refusal) => (Vec::new(), refusal_error(&name, refusal)),
             };
+            // Drop the replies to ASKING.
+            let mut is_wanted = group
+                .places
+                .iter()
+                .flat_map(|place| entries[*place].is_asking.then_some(false).into_iter().chain([true]));
+            replies.retain(|_| is_wanted.next() == Some(true));
             let resends = resend_rules(entries, group.places.get(replies.len()..).unwrap_or_default());
             let is_gone = resends.values().any(|resend| *resend == ResendRule::IfNodeIsGone)
                 && self.may_resend(ResendRule::IfNodeIsGone, &group.link, &error, deadline).await;
@@ -262,6 +280,7 @@ impl Inner {
                 }
                 _ => entry.attempts.next_target(&topology, entry.slot),
             };
+            entry.is_asking = entry.attempts.take_asking();
             let Some(link) = target else {
                 entry.result = Some(Err(ClientError::Closed));
                 continue;

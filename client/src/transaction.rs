@@ -9,7 +9,7 @@ use rondache_protocol::resp::value::Value;
 
 use crate::{
     Client, Cmd,
-    attempts::Attempts,
+    attempts::{ASKING, Attempts},
     call::reply_to_result,
     conn::{Outcome, Payload, refusal_error, request_error},
     convert::ConvertError,
@@ -88,13 +88,16 @@ impl Inner {
         self.wait_until_ready(deadline).await?;
         let slot = self.transaction_slot(cmds)?;
         let framed = MultiExec::new();
-        let all = framed.wrap(cmds);
         let mut attempts = Attempts::default();
         self.retry_budget.deposit();
         loop {
             self.check_usable().map_err(|error| attempts.final_error(error))?;
             let target = self.with_topology(|topology| attempts.next_target(topology, slot));
             let link: Arc<NodeLink> = target.ok_or(ClientError::Closed)?;
+            let mut all = framed.wrap(cmds);
+            if attempts.take_asking() {
+                all.insert(0, &ASKING);
+            }
             let now = Instant::now();
             let outcome = self.send(&link, Payload::Transaction(&all), deadline).await;
             link.metrics.record(framed.multi.table_index(), now.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));

@@ -10,7 +10,7 @@ use std::{
 
 use rondache_client::{BusyLimit, ClientError, Cmd, LinkError, WhenBusy};
 
-use crate::mock::node::{MockAction, MockNode};
+use crate::mock::node::{MockAction, MockNode, is_command};
 
 /// Reacts with `bad` to the first `count` commands, and with `good` to the others.
 fn misbehave_at_first(
@@ -173,4 +173,19 @@ async fn blocked_call_ends_when_its_node_is_silent() {
     let client = node.client_builder().keepalive(brief).silence_max(brief).build().await.expect("a node");
     let error = client.blpop::<String>("jobs", Duration::from_secs(20)).await.expect_err("no reply");
     assert!(matches!(error, ClientError::MaybeExecuted { reason: LinkError::Silent(_), .. }), "{error}");
+}
+
+#[tokio::test]
+async fn invalidate_outlasts_silence_max_only_while_its_node_replies_to_ping() {
+    let pings = AtomicUsize::new(0);
+    let node = MockNode::start(move |words| {
+        let replies = is_command(words, "PING") && pings.fetch_add(1, Ordering::SeqCst) < 2;
+        if replies { MockAction::reply("+PONG\r\n") } else { MockAction::Ignore }
+    })
+    .await;
+    let builder = node.client_builder().silence_max(Duration::from_millis(200)).deadline(Duration::from_secs(60));
+    let client = builder.build().await.expect("a node");
+    let error = client.cmd(Cmd::new("INVALIDATE").arg("user:")).await.expect_err("no reply");
+    assert!(matches!(error, ClientError::MaybeExecuted { reason: LinkError::Silent(_), .. }), "{error}");
+    assert!(node.command_count() > 2, "the call has ended before the node stopped replying");
 }

@@ -126,6 +126,41 @@ async fn a_pipeline_follows_redirections_of_single_commands() {
 }
 
 #[tokio::test]
+async fn pipelines_transactions_and_blocking_commands_follow_ask() {
+    let (old, new) = (listen().await, listen().await);
+    let (old_addr, new_addr) = (old.local_addr().expect("old"), new.local_addr().expect("new"));
+    let old = MockNode::serve(old, move |words| match words[0].as_str() {
+        "CLUSTER" => MockAction::reply(single_owner_slots_reply(old_addr)),
+        "MULTI" => MockAction::reply("+OK\r\n"),
+        "EXEC" => MockAction::reply("-EXECABORT discarded\r\n"),
+        _ if words.iter().any(|word| word == "stays") => MockAction::reply("+old\r\n"),
+        _ => MockAction::reply(format!("-ASK 12182 {new_addr}\r\n")),
+    });
+    let history = parking_lot::Mutex::new(String::new());
+    let _new = MockNode::serve(new, move |words| {
+        if is_command(words, "CLUSTER") {
+            return MockAction::reply(single_owner_slots_reply(old_addr));
+        }
+        let mut history = history.lock();
+        let reply = match words[0].as_str() {
+            "ASKING" | "MULTI" => "+OK\r\n".to_owned(),
+            _ if history.ends_with("ASKING ") => format!("+{}\r\n", words[1]),
+            _ if history.ends_with("ASKING MULTI ") => "+QUEUED\r\n".to_owned(),
+            "EXEC" if history.ends_with("ASKING MULTI GET ") => "*1\r\n+executed\r\n".to_owned(),
+            _ => format!("-MOVED 12182 {old_addr}\r\n"),
+        };
+        history.extend([words[0].as_str(), " "]);
+        MockAction::reply(reply)
+    });
+    let client = old.client_builder().build().await.expect("a topology");
+    let values = client.pipeline(["{foo}1", "stays", "{foo}2"].map(cmd::get::<String>)).await.expect("a pipeline");
+    assert_eq!(values, ["{foo}1", "old", "{foo}2"]);
+    assert_eq!(client.transaction(cmd::get::<String>("foo")).await.expect("a transaction"), "executed");
+    assert_eq!(client.query::<String>(Cmd::new("BLPOP").arg("foo").arg(1)).await.expect("BLPOP"), "foo");
+    assert_eq!(client.get::<String>("foo").await.expect("GET"), "foo");
+}
+
+#[tokio::test]
 async fn where_owners_point_at_each_other_an_entry_finds_the_way() {
     let (main, a, b) = (listen().await, listen().await, listen().await);
     let main_addr = main.local_addr().expect("main");
