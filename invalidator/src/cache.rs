@@ -20,13 +20,13 @@ const KEYS_PER_PIPELINE: usize = 2000;
 /// has the deletion.
 const REPLICA_ACK_TIME_MAX: Duration = Duration::from_millis(900);
 const DELETE_ATTEMPTS: usize = 5;
-/// The timeout is long, because INVALIDATE visits every key of the database.
+/// The timeout is long, because INVALIDATE visits every key of the database. The client detects a frozen node
+/// within 20 s regardless.
 const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(crate) struct Cache<'a> {
     config: &'a Config,
-    for_keys: Client,
-    for_prefixes: Client,
+    client: Client,
 }
 
 impl<'a> Cache<'a> {
@@ -45,13 +45,11 @@ impl<'a> Cache<'a> {
                 builder = builder.tls_name(name);
             }
         }
-        let patient = builder.clone().deadline(INVALIDATE_TIMEOUT).silence_max(INVALIDATE_TIMEOUT);
-        let for_prefixes = patient.build_lazy().map_err(ClientError::from)?;
-        let cache = Self { config, for_keys: builder.build().await?, for_prefixes };
+        let cache = Self { config, client: builder.build().await? };
         cache.check_no_overlap_with_kept_keys().await?;
         for template in config.tables.values().flat_map(|table| &table.keys) {
             // Check the permission for RELEASE. With an invalid token the command changes nothing.
-            cache.for_keys.cmd(Cmd::new("RELEASE").arg(&template.head).arg("void")).await?;
+            cache.client.cmd(Cmd::new("RELEASE").arg(&template.head).arg("void")).await?;
         }
         Ok(cache)
     }
@@ -70,9 +68,9 @@ impl<'a> Cache<'a> {
             let commands =
                 Vec::from_iter(keys.iter().map(|key| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<i64>()));
             let began = Instant::now();
-            if self.for_keys.pipeline(commands).await?.contains(&0) {
+            if self.client.pipeline(commands).await?.contains(&0) {
                 // Fall back to DEL: an owner of version 0.1 does not support `RELEASE … ALL`.
-                self.for_keys.del(keys).await?;
+                self.client.del(keys).await?;
             }
             if began.elapsed() < REPLICA_ACK_TIME_MAX {
                 metrics::DELETIONS.add(keys.len() as u64);
@@ -83,9 +81,15 @@ impl<'a> Cache<'a> {
     }
 
     pub(crate) async fn invalidate(&self, prefixes: BTreeSet<&str>) -> Result<()> {
+        let patient = self.client.with_deadline(INVALIDATE_TIMEOUT);
         for prefix in prefixes {
             self.check_no_overlap_with_kept_keys().await?;
-            let keys: u64 = self.for_prefixes.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
+            let send = || patient.query::<u64>(Cmd::new("INVALIDATE").arg(prefix));
+            let keys = match send().await {
+                // Retry with this client, which knows the other members. The lost node may be the only seed.
+                Err(ClientError::MaybeExecuted { .. }) => send().await?,
+                reply => reply?,
+            };
             tracing::info!(prefix, keys, "invalidated");
             metrics::PREFIX_INVALIDATIONS.add(1);
         }
@@ -93,7 +97,7 @@ impl<'a> Cache<'a> {
     }
 
     async fn check_no_overlap_with_kept_keys(&self) -> Result<()> {
-        let setting: HashMap<String, String> = self.for_keys.query(Cmd::new("CONFIG").arg("GET").arg("keep")).await?;
+        let setting: HashMap<String, String> = self.client.query(Cmd::new("CONFIG").arg("GET").arg("keep")).await?;
         for kept in setting.values().flat_map(|words| words.split_whitespace()) {
             let (first, last) = kept.split_once('-').unwrap_or((kept, kept));
             let overlaps = |prefix: &&str| match (first.parse::<u32>(), last.parse()) {
