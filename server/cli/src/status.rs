@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IsTerminal, Write},
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
@@ -14,6 +15,8 @@ use crate::{
 
 /// Time between two updates with `--watch`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long `--wait` waits for a reply even if `--timeout` leaves less time.
+const REPLY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Options of `rondache status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,12 +60,9 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
 
 /// Polls until the cluster is healthy. Retries transient errors, because the node may still be starting.
 fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientError> {
-    let trouble = || match Client::connect_or_find_demo(target).and_then(|(mut client, _)| client.status()) {
-        Err(error) if error.is_transient() => Ok(Some(error.to_string())),
-        asked => asked.map(|status| status.unhealthy_reason()),
-    };
     let (began, mut told) = (Instant::now(), String::new());
-    while let Some(trouble) = trouble()? {
+    let time_left = || timeout.saturating_sub(began.elapsed());
+    while let Some(trouble) = unhealthy_reason(target, time_left().max(REPLY_TIMEOUT_MIN))? {
         if began.elapsed() >= timeout {
             return Err(ClientError::TimedOut(trouble));
         }
@@ -70,7 +70,20 @@ fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientEr
             let _ = writeln!(io::stderr(), "waiting: {trouble}");
             told = trouble;
         }
-        thread::sleep(REFRESH_INTERVAL);
+        thread::sleep(REFRESH_INTERVAL.min(time_left()));
     }
     Ok(())
+}
+
+/// Asks the node once. Uses a thread, so that `timeout` covers all steps: resolving, connecting, login and the reply.
+fn unhealthy_reason(target: &Target, timeout: Duration) -> Result<Option<String>, ClientError> {
+    let ((sender, reply), asked) = (mpsc::sync_channel(1), target.clone());
+    thread::spawn(move || {
+        let _ = sender.send(Client::connect_or_find_demo(&asked).and_then(|(mut client, _)| client.status()));
+    });
+    match reply.recv_timeout(timeout) {
+        Ok(Err(error)) if error.is_transient() => Ok(Some(error.to_string())),
+        Ok(status) => Ok(status?.unhealthy_reason()),
+        Err(_) => Ok(Some(format!("{} has not replied", target.node))),
+    }
 }

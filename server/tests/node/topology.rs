@@ -164,8 +164,11 @@ fn status_fails_at_a_node_without_a_cluster() {
 fn tools_stop_waiting_at_their_timeout() {
     let cluster = ClusterProcess::start(2, &["--suspicion-timeout", "60s"]);
     cluster.nodes[1].freeze();
+    let frozen = run_cli_tool(cluster.nodes[1].port(), "status", &["--wait", "--timeout=1s"]);
+    assert!(String::from_utf8_lossy(&frozen.stderr).contains("has not replied"), "{frozen:?}");
     let port = cluster.nodes[0].port();
     for output in [
+        frozen,
         run_cli_tool(1, "status", &["--wait", "--timeout=1s"]),
         run_cli_tool(port, "leave", &["--timeout=1s"]),
         run_cli_tool(port, "stop", &["--cluster", "--timeout=1s"]),
