@@ -1,6 +1,6 @@
 //! The cluster's status as text for the terminal.
 
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::{array, collections::BTreeSet, fmt::Write as _, ops::Range};
 
 use rondache_cluster::member::WEIGHT_ONE;
 use rondache_config::sizes::human_size;
@@ -11,6 +11,8 @@ use crate::client::ClientError;
 
 /// Characters of a bar.
 const BAR_LEN: usize = 20;
+/// Characters of a line in a standard terminal.
+const LINE_LEN_MAX: usize = 80;
 
 /// The whole report.
 #[must_use]
@@ -98,8 +100,29 @@ fn member_tables(status: &ClusterStatus) -> String {
     let has_weights = status.known_members().any(|(_, member)| member.weight != WEIGHT_ONE);
     let identities = status.known_members().map(|(place, member)| identity_row(member, mark(place), has_weights));
     let contents = status.known_members().map(|(place, member)| usage_row(member, mark(place)));
-    format_table(["", "MEMBER", "ADDRESS", "STATE", "ZONE", "WEIGHT", "SHARE", "VERSION"], identities)
-        + &format_table(["", "MEMBER", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"], contents)
+    wrap_table(["", "MEMBER", "ADDRESS", "STATE", "ZONE", "WEIGHT", "SHARE", "VERSION"], identities)
+        + &wrap_table(["", "MEMBER", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"], contents)
+}
+
+/// Formats a table of members. Columns that do not fit into a line continue in another table, which repeats the first
+/// two columns. Names are never shortened, because `rondache forget` needs them.
+fn wrap_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
+    const REPEATED: usize = 2;
+    let rows = Vec::from_iter(rows);
+    let part = |columns: Range<usize>| {
+        let is_shown = |column| column < REPEATED || columns.contains(&column);
+        let cells =
+            |row: &[String; LEN]| array::from_fn(|at| if is_shown(at) { row[at].clone() } else { String::new() });
+        format_table(heads, rows.iter().map(cells))
+    };
+    let (mut text, mut first) = (String::new(), REPEATED);
+    for column in (REPEATED + 1..LEN).filter(|column| rows.iter().any(|row| !row[*column].is_empty())) {
+        if part(first..column + 1).lines().any(|line| line.chars().count() > LINE_LEN_MAX) {
+            text.push_str(&part(first..column));
+            first = column;
+        }
+    }
+    text + &part(first..LEN)
 }
 
 /// Formats a table with aligned columns, followed by an empty line.
@@ -211,15 +234,23 @@ mod tests {
     fn status_of_pods_fits_into_80_columns() {
         let mut pods = three_nodes();
         for pod in &mut pods.members {
-            (pod.name, pod.zone) = ("cache-rondache-10".to_owned(), "eu-west-1a".to_owned());
+            pod.zone = "ap-southeast-2a".to_owned();
             pod.addrs.client = "10.244.100.100:6379".parse().unwrap();
             (pod.slots_planned, pod.keys, pod.lag_ms) = (4096, Some(10_000_000), Some(10));
             (pod.memory_bytes, pod.memory_bytes_max) = (Some(700 << 20), Some(768 << 20));
         }
         pods.members[2].state = MemberState::Dead;
         (pods.rebalancing.slots_left, pods.cluster_version, pods.upgrade_delay_ms) = (10_000, 1, Some(3_600_000));
-        let text = status(&pods);
-        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+        for name_len in 1..=56 {
+            for (pod, letter) in pods.members.iter_mut().zip(["a", "b", "c"]) {
+                pod.name = letter.repeat(name_len);
+            }
+            let text = status(&pods);
+            assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+            for head in ["ADDRESS", "STATE", "ZONE", "SHARE", "VERSION", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"] {
+                assert_eq!(text.matches(head).count(), 1, "{head} in {text}");
+            }
+        }
     }
 
     #[test]
