@@ -1,10 +1,10 @@
 //! `dump.rdb` on a single node.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
 use rondache_test_kit::{
     process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
-    programs::print_skip_reason,
+    programs::{self, print_skip_reason},
 };
 
 use super::{
@@ -93,6 +93,25 @@ fn import_of_a_damaged_file_writes_nothing() {
     let (is_ok, output) = run_cli(&format!("import {} --node {}", path.display(), node.addr()));
     assert!(!is_ok && output.contains("bad.rdb: its checksum is wrong"), "{output}");
     node.connect_raw().assert_reply("DBSIZE", ":0|");
+}
+
+#[test]
+fn rediscli_auth_goes_to_a_node_only_if_it_needs_a_login_and_is_the_only_server() {
+    let (open, folder) = (NodeProcess::start_standalone(&[]), tempfile::tempdir().unwrap());
+    let locked = NodeProcess::start_standalone(&["--requirepass", "word"]);
+    let run = |node: &NodeProcess, line: &str| {
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).arg(format!("--node={}", node.addr()));
+        programs::run(command.env("REDISCLI_AUTH", "word"), b"")
+    };
+    let file = folder.path().join("keys.rdb").display().to_string();
+    for line in [format!("export --replace {file}"), format!("import {file}"), "weight".to_owned()] {
+        for output in [run(&open, &line), run(&locked, &line)] {
+            assert!(output.status.success(), "{line}: {output:?}");
+        }
+    }
+    let output = run(&locked, &format!("import redis://{}", locked.addr()));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("NOAUTH"), "{output:?}");
 }
 
 #[test]

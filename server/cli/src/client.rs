@@ -161,13 +161,22 @@ impl Client {
             value_len: 0,
             patience: REPLY_TIMEOUT,
         };
-        if let Some(password) = &target.password {
+        let password = match (&target.password, &target.fallback_password) {
+            (None, Some(fallback)) if target.user.is_some() || client.needs_login()? => Some(fallback),
+            (password, _) => password.as_ref(),
+        };
+        if let Some(password) = password {
             match &target.user {
                 Some(user) => client.query(&["AUTH", user, password])?,
                 None => client.query(&["AUTH", password])?,
             };
         }
         Ok(client)
+    }
+
+    fn needs_login(&mut self) -> Result<bool, ClientError> {
+        self.send(&Requests::single(&[b"PING"]))?;
+        Ok(self.receive()?.as_error().is_some_and(|error| error.starts_with(b"NOAUTH")))
     }
 
     /// Connects like [`Client::connect`]. If `--node` was not given and the default address is unreachable, tries the

@@ -72,6 +72,9 @@ pub struct Target {
     pub(crate) is_default: bool,
     /// The node's password, if it has one.
     pub password: Option<String>,
+    /// `REDISCLI_AUTH`. It may be meant for another server, so it is sent only if a login is needed and `password` is
+    /// `None`.
+    pub(crate) fallback_password: Option<String>,
     /// The user that the password belongs to. `None`: the default user.
     pub user: Option<String>,
     /// `None`: the port has no TLS.
@@ -117,27 +120,24 @@ pub fn parse(
         return Ok(invocation(Box::new(Settings::from_sources(args, environment)?)));
     }
     let matches = clap_command().try_get_matches_from(&args)?;
+    let target = |matches| parse_target(matches, &environment);
     Ok(match matches.subcommand() {
         Some(("demo", matches)) => Invocation::Demo(DemoOptions {
             nodes: matches.get_one("nodes").copied().unwrap_or(DEMO_NODES),
             port: matches.get_one("port").copied().unwrap_or(DEMO_PORT),
         }),
         Some(("status", matches)) => Invocation::Status(StatusOptions {
-            target: parse_target(matches)?,
+            target: target(matches)?,
             watches: matches.get_flag("watch"),
             wait: matches.get_flag("wait").then(|| parse_timeout(matches)),
             is_json: matches.get_flag("json"),
         }),
-        Some(("doctor", matches)) => Invocation::Doctor(parse_target(matches)?),
-        Some(("advise", matches)) => Invocation::Advise(parse_target(matches)?, matches.get_flag("json")),
-        Some(("leave", matches)) => {
-            Invocation::Order(AdminCommand::Leave(parse_target(matches)?, parse_timeout(matches)))
-        }
-        Some(("stop", matches)) => {
-            Invocation::Order(AdminCommand::Stop(parse_target(matches)?, parse_timeout(matches)))
-        }
+        Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
+        Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
+        Some(("leave", matches)) => Invocation::Order(AdminCommand::Leave(target(matches)?, parse_timeout(matches))),
+        Some(("stop", matches)) => Invocation::Order(AdminCommand::Stop(target(matches)?, parse_timeout(matches))),
         Some((name @ ("import" | "export"), matches)) => {
-            let transfer = transfer::grammar::parse(name == "export", parse_target(matches)?, matches);
+            let transfer = transfer::grammar::parse(name == "export", target(matches)?, matches);
             Invocation::Transfer(Box::new(
                 transfer.map_err(|problem| clap_command().error(ErrorKind::InvalidValue, problem))?,
             ))
@@ -145,14 +145,14 @@ pub fn parse(
         Some(("forget", matches)) => {
             let members = matches.get_many::<String>("member").into_iter().flatten().cloned().collect();
             Invocation::Order(AdminCommand::Forget {
-                target: parse_target(matches)?,
+                target: target(matches)?,
                 members,
                 is_forced: matches.get_flag("force"),
             })
         }
         Some(("weight", matches)) => {
             let weight: Option<&String> = matches.get_one("weight");
-            Invocation::Order(AdminCommand::Weight(parse_target(matches)?, weight.cloned()))
+            Invocation::Order(AdminCommand::Weight(target(matches)?, weight.cloned()))
         }
         Some(("secret", _)) => Invocation::Secret,
         Some(("completions", matches)) => {
@@ -177,7 +177,7 @@ fn parse_timeout(matches: &ArgMatches) -> Duration {
     Duration::from_millis(matches.get_one("timeout").copied().unwrap_or_default())
 }
 
-fn parse_target(matches: &ArgMatches) -> Result<Target, ConfigError> {
+fn parse_target(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Result<Target, ConfigError> {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = |name| text(name).map(PathBuf::from);
     let tls = path("cacert").map(|authorities| TargetTls {
@@ -190,10 +190,12 @@ fn parse_target(matches: &ArgMatches) -> Result<Target, ConfigError> {
         Err(error) => Err(ConfigError::File { path: path.into(), source: std::io::Error::other(error) }),
     };
     let password = text("password").filter(|word| !word.is_empty()).map(Ok);
+    let fallback = environment.iter().find(|(name, value)| name == "REDISCLI_AUTH" && !value.is_empty());
     Ok(Target {
         node: text("node").unwrap_or_default(),
         is_default: matches.value_source("node") == Some(ValueSource::DefaultValue),
         password: password.or_else(|| text("password-file").map(from_file)).transpose()?,
+        fallback_password: fallback.map(|(_, value)| value.to_string_lossy().into_owned()),
         user: text("user"),
         tls,
     })
@@ -202,7 +204,14 @@ fn parse_target(matches: &ArgMatches) -> Result<Target, ConfigError> {
 impl Target {
     /// A node of a demo.
     pub fn of_demo(port: u16) -> Self {
-        Self { node: format!("127.0.0.1:{port}"), is_default: false, password: None, user: None, tls: None }
+        Self {
+            node: format!("127.0.0.1:{port}"),
+            is_default: false,
+            password: None,
+            fallback_password: None,
+            user: None,
+            tls: None,
+        }
     }
 }
 

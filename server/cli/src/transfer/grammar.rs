@@ -55,7 +55,7 @@ pub(crate) fn commands() -> [Command; 2] {
 
 /// # Errors
 /// The URL is invalid. The error does not quote the URL, which may contain a password.
-pub(crate) fn parse(is_export: bool, node: Target, matches: &ArgMatches) -> Result<Transfer, String> {
+pub(crate) fn parse(is_export: bool, mut node: Target, matches: &ArgMatches) -> Result<Transfer, String> {
     let other = matches.get_one::<String>("other").map_or("", String::as_str);
     let other = match other.split_once("://") {
         Some(("redis" | "valkey", rest)) => FileOrServer::Server(parse_server_url(rest, false, matches)?),
@@ -68,6 +68,10 @@ pub(crate) fn parse(is_export: bool, node: Target, matches: &ArgMatches) -> Resu
         }
         None => FileOrServer::File(other.into()),
     };
+    if matches!(other, FileOrServer::Server(_)) {
+        // REDISCLI_AUTH is the other server's password, which the node must not get.
+        node.fallback_password = None;
+    }
     let format = is_export.then(|| matches.get_one::<String>("format")).flatten();
     Ok(Transfer {
         node,
@@ -106,6 +110,7 @@ fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<
         node: Endpoint { port: place.port.or(Some(6379)), ..place }.to_string(),
         is_default: false,
         password: decoded(password).or_else(|| text("server-password")),
+        fallback_password: None,
         user: decoded(user),
         tls,
     })
