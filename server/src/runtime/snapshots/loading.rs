@@ -53,7 +53,7 @@ const SHIELDED_DEFAULT_TTL_MS: u64 = 3_600_000;
 /// Why a snapshot cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
-    #[error(transparent)]
+    #[error("{0}{remedy}", remedy = permission_remedy(.0))]
     Io(#[from] io::Error),
     #[error(transparent)]
     File(#[from] FileError),
@@ -70,6 +70,14 @@ pub(crate) enum LoadError {
     /// Not a failure: stops reading, because the rest of the file is not needed.
     #[error("the node is shutting down")]
     Ended,
+}
+
+fn permission_remedy(error: &io::Error) -> String {
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        return String::new();
+    }
+    let user = rustix::process::getuid().as_raw();
+    format!("; let the user {user} read the file (chown {user} FILE), or run as its owner (docker run --user)")
 }
 
 /// The header of a member's snapshot. `None`: a standalone node or another program has written the file.
@@ -296,5 +304,16 @@ impl Loader<'_> {
             }
             false => Ok(false),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_permission_suggests_chown() {
+        let suggests_chown = |kind: io::ErrorKind| LoadError::Io(kind.into()).to_string().contains("chown");
+        assert!(suggests_chown(io::ErrorKind::PermissionDenied) && !suggests_chown(io::ErrorKind::InvalidData));
     }
 }
