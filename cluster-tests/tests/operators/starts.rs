@@ -7,11 +7,14 @@ use std::{
 };
 
 use rondache_test_kit::{
-    process::{NodeProcess, wait_until_slot_tables_agree},
+    process::{NodeProcess, binary, wait_until_slot_tables_agree},
     programs,
 };
 
-use super::{KillOnDrop, PORT, count_existing_keys, fill, network_or_skip, start_on, wait_for_log};
+use super::{
+    KillOnDrop, PORT, REMOTE_ACCESS_FLAGS, count_existing_keys, fill, network_or_skip, start_cluster_on, start_on,
+    wait_for_log, words,
+};
 
 /// Three nodes start a cluster each, and clients write to all of them. `meet` gets a function that lets a node find the
 /// others.
@@ -115,4 +118,21 @@ fn merge_revives_no_key_that_a_former_member_has_deleted() {
     (0..2).for_each(|machine| network.set_hosts_entry(machine, "cache", &all).expect("a hosts file"));
     wait_until_slot_tables_agree(&mut nodes[..2]);
     assert_eq!(count_existing_keys(&nodes[0], 0..100), Some(0));
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn member_restarts_while_its_name_server_is_silent() {
+    let Some(network) = network_or_skip(2) else { return };
+    let mut nodes = start_cluster_on(&network, 2, "");
+    nodes[1].kill();
+    network.drop_incoming_packets(0, "udp dport 53").expect("a filter");
+    let config = format!("nameserver {}\noptions timeout:30\n", network.addr(0));
+    network.write_etc_file(1, "resolv.conf", &config).expect("a file");
+    let flags = format!("{REMOTE_ACCESS_FLAGS} --bind 0.0.0.0 --join a.test,b.test,c.test,d.test,e.test,f.test");
+    let began = Instant::now();
+    nodes[1].start_again_with(network.command(1, &binary()), &words(&flags));
+    nodes[1].wait_until("is in its cluster", |node| node.cluster_id().is_some());
+    assert!(began.elapsed() < Duration::from_secs(30), "{}", nodes[1].log());
+    assert_eq!(nodes[1].cluster_id(), nodes[0].cluster_id());
 }

@@ -3,16 +3,19 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
 
 use rondache_config::settings::Settings;
-use rondache_node::peers::thread::seeds::Seed;
+use rondache_node::peers::thread::seeds::{RESOLVE_TIMEOUT, Seed};
 
 /// How long a start waits for the machine's first address, and how often it checks.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 const NETWORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a machine with one address waits for the resolver. The result only shows whether the seeds are on loopback.
+const RESOLVE_TIMEOUT_WITH_ONE_ADDR: Duration = Duration::from_secs(1);
 
 /// Finds the address to advertise. Uses the host name in `advertise`, if set. A node that listens on all interfaces
 /// uses its address on the route to a seed or to the internet, or else its only address. `None`: the node listens on a
@@ -35,6 +38,7 @@ pub(super) fn find_advertised_ip(settings: &Settings, seeds: &[Seed]) -> io::Res
     let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
     for attempt in 0.. {
         let own = own_addrs(prefers_v6);
+        let seeds = resolve_seeds(seeds, if own.len() > 1 { RESOLVE_TIMEOUT } else { RESOLVE_TIMEOUT_WITH_ONE_ADDR });
         let found = local_ip_from_routes(seeds, prefers_v6).or(own.first().copied().filter(|_| own.len() == 1));
         if found.is_some() || !own.is_empty() || !waits || Instant::now() >= deadline {
             return Ok(found);
@@ -54,10 +58,24 @@ fn own_addrs(is_v6: bool) -> Vec<IpAddr> {
     all.filter(|ip| !ip.is_loopback() && ip.is_ipv6() == is_v6).collect()
 }
 
+/// The addresses of the seeds that resolve within `timeout`. A lookup cannot be cancelled, so each name gets a thread.
+fn resolve_seeds(seeds: &[Seed], timeout: Duration) -> impl Iterator<Item = SocketAddr> {
+    let began = Instant::now();
+    let lookups = Vec::from_iter(seeds.iter().filter(|seed| seed.srv_name().is_none()).map(|seed| {
+        let ((sender, lookup), target) = (mpsc::sync_channel(1), (seed.host.clone(), seed.bus_port));
+        let look_up = move || drop(sender.send(target.to_socket_addrs()));
+        match seed.host.parse::<IpAddr>() {
+            Ok(_) => look_up(),
+            Err(_) => drop(thread::Builder::new().name("resolver".to_owned()).spawn(look_up)),
+        }
+        lookup
+    }));
+    let time_left = move || timeout.saturating_sub(began.elapsed());
+    lookups.into_iter().filter_map(move |lookup| lookup.recv_timeout(time_left()).ok()?.ok()).flatten()
+}
+
 /// The local address on the route to a seed, or else on the default route.
-fn local_ip_from_routes(seeds: &[Seed], prefers_v6: bool) -> Option<IpAddr> {
-    let seeds = seeds.iter().filter(|seed| seed.srv_name().is_none());
-    let seeds = seeds.flat_map(|seed| (seed.host.as_str(), seed.bus_port).to_socket_addrs().ok()).flatten();
+fn local_ip_from_routes(seeds: impl Iterator<Item = SocketAddr>, prefers_v6: bool) -> Option<IpAddr> {
     // Use addresses that are reserved for documentation to find the default route. No packet is sent to them.
     let beyond: [IpAddr; 2] =
         [Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(), Ipv4Addr::new(192, 0, 2, 1).into()];

@@ -27,7 +27,7 @@ use tokio::{
 
 use super::{
     net::JoinedAs,
-    resolve::resolve,
+    resolve::{ResolvedSeeds, resolve},
     seeds::{BootstrapDecider, Seed, SeedProbeResult},
 };
 use crate::peers::{
@@ -143,7 +143,11 @@ impl ClusterSearch {
         let (mut pause, began) = (SEED_RETRY_BACKOFF_MIN, Instant::now());
         let mut mentioned: Option<Instant> = None;
         loop {
-            let mut round = self.run_search_round(&credentials, &me, own, FORMER_MEMBERS_PER_ROUND, &[]).await;
+            let seeds = tokio::select! {
+                seeds = resolve(&self.seeds) => seeds,
+                Some(welcome) = self.rejoin_without_seeds(&credentials, &me) => return welcome,
+            };
+            let mut round = self.run_search_round(seeds, &credentials, &me, own, FORMER_MEMBERS_PER_ROUND, &[]).await;
             let clusters = round.members.iter().map(|(_, cluster)| cluster);
             if let Some(best) = clusters.max_by_key(|cluster| (Some(cluster.facts.id) == own, cluster.merge_priority()))
             {
@@ -190,13 +194,28 @@ impl ClusterSearch {
         }
     }
 
+    /// Asks the former members until one admits this node. Runs while the resolver is slow. It never starts a cluster,
+    /// because the seeds may still lead to one. `None`: this node was never in a cluster.
+    async fn rejoin_without_seeds(&self, credentials: &Arc<Credentials>, me: &MemberInfo) -> Option<JoinResult> {
+        let own = self.saved.as_ref()?.facts.id;
+        loop {
+            sleep(SEED_RETRY_BACKOFF_MIN).await;
+            let seeds = ResolvedSeeds::default();
+            let mut round =
+                self.run_search_round(seeds, credentials, me, Some(own), FORMER_MEMBERS_PER_ROUND, &[]).await;
+            if let Some(welcome) = round.join_cluster(own, credentials, me).await {
+                return Some(welcome);
+            }
+        }
+    }
+
     /// Polls the seeds and former members after the node has joined, and rejoins any lost part of its own cluster that
     /// it finds. Skips the addresses of live members.
     pub(super) async fn poll_seeds(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> SeedPoll {
         let own = credentials.facts().map(|facts| facts.id);
-        let mut round = self
-            .run_search_round(&credentials, &me, own, FORMER_MEMBERS_PER_ROUND_AFTER_JOIN, &view.bus_addrs_except(&[]))
-            .await;
+        let (seeds, known) = (resolve(&self.seeds).await, view.bus_addrs_except(&[]));
+        let mut round =
+            self.run_search_round(seeds, &credentials, &me, own, FORMER_MEMBERS_PER_ROUND_AFTER_JOIN, &known).await;
         round.members.retain(|(_, cluster)| cluster.members.first().is_some_and(|info| !view.is_alive(&info.identity)));
         let welcome = match own {
             Some(own) => round.join_cluster(own, &credentials, &me).await,
@@ -213,14 +232,15 @@ impl ClusterSearch {
     /// Asks the seeds, and up to `members_max` former members. Skips the addresses in `known`.
     async fn run_search_round(
         &self,
+        seeds: ResolvedSeeds,
         credentials: &Arc<Credentials>,
         me: &MemberInfo,
         own: Option<ClusterId>,
         members_max: usize,
         known: &[SocketAddr],
     ) -> SearchRound {
-        let mut round = SearchRound::default();
-        let mut seeds = resolve(&self.seeds, &mut round.troubles).await;
+        let mut round = SearchRound { troubles: seeds.troubles, ..SearchRound::default() };
+        let mut seeds = seeds.addrs;
         // Do not dial a seed that is this node's own address: behind NAT it may be unreachable from here.
         round.found.extend(seeds.extract_if(.., |addr| *addr == me.addrs.bus).map(|_| SeedProbeResult::Itself));
         let former = self.saved.iter().flat_map(|saved| &saved.members).map(|member| member.info.addrs.bus);

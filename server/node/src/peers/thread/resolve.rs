@@ -11,29 +11,43 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, TYPE, rdata::RData};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, lookup_host},
+    task::JoinSet,
     time::timeout,
 };
 
-use super::seeds::Seed;
+use super::seeds::{RESOLVE_TIMEOUT, Seed};
 
-/// Timeout for resolving a seed. The C library waits 5 s for a dead name server before it asks the next.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for one name server's answer.
 const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the bus addresses of all seeds, without duplicates. Adds a text to `troubles` for each seed that fails.
-pub(super) async fn resolve(seeds: &[Seed], troubles: &mut Vec<String>) -> Vec<SocketAddr> {
-    let mut addrs = Vec::new();
-    for seed in seeds {
-        match timeout(RESOLVE_TIMEOUT, resolve_seed_into(seed, &mut addrs)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => troubles.push(format!("{} cannot be resolved: {error}", seed.host)),
-            Err(_) => troubles.push(format!("{} does not resolve in time", seed.host)),
-        }
+/// The result of resolving all seeds.
+#[derive(Debug, Default)]
+pub(super) struct ResolvedSeeds {
+    /// The bus addresses, without duplicates.
+    pub(super) addrs: Vec<SocketAddr>,
+    /// A text for each seed that has failed.
+    pub(super) troubles: Vec<String>,
+}
+
+/// Resolves all seeds at the same time, so that their timeouts do not add up.
+pub(super) async fn resolve(seeds: &[Seed]) -> ResolvedSeeds {
+    let mut lookups = JoinSet::from_iter(seeds.iter().cloned().map(|seed| async move {
+        let mut addrs = Vec::new();
+        let trouble = match timeout(RESOLVE_TIMEOUT, resolve_seed_into(&seed, &mut addrs)).await {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => Some(format!("{} cannot be resolved: {error}", seed.host)),
+            Err(_) => Some(format!("{} does not resolve in time", seed.host)),
+        };
+        (addrs, trouble)
+    }));
+    let mut resolved = ResolvedSeeds::default();
+    while let Some(Ok((addrs, trouble))) = lookups.join_next().await {
+        resolved.addrs.extend(addrs);
+        resolved.troubles.extend(trouble);
     }
-    addrs.sort_unstable();
-    addrs.dedup();
-    addrs
+    resolved.addrs.sort_unstable();
+    resolved.addrs.dedup();
+    resolved
 }
 
 async fn resolve_seed_into(seed: &Seed, addrs: &mut Vec<SocketAddr>) -> io::Result<()> {

@@ -4,13 +4,15 @@
 //! `CLUSTER NODES`: `HOST`, `HOST:PORT`, `HOST:PORT@BUSPORT`. `dnssrv+NAME` stands for the SRV
 //! records of a name. Names are resolved again for every attempt.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
 use rondache_config::ports::{BUS_OFFSET, Endpoint};
 use rondache_protocol::bus::identity::Identity;
 
 /// The client port if none is given.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
+/// Timeout for resolving a seed. The C library waits 5 s for a dead name server before it asks the next.
+pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 /// In how many consecutive rounds the seeds must agree that there is no cluster. Together the rounds take about a
 /// second. In that time the seeds of a fleet that starts at once can find each other.
 const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
