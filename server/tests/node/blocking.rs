@@ -4,6 +4,7 @@ use redis::Value;
 use rondache_test_kit::{
     lines::{call, expect_error, receive, receive_as, send, send_and_wait_until_blocked, wait_until_blocked},
     process::NodeProcess,
+    wire::Wire,
 };
 
 fn strings(words: &[&str]) -> Vec<String> {
@@ -206,4 +207,35 @@ fn invalid_timeouts_are_refused() {
     assert!(expect_error(&mut client, "BLPOP l -1").contains("timeout is negative"));
     assert!(expect_error(&mut client, "BLMPOP x 1 l LEFT").contains("timeout is not a float or out of range"));
     assert!(expect_error(&mut client, "BLMOVE a b LEFT LEFT 9223372036854775808").contains("timeout is out of range"));
+}
+
+/// Sends a BLPOP behind a reply that fills the socket, and then an `ECHO 1`, which the node reads ahead.
+fn block_after_reading_ahead(node: &mut NodeProcess) -> Wire {
+    let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
+    other.query(&["SET", "big", &"v".repeat(16 << 20)]);
+    wire.send("GET big|BLPOP jobs 0");
+    wire.transport().peek(&mut [0]).expect("the start of the reply");
+    wire.send("ECHO 1");
+    // The three requests have 75 bytes.
+    node.wait_until("reads ahead", |_| other.query_text("CLIENT LIST").contains(" tot-net-in=75 "));
+    wire.reply().expect("the value");
+    wait_until_blocked(&mut node.connect(), 1);
+    wire
+}
+
+#[test]
+fn client_that_ends_after_the_node_has_read_ahead_pops_nothing() {
+    let mut node = NodeProcess::start_standalone(&[]);
+    drop(block_after_reading_ahead(&mut node));
+    wait_until_blocked(&mut node.connect(), 0);
+    node.connect_raw().assert_reply("RPUSH jobs a|LLEN jobs", ":1|:1|");
+}
+
+#[test]
+fn input_of_a_blocked_client_follows_what_was_read_ahead() {
+    let mut node = NodeProcess::start_standalone(&[]);
+    let mut wire = block_after_reading_ahead(&mut node);
+    wire.send("ECHO 2");
+    node.connect_raw().assert_reply("RPUSH jobs a", ":1|");
+    wire.expect("*2|$4|jobs|$1|a|$1|1|$1|2|");
 }

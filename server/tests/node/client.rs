@@ -193,3 +193,17 @@ fn pause_of_writes_lets_scripts_without_writes_run() {
     let eval = r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##;
     wire.assert_reply(&format!("CLIENT PAUSE 600000 WRITE|{eval}|MULTI|{eval}|EXEC"), "+OK|:7|+OK|+QUEUED|*1|:7|");
 }
+
+#[test]
+fn client_that_writes_while_its_replies_wait_is_not_idle() {
+    let mut node = NodeProcess::start_standalone(&[]);
+    let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
+    let list = format!("CLIENT LIST ID {}", wire.query_text("CLIENT ID"));
+    other.query(&["SET", "big", &"v".repeat(16 << 20)]);
+    wire.send("GET big");
+    node.wait_until("sees an idle client", |_| !other.query_text(&list).contains(" idle=0 "));
+    node.wait_until("sees an active client", |_| {
+        wire.send("PING");
+        other.query_text(&list).contains(" idle=0 ")
+    });
+}

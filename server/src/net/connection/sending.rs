@@ -83,7 +83,10 @@ impl Connection {
                 self.transport.poll_readable(cx).map(|ready| ready.and_then(|()| self.transport.try_read(&mut chunk)));
             self.read_ahead.extend(Some(chunk).filter(|chunk| !chunk.is_empty()));
             match read {
-                Poll::Ready(Ok(len @ 1..)) => with_worker(|worker| self.count_received(worker, len)),
+                Poll::Ready(Ok(len @ 1..)) => {
+                    self.session.client.active_ms.store(clock::unix_ms(), Relaxed);
+                    with_worker(|worker| self.count_received(worker, len));
+                }
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
                 _ => return,
             }

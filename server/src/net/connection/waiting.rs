@@ -19,16 +19,21 @@ use tokio::time::Instant;
 use super::Connection;
 use crate::{
     net::transport::Transport,
-    remote::{batch::write_failure, worker::with_worker},
+    remote::{
+        batch::write_failure,
+        worker::{READ_BUF_LEN, with_worker},
+    },
 };
 
-/// While a command is blocked, at most this many bytes are read from the client. That is enough to notice that the
-/// connection was closed.
+/// While a command is blocked, at most this many bytes are read from the client. A close that follows more input
+/// is noticed only after the wait.
 const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
 
 impl Connection {
     pub(super) fn may_read_while_blocked(&self) -> bool {
-        self.pending.len() < READ_WHILE_BLOCKED_MAX && self.read_ahead.is_empty()
+        // Only the last chunk can be partly filled.
+        let ahead = self.read_ahead.back().map_or(0, |last| (self.read_ahead.len() - 1) * READ_BUF_LEN + last.len());
+        self.pending.len() + ahead < READ_WHILE_BLOCKED_MAX
     }
 
     /// Waits for the reply of a blocked command, and sends it. If the slot moves, puts the command back into `pending`
@@ -171,6 +176,7 @@ impl Connection {
             Ok(0) => false,
             Ok(len) => {
                 with_worker(|worker| self.count_received(worker, len));
+                self.pending.extend(self.read_ahead.drain(..).flatten());
                 self.pending.extend_from_slice(&buf[..len]);
                 true
             }
