@@ -1,6 +1,6 @@
 //! CLIENT TRACKING: clients get invalidations for keys that they have read.
 
-use rondache_test_kit::{process::NodeProcess, wire::Wire};
+use rondache_test_kit::{lines::wait_until_blocked, process::NodeProcess, wire::Wire};
 
 const INVALIDATION_PUSH_FOR_K: &str = ">2|$10|invalidate|*1|$1|k|";
 
@@ -116,4 +116,30 @@ fn invalidation_precedes_the_reply_that_a_later_push_causes() {
     reader.assert_reply("GET k|BLPOP q 0", "_|");
     writer.assert_reply("SET k 1|RPUSH q job", "+OK|:1|");
     reader.expect(&format!("{INVALIDATION_PUSH_FOR_K}*2|$1|q|$3|job|"));
+}
+
+#[test]
+fn reply_follows_all_earlier_invalidations() {
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut reader, mut writer) = (connect_with_tracking(&node, ""), node.connect_raw());
+    // The invalidations are longer than the buffers of the sockets.
+    let keys = Vec::from_iter((0..400).map(|number| format!("{number:04}").repeat(8000)));
+    for key in &keys {
+        reader.query(&["GET", key]);
+    }
+    for key in &keys {
+        writer.query(&["SET", key, "v"]);
+    }
+    reader.send("PING");
+    assert_eq!(reader.read_until("+PONG|").matches("invalidate").count(), keys.len());
+}
+
+#[test]
+fn own_change_hides_no_other_from_a_broadcast_with_noloop() {
+    let node = NodeProcess::start_standalone(&["--threads", "1"]);
+    let mut listener = connect_with_tracking(&node, "BCAST NOLOOP");
+    listener.send("BLPOP k 0");
+    wait_until_blocked(&mut node.connect(), 1);
+    node.connect_raw().assert_reply("RPUSH k a b", ":2|");
+    listener.read_until(INVALIDATION_PUSH_FOR_K);
 }

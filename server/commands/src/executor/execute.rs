@@ -349,8 +349,7 @@ impl<'e, 's> Executor<'e, 's> {
             }
         }
         if !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending() {
-            // Invalidations of keys that were evicted for this command must precede its reply.
-            session.client.mailbox.take(out);
+            write_earlier_messages(session, out);
         }
         self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if is_redirected {
@@ -788,6 +787,19 @@ fn reset_caching_and_deliver_pushes(
     // because invalidations must not overtake its reply.
     if !is_remote && !session.caller.is_node() && session.client.mailbox.has_pending() {
         session.client.mailbox.take(out);
+    }
+}
+
+/// Writes the push messages that precede a command's reply. A tracking client gets all of them, including those for keys
+/// that were evicted for this command: it takes a reply as proof that no earlier invalidation is missing. Other clients
+/// get a part, because slow subscribers share the memory of their messages only while those stay in the mailboxes.
+#[cold]
+fn write_earlier_messages(session: &Session, out: &mut Vec<u8>) {
+    let mailbox = &session.client.mailbox;
+    if session.pushes.tracking.is_some() {
+        mailbox.take_up_to(mailbox.received_count(), out);
+    } else {
+        mailbox.take(out);
     }
 }
 
