@@ -377,3 +377,16 @@ fn client_that_deletes_what_it_finds_expired_serves_those_that_wait() {
     call::<()>(&mut client, "SET page:1 new PX 1000000");
     assert_eq!(receive_as::<String>(&mut waiting), "new");
 }
+
+#[test]
+fn restore_of_a_missing_key_makes_its_token_void() {
+    let node = NodeProcess::start_standalone(&[]);
+    let (mut client, mut wire) = (node.connect(), node.connect_raw());
+    wire.assert_reply("SET source new", "+OK|");
+    let dump: Vec<u8> = redis::cmd("DUMP").arg("source").query(&mut client).unwrap();
+    wire.send("FETCH k|PING");
+    let fetched = wire.read_until("+PONG|");
+    let token = fetched.split('|').find(|part| part.len() == 16).expect("a token");
+    wire.query(&["RESTORE".as_bytes(), b"k", b"0", &dump]);
+    wire.assert_reply(&format!("FILL k {token} old EX 100|GET k"), "$-1|$3|new|");
+}

@@ -192,6 +192,10 @@ impl<'s> Keyspace<'s> {
     /// The key holds another type.
     pub fn stream_or_insert(&mut self, key: &Key<'_>) -> Result<&mut Stream, WrongType> {
         let place = self.locate_and_touch(key).unwrap_or_else(|| {
+            // XGROUP CREATE can add a stream without `notify_change`.
+            if self.is_shielding() {
+                self.invalidate_tokens(key);
+            }
             let entry =
                 EntryBox::of_object(key.bytes, Stream::default().into_object(), None, self.initial_access_bits());
             self.insert_and_locate(key, entry)
