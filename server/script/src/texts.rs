@@ -206,7 +206,10 @@ impl ScriptCache {
 
     /// Drops scripts from EVAL until their texts have at most `bytes_max`.
     pub fn shrink_evaluated_to(&self, bytes_max: usize) {
-        while self.evict_lru_if_full(&mut self.by_digest.lock(), bytes_max) {}
+        // Check the total first, because the search for a script to drop visits all loaded scripts, too.
+        while self.len.load(Relaxed) > bytes_max as u64 && self.evict_lru_if_full(&mut self.by_digest.lock(), bytes_max)
+        {
+        }
     }
 
     fn evict_lru_if_full(&self, scripts: &mut KeyedMap<Digest, Arc<Script>>, bytes_max: usize) -> bool {
