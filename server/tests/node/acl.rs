@@ -275,6 +275,7 @@ fn audit_log_lists_what_concerns_security() {
     );
     app.assert_reply("AUTH app wrong|AUTH app secret|GET b", &format!("{WRONG_PASSWORD_REPLY}+OK|{KEY_DENIED_REPLY}"));
     admin.assert_reply("ACL DELUSER app", ":1|");
+    admin.query(&["EVAL", "redis.call('FLUSHDB')", "0"]);
     let expected = [
         "user-changed app",
         "command acl|setuser",
@@ -287,6 +288,7 @@ fn audit_log_lists_what_concerns_security() {
         "denied get",
         "user-deleted app",
         "command acl|deluser",
+        "command flushdb",
     ];
     let deadline = Instant::now() + Duration::from_secs(20);
     let text = loop {

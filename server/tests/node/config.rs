@@ -142,3 +142,15 @@ fn immutable_setting_is_refused_before_its_file_is_read() {
     let refusal = config_set_error(&mut node.connect(), &["requirepass-file", "/missing"]);
     assert!(refusal.ends_with("can't set immutable config"), "{refusal}");
 }
+
+#[test]
+fn refused_change_reads_no_file_and_logs_no_secret() {
+    let node = NodeProcess::start_standalone(&["--slowlog-log-slower-than", "0"]);
+    let mut wire = node.connect_raw();
+    for name in ["requirepass-file", "cluster-secret-file"] {
+        assert!(wire.query_line(&format!("CONFIG SET {name} /missing")).contains("immutable"), "{name}");
+    }
+    wire.send("CONFIG SET masterauth hush|CONFIG SET requirepas hush|SLOWLOG GET|PING");
+    let replies = wire.read_until("+PONG|");
+    assert!(replies.contains("(redacted)") && !replies.contains("hush"), "{replies}");
+}

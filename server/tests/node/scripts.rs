@@ -1,6 +1,10 @@
 //! Scripts and functions over real sockets.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    io::Read,
+    time::{Duration, Instant},
+};
 
 use redis::{Commands, ErrorKind, RedisResult, Script, ServerErrorKind, Value, cmd};
 use rondache_test_kit::process::NodeProcess;
@@ -157,4 +161,43 @@ fn texts_of_scripts_evict_no_key() {
         wire.query(&["SCRIPT", "LOAD", &script]);
     }
     wire.assert_reply("SET other v|GET k", "+OK|$1|v|");
+}
+
+#[test]
+fn client_gets_every_busy_reply_or_is_closed() {
+    let node = NodeProcess::start_standalone(&["--busy-reply-threshold", "10", "--threads", "1"]);
+    let [mut runner, mut killer, mut silent] = [(); 3].map(|()| node.connect_raw());
+    [&mut runner, &mut killer, &mut silent].into_iter().for_each(|wire| wire.assert_reply("PING", "+PONG|"));
+    runner.send(r#"EVAL "while true do end" 0"#);
+    wait_for("BUSY", || killer.query_line("PING").starts_with("-BUSY").then_some(()));
+    for _ in 0..35 {
+        silent.send_bytes(&b"a\n".repeat(2000));
+        killer.query_line("PING");
+    }
+    assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
+    assert!(runner.read_line().contains("killed"));
+    silent.send("QUIT");
+    let mut replies = String::new();
+    // The node may reset the connection.
+    let _ = silent.reader().read_to_string(&mut replies);
+    assert!(!replies.ends_with("+OK\r\n") || replies.lines().count() == 35 * 2000 + 1);
+}
+
+#[test]
+fn command_takes_as_many_arguments_as_unpack_returns() {
+    let node = NodeProcess::start_standalone(&[]);
+    let script = "local t = {} for i = 1, 7999 do t[i] = i end return redis.call('RPUSH', KEYS[1], unpack(t))";
+    assert_eq!(Script::new(script).key("list").invoke::<u32>(&mut node.connect()).unwrap(), 7999);
+}
+
+#[test]
+fn function_that_is_loaded_between_a_save_and_sigterm_is_saved() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = NodeProcess::start_standalone(&["--dir", dir.path().to_str().unwrap(), "--save", "3600 1"]);
+    let mut wire = node.connect_raw();
+    wait_for("a save", || (wire.query_line("SAVE") == "+OK").then_some(()));
+    wire.query(&["FUNCTION", "LOAD", "#!lua name=late\nredis.register_function('f', function() end)"]);
+    node.terminate();
+    assert!(node.wait().success());
+    assert!(String::from_utf8_lossy(&fs::read(dir.path().join("dump.rdb")).unwrap()).contains("name=late"));
 }

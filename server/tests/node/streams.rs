@@ -308,3 +308,11 @@ fn removal_of_entries_regards_the_groups_as_asked() {
     wire.assert_reply("XDELEX s IDS 2 4|XDELEX s ACKED IDS 1", "-ERR syntax error|-ERR syntax error|");
     wire.assert_reply("XDELEX s IDS 2 4 x|XLEN s", "-ERR Invalid stream ID specified as stream command argument|:1|");
 }
+
+#[test]
+fn count_of_added_entries_stays_within_what_xsetid_accepts() {
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = node.connect_raw();
+    wire.send(&format!("XADD s 1 f v|XSETID s 1 ENTRIESADDED {}|XADD s 2 f v|XINFO STREAM s|PING", i64::MAX));
+    assert!(wire.read_until("+PONG|").contains(&format!("entries-added|:{}|", i64::MAX)));
+}
