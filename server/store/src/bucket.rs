@@ -116,6 +116,11 @@ impl Bucket {
         self.overflow.load(Relaxed) != 0
     }
 
+    /// Whether 255 or more entries have passed this bucket. That does not happen while hashes are evenly spread.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.overflow.load(Relaxed) == u8::MAX
+    }
+
     pub(crate) fn increment_overflow(&self) {
         let count = self.overflow.load(Relaxed);
         self.overflow.store(count.saturating_add(1), Relaxed);

@@ -273,6 +273,7 @@ impl Loader<'_> {
         }
         self.ks.hold_shard(key.shard());
         if self.ks.shard_mut(key.shard()).role(key.slot) == Role::Nothing {
+            self.ks.shard_mut(key.shard()).make_room_for(db, &key);
             self.ks.put_restored(&key, value, ttl);
             if !marks.is_empty() {
                 self.ks.set_marks(&key, marks);

@@ -236,6 +236,12 @@ impl Shard {
         self.db_mut(db).table.reserve(keys);
     }
 
+    /// Makes room for the next key to load, in case the shard gets more keys than were [reserved](Shard::reserve). One
+    /// hash tag can put most keys of a database into one shard.
+    pub fn make_room_for(&mut self, db: usize, key: &Key<'_>) {
+        self.db_mut(db).table.grow_if_crowded(key.hash);
+    }
+
     /// Frees the capacity from [`Shard::reserve`] that was not used.
     pub fn shrink_tables(&mut self) {
         for db in 0..self.db_count() {

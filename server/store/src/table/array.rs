@@ -8,6 +8,10 @@
 //! counts it as an overflow. Removing the entry decrements these counts, so there are no tombstones. (After F14, but
 //! with linear probing, because the processor has usually loaded the next line already.)
 //!
+//! **Crowding.** Keys that are loaded or deleted in hash order cover only a part of the hashes for a while. An array
+//! that is sized by their number has too few buckets in that part, and each operation would probe most of the entries.
+//! So such an array grows early, and shrinks late.
+//!
 //! **Reads without the lock.** The prefetch pass of a batch reads buckets without the shard's lock. For that, each
 //! shard publishes the array of its main table in one word ([`TablePrefetchHint`]). What is read there is only ever
 //! prefetched. After a resize, the new array is published first, and then the old one is freed through crossbeam's
@@ -27,6 +31,9 @@ use crate::{
 
 /// Load factors are fixed-point numbers, in which this value means 100 % full.
 const LOAD_FACTOR_SCALE: usize = 16 * crate::SHARDS;
+
+/// Up to this many entries are quick to probe, even if all have the same home bucket.
+const HARMLESS_CROWD_LEN_MAX: usize = 1024;
 
 /// The position of an entry. Valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,6 +231,16 @@ impl BucketArray {
         }
     }
 
+    /// Grows by one size class if the home bucket of `hash` is crowded.
+    pub(super) fn grow_if_crowded(&mut self, hash: u64) {
+        /// Keys with equal hashes stay crowded at any size, so the growth needs a limit.
+        const ROOM_PER_ENTRY_MAX: usize = 4096;
+        let home = &self.buckets[home_bucket_index(hash, self.buckets.len())];
+        if home.is_crowded() && self.len_max < self.len * ROOM_PER_ENTRY_MAX {
+            self.resize(SizeClass(self.size.0 + 1));
+        }
+    }
+
     /// Removes the entry at an occupied position.
     pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         // SAFETY: the lane is cleared at once, so the address is owned by the returned box alone.
@@ -253,10 +270,23 @@ impl BucketArray {
         if self.size.0 > 0 && self.len * 2 < self.len_max {
             let slots_wanted = (self.len + 1) * LOAD_FACTOR_SCALE / self.load_max as usize * 5 / 4;
             let size = SizeClass::for_buckets(slots_wanted / LANES + 1);
-            if size < self.size {
+            if size < self.size && (self.len <= HARMLESS_CROWD_LEN_MAX || !self.has_dense_end()) {
                 self.resize(size);
             }
         }
+    }
+
+    /// Whether the last or the first buckets are much fuller than the average, as they are while keys are deleted or
+    /// added in hash order.
+    #[cold]
+    fn has_dense_end(&self) -> bool {
+        const END_BUCKETS: usize = 64;
+        /// An end may have this many more entries by chance, however low the average is.
+        const CHANCE_ENTRIES: usize = 20;
+        // Shrinking leaves room for a quarter more than the average.
+        let len_max = self.len * END_BUCKETS / self.buckets.len() * 5 / 4 + CHANCE_ENTRIES;
+        let mut ends = self.buckets.rchunks(END_BUCKETS).take(1).chain(self.buckets.chunks(END_BUCKETS).take(1));
+        ends.any(|end| end.iter().map(|bucket| bucket.occupied().count()).sum::<usize>() > len_max)
     }
 
     /// Calls `visit` for the entries of one bucket whose hash is at or after `position`, and returns the next position.
@@ -510,6 +540,63 @@ mod tests {
             BucketArray::with_size(SizeClass::for_buckets(2000), 1, BucketArray::new(1, shard).load_max).len_max
         };
         assert!((0..crate::SHARDS as u32).map(len_max).is_sorted_by(|a, b| a < b));
+    }
+
+    fn keys_in_hash_order() -> Vec<(u64, [u8; 4])> {
+        let mut keys: Vec<_> = (0..20_000).map(u32::to_le_bytes).map(|key| (hash_key(&key, 1), key)).collect();
+        keys.sort_unstable();
+        keys
+    }
+
+    fn load(table: &mut BucketArray, hash: u64, key: &[u8]) -> Location {
+        table.grow_if_crowded(hash);
+        table.insert(hash, EntryBox::new(key, Payload::Bytes(b""), None, 0), 0)
+    }
+
+    fn assert_near_home(table: &BucketArray, hash: u64, place: Location) {
+        let count = table.bucket_count();
+        let distance = (place.bucket + count - home_bucket_index(hash, count)) % count;
+        assert!(distance * LANES <= HARMLESS_CROWD_LEN_MAX, "{distance} buckets from home with {} entries", table.len);
+    }
+
+    #[test]
+    fn keys_that_are_loaded_in_hash_order_stay_near_their_home() {
+        let mut table = BucketArray::new(1, 0);
+        for (hash, key) in keys_in_hash_order() {
+            let place = load(&mut table, hash, &key);
+            assert_near_home(&table, hash, place);
+        }
+        assert!(table.len_max < table.len * 3 / 2);
+    }
+
+    #[test]
+    fn keys_that_are_deleted_in_hash_order_stay_near_their_home() {
+        let ascending = keys_in_hash_order();
+        for order in [ascending.clone(), ascending.iter().copied().rev().collect()] {
+            let mut table = BucketArray::new(1, 0);
+            table.reserve(order.len());
+            for (hash, key) in &ascending {
+                load(&mut table, *hash, key);
+            }
+            for (hash, key) in order {
+                let place = table.find(hash, &key).expect("it was added");
+                assert_near_home(&table, hash, place);
+                drop(table.remove(hash, place));
+                table.shrink_if_sparse();
+            }
+            assert_eq!(table.bucket_count(), 1);
+        }
+    }
+
+    #[test]
+    fn evenly_filled_table_shrinks_at_once() {
+        let mut table = BucketArray::new(1, 0);
+        table.reserve(200_000);
+        for (hash, key) in keys_in_hash_order() {
+            load(&mut table, hash, &key);
+        }
+        table.shrink_if_sparse();
+        assert!(table.len_max < table.len * 2);
     }
 
     #[test]

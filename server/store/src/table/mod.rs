@@ -138,6 +138,13 @@ impl Table {
         }
     }
 
+    /// Grows if many entries crowd around `hash`. Does nothing in a table that may be divided.
+    pub(crate) fn grow_if_crowded(&mut self, hash: u64) {
+        if self.undivided_len_max == usize::MAX {
+            self.single.grow_if_crowded(hash);
+        }
+    }
+
     /// Removes the entry at an occupied position.
     pub(crate) fn remove(&mut self, hash: u64, place: Location) -> EntryBox {
         match &mut self.parts {
