@@ -16,6 +16,9 @@ use crate::{
 /// The digest of a whole (single-slot) database covers a sample of about this many keys.
 const KEYS_PER_DIGEST: usize = 512;
 const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
+/// The digest of a spread database reads the shard's whole table. Tables beyond this length come from a hash tag with
+/// very many keys, or from more than 130 million keys on one node.
+const DIGEST_TABLE_LEN_MAX: usize = 128 * 1024;
 
 /// Keys that were removed from a shard. They are freed after the lock is released.
 #[derive(Default)]
@@ -63,7 +66,7 @@ impl Shard {
     ///
     /// A whole database is too large to digest under one lock. So its digest covers the number of keys, and only the
     /// keys in one range of hashes. The range is derived from the slot's replication position, which owner and replica
-    /// share. Returns `None` if a value is too large to digest under the lock.
+    /// share. Returns `None` if a value, or the table of a spread database, is too large to digest under the lock.
     pub(crate) fn digest_slot(&self, slot: u16) -> Option<u128> {
         let (mut digest, mut has_large) = (0, false);
         for index in 0..self.db_count() {
@@ -84,6 +87,7 @@ impl Shard {
             };
             match content.database.whole_slot() {
                 Some(_) => content.visit_hash_range(self.position(slot).seq, add),
+                None if content.table.len() > DIGEST_TABLE_LEN_MAX => return None,
                 None => content.entries().filter(|entry| content.database.slot_of(entry.key()) == slot).for_each(add),
             }
         }
@@ -233,4 +237,24 @@ fn digest_stream(stream: &Stream) -> u128 {
         }
     }
     hasher.digest128()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Store, entry::Payload};
+
+    #[test]
+    fn slot_in_a_very_large_table_has_no_digest() {
+        let store = Store::new(1);
+        let key = store.key(0, b"{tag}");
+        let mut shard = store.lock(key.shard());
+        for (numbers, has_digest) in [(0..100, true), (100..DIGEST_TABLE_LEN_MAX + 1, false)] {
+            for number in numbers {
+                let entry = EntryBox::new(format!("{{tag}}{number}").as_bytes(), Payload::Bytes(b""), None, 0);
+                shard.db_mut(0).insert_moved_entry(entry, &store.evictor);
+            }
+            assert_eq!(shard.digest_slot(key.slot).is_some(), has_digest);
+        }
+    }
 }

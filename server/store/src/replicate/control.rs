@@ -415,7 +415,7 @@ impl SlotControl<'_> {
     }
 
     /// Sends the slot's digest to its complete replicas, which compare it with their own. Does nothing if this node is
-    /// not serving the slot, or a value is too large to digest.
+    /// not serving the slot, or the slot is too large to digest.
     pub fn send_digest_to_replicas(&mut self, now_ms: u64) {
         let (slot, state) = (self.slot, self.state());
         if state.role != Role::Owner || state.complete_replicas().next().is_none() {

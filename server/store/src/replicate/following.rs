@@ -158,7 +158,7 @@ impl SlotControl<'_> {
         state.at.epoch == epoch && (listed || !state.is_listed) && self.stop_replicating(false).1
     }
 
-    /// Compares the replica's content with its owner's digest at the same position. A slot with a value that is too
+    /// Compares the replica's content with its owner's digest at the same position. A slot that is too
     /// large to digest counts as equal.
     pub fn verify_digest(&mut self, at: SlotPosition, digest: u128) -> Result<(), Refusal> {
         let state = self.state();
