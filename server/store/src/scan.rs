@@ -148,20 +148,23 @@ impl Keyspace<'_> {
     /// Visits every entry of the selected database, except expired ones.
     pub fn for_each_entry(&mut self, mut visit: impl FnMut(EntryRef<'_>)) {
         for shard in self.shards_of(self.circumstances.db) {
-            self.for_each_entry_of_shard(shard, ShardSlots::ALL, &mut visit);
+            self.visit_entries_of_shard(shard, ShardSlots::ALL, usize::MAX, &mut visit);
         }
     }
 
-    /// Visits every entry of the selected database in some slots of one shard, except expired ones.
-    pub(super) fn for_each_entry_of_shard(
+    /// Visits the entries of the selected database in some slots of one shard, except expired ones. Stops after the
+    /// bucket in which it reaches `count` entries.
+    pub(super) fn visit_entries_of_shard(
         &mut self,
         shard: usize,
         slots: ShardSlots,
+        count: usize,
         mut visit: impl FnMut(EntryRef<'_>),
     ) {
         let mut at = ShardCursor { shard, position: 0 };
-        while at.shard == shard {
-            at = self.scan_chunk(at, slots, &mut ScanBudget { entries: usize::MAX, buckets: usize::MAX }, &mut visit);
+        let mut budget = ScanBudget { entries: count, buckets: usize::MAX };
+        while at.shard == shard && budget.entries > 0 {
+            at = self.scan_chunk(at, slots, &mut budget, &mut visit);
         }
     }
 

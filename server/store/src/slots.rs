@@ -86,44 +86,37 @@ impl Keyspace<'_> {
     pub fn for_each_entry_in(&mut self, slots: &mut SlotMask, mut visit: impl FnMut(EntryRef<'_>)) {
         for index in 0..SHARDS {
             self.hold_shard(index);
-            self.for_each_entry_of_shard(index, slots.keep_owned(index, self.shard(index)), &mut visit);
+            self.visit_entries_of_shard(index, slots.keep_owned(index, self.shard(index)), usize::MAX, &mut visit);
             self.release();
         }
     }
 
-    /// The number of keys of the selected database in a slot, without expired ones.
+    /// The number of keys of the selected database in a slot, including expired ones that are still in memory. 0 if
+    /// this node does not serve the slot.
     pub fn count_keys_in_slot(&mut self, slot: u16) -> usize {
-        let mut count = 0;
-        self.for_each_key_of_shard(usize::from(slot) % SHARDS, |of, _| count += usize::from(of == slot));
-        count
+        let db = self.circumstances.db;
+        self.with_shard(usize::from(slot) % SHARDS, |shard| {
+            let served = shard.served_slots().intersection(ShardSlots::single(slot));
+            shard.db(db).map_or(0, |db| db.len_in_slots(served))
+        })
     }
 
-    /// Up to `count_max` keys of the selected database in a slot.
+    /// Up to `count_max` keys of the selected database in a slot. Skips expired keys, but does not delete them, because
+    /// this node may be a replica.
     pub fn keys_in_slot(&mut self, slot: u16, count_max: usize) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
-        self.for_each_key_of_shard(usize::from(slot) % SHARDS, |of, key| {
-            if keys.len() < count_max && of == slot {
-                keys.push(key.into());
-            }
+        let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Replica);
+        self.visit_entries_of_shard(usize::from(slot) % SHARDS, ShardSlots::single(slot), count_max, |entry| {
+            keys.push(entry.key().into());
         });
+        self.circumstances.role = role;
+        keys.truncate(count_max);
         keys
     }
 
-    /// The number of keys of the selected database in each slot. Reads every key, and locks one shard at a time.
+    /// [`Keyspace::count_keys_in_slot`] for each slot. Locks one shard at a time.
     pub fn count_keys_by_slot(&mut self) -> Vec<u32> {
-        let mut counts = vec![0; usize::from(SLOTS)];
-        for shard in 0..SHARDS {
-            self.for_each_key_of_shard(shard, |slot, _| counts[usize::from(slot)] += 1);
-        }
-        counts
-    }
-
-    /// Visits a shard's keys with their slots. Deletes no expired keys, because this node may be a replica.
-    fn for_each_key_of_shard(&mut self, shard: usize, mut visit: impl FnMut(u16, &[u8])) {
-        let database = self.database();
-        let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Replica);
-        self.for_each_entry_of_shard(shard, ShardSlots::ALL, |entry| visit(database.slot_of(entry.key()), entry.key()));
-        self.circumstances.role = role;
+        (0..SLOTS).map(|slot| self.count_keys_in_slot(slot) as u32).collect()
     }
 }
 
@@ -151,12 +144,12 @@ mod tests {
             ks.release();
         }
         let slot = slot_of(b"a");
-        assert_eq!(ks.count_keys_in_slot(slot), 2);
-        assert_eq!(ks.keys_in_slot(slot, 1).len(), 1);
+        assert_eq!(ks.count_keys_in_slot(slot), ks.len(), "an expired key counts as it does for DBSIZE");
+        assert_eq!([0, 1, 2, 3].map(|count_max| ks.keys_in_slot(slot, count_max).len()), [0, 1, 2, 2]);
         // Another slot of the same shard.
         let neighbour = (usize::from(slot) + SHARDS) % usize::from(SLOTS);
         assert_eq!(ks.count_keys_in_slot(neighbour as u16), 0);
         let counts = ks.count_keys_by_slot();
-        assert_eq!((counts[usize::from(slot)], counts.iter().sum::<u32>()), (2, 2));
+        assert_eq!((counts[usize::from(slot)], counts.iter().sum::<u32>()), (3, 3));
     }
 }

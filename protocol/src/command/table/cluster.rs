@@ -58,7 +58,7 @@ const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
     command("countkeysinslot", 3, "3.0.0")
         .syntax("slot")
         .flags(&[F::STALE])
-        .docs("Counts the keys in a slot.", "O(N) for N keys in a shard"),
+        .docs("Counts the keys in a slot.", "O(1)"),
     command("delslots", -3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("delslotsrange", -4, "7.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("failover", -2, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
@@ -116,7 +116,7 @@ const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
         .syntax("<SLOTSRANGE start end | ORDERBY metric [LIMIT count] [ASC | DESC]>")
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output", "request_policy:all_shards"])
-        .docs("Counts the keys of slots that the node owns.", "O(N) for N keys"),
+        .docs("Counts the keys of slots that the node owns.", "O(N) for N slots"),
     command("slots", 2, "3.0.0")
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
