@@ -55,10 +55,7 @@ const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
         .flags(&[F::ADMIN, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Returns 1 for a member that is suspected or dead, otherwise 0.", "O(N) for N nodes"),
-    command("countkeysinslot", 3, "3.0.0")
-        .syntax("slot")
-        .flags(&[F::STALE])
-        .docs("Counts the keys in a slot.", "O(1)"),
+    command("countkeysinslot", 3, "3.0.0").syntax("slot").flags(&[F::STALE]).docs("Counts the keys in a slot.", "O(1)"),
     command("delslots", -3, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("delslotsrange", -4, "7.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
     command("failover", -2, "3.0.0").flags(MANUAL_MANAGEMENT_FLAGS).docs(UNSUPPORTED_SUMMARY, "O(1)"),
