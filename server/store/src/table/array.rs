@@ -57,7 +57,7 @@ pub(crate) struct BucketArray {
     load_max: u32,
     /// The number of upper hash bits that select this array among the parts of a table. 0: the table is not divided.
     part_bits: u32,
-    seed: u64,
+    pub(super) seed: u64,
 }
 
 /// A table's number of buckets: `(4 + quarter) << doublings`. It fits into one byte next to the array's address.

@@ -219,10 +219,12 @@ impl Table {
     fn divide_into_parts(&mut self) {
         let arrays = (0..PARTS as u32).map(|index| self.single.new_empty_part(PART_BITS, index)).collect();
         let mut parts = Box::new(Parts { arrays, stride: 1, len: 0 });
-        let empty = self.single.new_empty_part(0, 0);
-        std::mem::replace(&mut self.single, empty).drain(|entry, meta| {
-            parts.insert(self.hash(entry.as_ref().key()), entry, meta);
+        // Empty the array in place. Prefetching threads may read it until the next one is published.
+        let seed = self.single.seed;
+        self.single.drain(|entry, meta| {
+            parts.insert(hash_key(entry.as_ref().key(), seed), entry, meta);
         });
+        self.single.shrink_if_sparse();
         self.parts = Some(parts);
     }
 
