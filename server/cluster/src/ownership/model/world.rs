@@ -186,6 +186,18 @@ impl World {
 
     fn send_records(&mut self, from: usize, sent: OutgoingRecords) {
         sent.into_iter().for_each(|(to, record)| self.send(from, to, Packet::Record(record)));
+        (0..self.nodes.len()).for_each(|to| self.drop_refusals_of_earlier_copy(from, to));
+    }
+
+    /// The store ignores the refusal of a record that it sent before the replica's present copy began.
+    fn drop_refusals_of_earlier_copy(&mut self, owner: usize, replica: usize) {
+        let mut sent = self.links.get(&(false, owner, replica)).into_iter().flatten();
+        if sent.any(|packet| matches!(packet, Packet::Record(Record::FillBegin { .. })))
+            && let Some(replies) = self.links.get_mut(&(false, replica, owner))
+        {
+            replies.retain(|reply| !matches!(reply, Packet::Record(Record::Refused { .. })));
+            self.links.retain(|_, queue| !queue.is_empty());
+        }
     }
 
     /// Runs the real [`step`] on a node, and carries out its outputs.
@@ -406,6 +418,7 @@ impl World {
                 let is_owners = row.owner == sender && contains_node(*sees, from);
                 if let Some(reply) = storage.apply(record, identity(to), is_owners, now) {
                     self.links.entry((false, to, from)).or_default().push_back(Packet::Record(reply));
+                    self.drop_refusals_of_earlier_copy(from, to);
                 }
             }
         }
