@@ -14,7 +14,10 @@
 //! them again if the winner dies. The exception is a loser that was frozen: it knows that its data is behind, and
 //! starts the slot empty.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{
+    cmp::{Ordering, Reverse},
+    sync::Arc,
+};
 
 use rondache_protocol::bus::{
     changes::{ChangeList, Kind},
@@ -42,6 +45,18 @@ impl Step<'_> {
         let row = if is_late_handoff { row.with_owner_resigned() } else { row };
         if row.owner != self.context.me && supersedes(&row, self.rival().unwrap_or(self.row)) {
             self.begin_dispute(row);
+        }
+    }
+
+    /// After a freeze, disputes the slot even with a rival whose row is lesser. The rival has served clients meanwhile,
+    /// so this node must not serve before the two have compared their changes.
+    pub(super) fn dispute_after_freeze(&mut self, rival: &Row) {
+        let (mine, witnesses) = (self.row.claim, self.context.witnesses);
+        // With equal confirmations the rival wins this dispute, and an empty beginning must not replace data.
+        let is_rival = rival.claim.firm < mine.firm || mine.provisional > 0 && (mine.is_empty || !rival.claim.is_empty);
+        let was_awake = witnesses.known_before.contains(&rival.owner) && !witnesses.also_frozen.contains(&rival.owner);
+        if self.slot.lacks_proof && is_rival && was_awake && self.rival().is_none() {
+            self.begin_dispute(rival.clone());
         }
     }
 
@@ -140,7 +155,12 @@ impl Step<'_> {
     ) {
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
-        if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
+        let has_won = |rival: &&Row| match rival.claim.firm.cmp(&self.row.claim.firm) {
+            Ordering::Less => rival.owner == from,
+            Ordering::Equal => has_yielded,
+            Ordering::Greater => false,
+        };
+        if let Some(rival) = self.rival().filter(has_won) {
             self.resume_in_new_epoch(&rival.clone());
         }
         if !self.slot.is_serving() || !self.context.is_alive(&from) {

@@ -428,6 +428,9 @@ impl Step<'_> {
     /// Handles a row that another node has sent.
     fn on_row(&mut self, from: Identity, row: Row) {
         if self.slot.is_owner() {
+            if from == row.owner {
+                self.dispute_after_freeze(&row);
+            }
             self.on_row_as_owner(row);
         } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_contested(&row)) {
             if let Some(start) = self.takeover_instead_of_empty_claim(&row) {

@@ -299,6 +299,8 @@ impl Step<'_> {
             // Count the vote as no if the sender sees a former replica alive that this node takes for dead. Confirming
             // would drop that replica, which this node may just not have rediscovered yet after a partition.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
+            // Just after a freeze, ask again. Confirming would drop a former replica whose request to return was ignored.
+            let agrees = agrees && self.freshness_verdict() != Verdict::Wait;
             let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);
             answers.push((from, agrees));

@@ -268,11 +268,11 @@ fn properties_hold_for_four_nodes() {
 #[test]
 #[ignore = ".ci/ignored large"]
 fn properties_hold_within_larger_bounds() {
+    check_all_configurations(2, 1, ExplorationBudget(2, 1, 1));
     check_all_configurations(3, 2, ExplorationBudget(2, 1, 0));
     check_all_configurations(3, 1, ExplorationBudget(2, 1, 0));
     check_all_configurations(4, 1, ExplorationBudget(1, 2, 0));
     check_all_configurations(3, 1, ExplorationBudget(1, 2, 1));
-    check_all_configurations(2, 1, ExplorationBudget(2, 1, 1));
 }
 
 #[test]
