@@ -157,7 +157,7 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             // A takeover needs no quorum, but it asks the slot's holders first. So a quorum may not know that a silent
             // holder serves the slot, unless the quorum includes another holder.
             let holders = || row.holders().filter(|node| known_before.contains(node));
-            let has_ended = |node| matches!((context.standing)(node), Standing::Ended | Standing::Gone);
+            let has_ended = |node| !matches!((context.standing)(node), Standing::Alive | Standing::Missing);
             let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));
             let are_enough = has_answered(&row.owner) || holders().all(has_answered) || does_quorum_know;
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
@@ -173,7 +173,7 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
                 false => Flush(StalenessReason::ServedSince),
                 true if known_before.is_empty() || is_irreplaceable => Serve(FreshnessProof::Alone),
                 true if are_enough && is_gap_covered => Serve(FreshnessProof::InSync),
-                true if writes_need_quorum && !has_quorum => Wait,
+                true if writes_need_quorum && !(has_quorum && are_enough) => Wait,
                 true => Flush(StalenessReason::NoWitness),
             }
         }
