@@ -26,8 +26,11 @@ const RANGES_PER_MESSAGE: usize = 8;
 
 impl Coordinator {
     /// Handles a row that another node has sent.
-    pub(super) fn apply_row_if_newer(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
-        if self.table.row(row.slot).is_none_or(|known| supersedes(&row, &known)) {
+    pub(super) fn on_row(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
+        // After a freeze, an owner must know of any rival, even of one with a lesser row.
+        let is_rival =
+            || from == row.owner && self.owns(row.slot) && self.slots.get(row.slot).is_unproven_after_freeze();
+        if self.table.row(row.slot).is_none_or(|known| supersedes(&row, &known) || is_rival()) {
             self.apply_slot_input(io, row.slot, Input::Row(from, row));
         }
     }
@@ -80,7 +83,7 @@ impl Coordinator {
         for row in theirs.rows.iter().take(DIGEST_RANGE_COUNT).flat_map(|rows| rows.rows()) {
             if let Some(place) = received.get_mut(usize::from(row.slot)) {
                 *place = Some(row.clone());
-                self.apply_row_if_newer(io, from, row);
+                self.on_row(io, from, row);
             }
         }
         let is_newer = |slot: &u16| {

@@ -217,7 +217,7 @@ impl Coordinator {
     /// Handles a message from another member's coordinator.
     pub fn on_message(&mut self, io: &mut Io<'_>, from: Identity, message: CoordinatorMessage) {
         match message {
-            CoordinatorMessage::Rows(rows) => rows.rows().for_each(|row| self.apply_row_if_newer(io, from, row)),
+            CoordinatorMessage::Rows(rows) => rows.rows().for_each(|row| self.on_row(io, from, row)),
             CoordinatorMessage::Digest(digest) => self.on_digest(io, from, &digest),
             CoordinatorMessage::Ranges(ranges) => self.on_ranges(io, from, &ranges),
             CoordinatorMessage::Placement(placement) => self.adopt_placement_if_newer(io, placement),

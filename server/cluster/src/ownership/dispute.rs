@@ -14,10 +14,7 @@
 //! them again if the winner dies. The exception is a loser that was frozen: it knows that its data is behind, and
 //! starts the slot empty.
 
-use std::{
-    cmp::{Ordering, Reverse},
-    sync::Arc,
-};
+use std::{cmp::Reverse, sync::Arc};
 
 use rondache_protocol::bus::{
     changes::{ChangeList, Kind},
@@ -48,15 +45,15 @@ impl Step<'_> {
         }
     }
 
-    /// After a freeze, disputes the slot even with a rival whose row is lesser. The rival has served clients meanwhile,
-    /// so this node must not serve before the two have compared their changes.
-    pub(super) fn dispute_after_freeze(&mut self, rival: &Row) {
-        let (mine, witnesses) = (self.row.claim, self.context.witnesses);
-        // With equal confirmations the rival wins this dispute, and an empty beginning must not replace data.
-        let is_rival = rival.claim.firm < mine.firm || mine.provisional > 0 && (mine.is_empty || !rival.claim.is_empty);
-        let was_awake = witnesses.known_before.contains(&rival.owner) && !witnesses.also_frozen.contains(&rival.owner);
-        if self.slot.lacks_proof && is_rival && was_awake && self.rival().is_none() {
-            self.begin_dispute(rival.clone());
+    /// After a freeze, parks the slot if a member claims it, even with a lesser row. That rival has served clients
+    /// meanwhile, so this node needs the rival's changes first.
+    pub(super) fn await_changes_after_freeze(&mut self, rival: Identity) {
+        let witnesses = self.context.witnesses;
+        let was_awake = witnesses.known_before.contains(&rival) && !witnesses.also_frozen.contains(&rival);
+        if self.slot.lacks_proof && was_awake && !self.slot.knows_rival() {
+            self.owner_state_mut().wait = Some(ParkReason::Changes(rival));
+            self.restart_wait();
+            self.push_storage_order(Order::Park);
         }
     }
 
@@ -85,8 +82,12 @@ impl Step<'_> {
         }
     }
 
-    /// Resumes serving if this node has yielded to a rival, but the rival now reports this node as the owner.
+    /// Resumes serving if the rival has given up its claim, or has sent the changes that this node awaits.
     pub(super) fn on_rival_report(&mut self, from: Identity, report: &Report) {
+        let is_answer = report.changes.is_some() || report.row.owner != from;
+        if is_answer && self.owner_state_mut().wait.take_if(|wait| *wait == ParkReason::Changes(from)).is_some() {
+            self.push_storage_order(Order::Unpark);
+        }
         let rival = self.rival().filter(|rival| rival.owner == from && supersedes(self.row, rival));
         if let Some(rival) = rival.filter(|_| report.row.owner == self.context.me).cloned() {
             self.resume_in_new_epoch(&rival);
@@ -155,12 +156,7 @@ impl Step<'_> {
     ) {
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
-        let has_won = |rival: &&Row| match rival.claim.firm.cmp(&self.row.claim.firm) {
-            Ordering::Less => rival.owner == from,
-            Ordering::Equal => has_yielded,
-            Ordering::Greater => false,
-        };
-        if let Some(rival) = self.rival().filter(has_won) {
+        if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
             self.resume_in_new_epoch(&rival.clone());
         }
         if !self.slot.is_serving() || !self.context.is_alive(&from) {

@@ -259,7 +259,14 @@ impl Slot {
         matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
-    /// Whether this node owns the slot, and knows of a rival owner.
+    fn knows_rival(&self) -> bool {
+        matches!(
+            self.owner_state(),
+            Some(OwnerState { wait: Some(ParkReason::Dispute(_) | ParkReason::Changes(_)), .. })
+        )
+    }
+
+    /// Whether this node owns the slot, and has yielded to a rival owner.
     #[must_use]
     pub fn is_disputed(&self) -> bool {
         self.owner_state().is_some_and(|owner| owner.rival().is_some())
@@ -413,7 +420,7 @@ impl Step<'_> {
             return Verdict::Serve(FreshnessProof::InSync);
         }
         let is_in_sync = match self.slot.is_owner() {
-            true => !self.slot.is_disputed(),
+            true => !self.slot.knows_rival(),
             false => self.data == Some(Data::Whole) && self.row.replicas.contains(&self.context.me),
         };
         let is_in_sync = is_in_sync && !self.slot.has_seen_rival;
@@ -428,8 +435,8 @@ impl Step<'_> {
     /// Handles a row that another node has sent.
     fn on_row(&mut self, from: Identity, row: Row) {
         if self.slot.is_owner() {
-            if from == row.owner {
-                self.dispute_after_freeze(&row);
+            if from == row.owner && supersedes(self.row, &row) {
+                self.await_changes_after_freeze(from);
             }
             self.on_row_as_owner(row);
         } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_contested(&row)) {

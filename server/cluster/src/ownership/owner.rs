@@ -43,6 +43,8 @@ pub(super) enum ParkReason {
     Dispute(Row),
     /// The data is from before a freeze, and no quorum has answered yet to prove it current.
     Proof,
+    /// The data is from before a freeze, and this rival with a lesser row has not sent its change list yet.
+    Changes(Identity),
 }
 
 impl OwnerState {
@@ -219,7 +221,7 @@ impl Step<'_> {
     }
 
     pub(super) fn advance_owner(&mut self) {
-        if !self.slot.is_disputed() {
+        if !self.slot.knows_rival() {
             self.apply_freshness_verdict();
         }
         let fed: Vec<Identity> = self.row.replicas.iter().chain(self.slot.copy_targets()).copied().collect();
@@ -233,7 +235,8 @@ impl Step<'_> {
                 self.end_transfer(to, theirs, &behind);
             }
             Some(ParkReason::Dispute(rival)) => self.advance_dispute(rival),
-            Some(ParkReason::Transfer { .. } | ParkReason::Proof) | None => {}
+            Some(ParkReason::Changes(rival)) if !self.context.is_alive(&rival) => self.apply_freshness_verdict(),
+            Some(ParkReason::Transfer { .. } | ParkReason::Proof | ParkReason::Changes(_)) | None => {}
         }
         if self.slot.is_serving()
             && self.needs_confirmation()
@@ -359,6 +362,7 @@ impl Step<'_> {
             Some(ParkReason::Dispute(rival)) => {
                 Some([rival.owner].into_iter().filter(|to| self.context.is_alive(to)).collect())
             }
+            Some(ParkReason::Changes(rival)) => Some(vec![*rival]),
             None if self.needs_confirmation() => Some(
                 self.context.others.iter().copied().filter(|node| self.claim_vote_of(node) != Some(true)).collect(),
             ),
