@@ -83,10 +83,14 @@ impl Step<'_> {
     }
 
     /// Resumes serving if the rival has given up its claim, or has sent the changes that this node awaits.
-    pub(super) fn on_rival_report(&mut self, from: Identity, report: &Report) {
-        let is_answer = report.changes.is_some() || report.row.owner != from;
-        if is_answer && self.owner_state_mut().wait.take_if(|wait| *wait == ParkReason::Changes(from)).is_some() {
-            self.push_storage_order(Order::Unpark);
+    pub(super) fn on_rival_report(&mut self, from: Identity, report: &Report, can_merge: bool) {
+        let is_answer = if report.changes.is_some() { can_merge } else { report.row.owner != from };
+        if is_answer && let Some(wait) = self.owner_state_mut().wait.take_if(|wait| *wait == ParkReason::Changes(from))
+        {
+            match self.freshness_verdict() {
+                Verdict::Wait => self.owner_state_mut().wait = Some(wait),
+                Verdict::Serve(_) | Verdict::Flush(_) => self.push_storage_order(Order::Unpark),
+            }
         }
         let rival = self.rival().filter(|rival| rival.owner == from && supersedes(self.row, rival));
         if let Some(rival) = rival.filter(|_| report.row.owner == self.context.me).cloned() {

@@ -471,7 +471,7 @@ impl Step<'_> {
                 if self.freshness_verdict() == Verdict::Wait {
                     return;
                 }
-                self.on_rival_report(from, &report);
+                self.on_rival_report(from, &report, mine.is_some() && self.context.is_alive(&from));
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
                     self.admit_returning_node(from, &report.row, theirs, &mine);
                 }

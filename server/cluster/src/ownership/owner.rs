@@ -235,7 +235,12 @@ impl Step<'_> {
                 self.end_transfer(to, theirs, &behind);
             }
             Some(ParkReason::Dispute(rival)) => self.advance_dispute(rival),
-            Some(ParkReason::Changes(rival)) if !self.context.is_alive(&rival) => self.apply_freshness_verdict(),
+            // A live rival may still look dead just after a partition.
+            Some(ParkReason::Changes(rival))
+                if !self.context.is_alive(&rival) && self.slot.waited_ms >= ANSWER_TIMEOUT_MS =>
+            {
+                self.apply_freshness_verdict()
+            }
             Some(ParkReason::Transfer { .. } | ParkReason::Proof | ParkReason::Changes(_)) | None => {}
         }
         if self.slot.is_serving()
