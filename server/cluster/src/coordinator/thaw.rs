@@ -70,6 +70,12 @@ impl Coordinator {
         (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).is_unproven_after_freeze())
     }
 
+    /// Whether an own slot is parked, because too few members have answered since a freeze.
+    #[must_use]
+    pub fn lacks_witnesses(&self) -> bool {
+        self.slots.unproven > 0 && (0..self.settings.slots).any(|slot| self.slots.get(slot).lacks_witnesses())
+    }
+
     pub(super) fn tick_thaw(&mut self, io: &mut Io<'_>) {
         let thaw = &mut self.thaw;
         if !thaw.holds_requests && self.slots.unproven == 0 {

@@ -259,6 +259,12 @@ impl Slot {
         matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
+    /// Whether this node has parked the slot, because too few members have answered since a freeze.
+    #[must_use]
+    pub fn lacks_witnesses(&self) -> bool {
+        matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Proof), .. }))
+    }
+
     fn knows_rival(&self) -> bool {
         matches!(
             self.owner_state(),

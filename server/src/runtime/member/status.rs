@@ -17,7 +17,7 @@ use rondache_node::{
     Node,
     peers::{
         catalog::Catalog,
-        sentinel,
+        problems, sentinel,
         status::{ClusterStatus, FailoverCounts, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange},
     },
 };
@@ -107,6 +107,13 @@ impl StatusPublisher {
             self.slots = SlotSummary::from_slot_table(view, coordinator);
         }
         self.log_unowned_slots();
+        if coordinator.lacks_witnesses() {
+            node.cluster.problems.raise(
+                problems::ONGOING_PROBLEM_TTL,
+                "after a freeze, slots wait for other members, and their commands fail".to_owned(),
+                "start those members or repair their network; if they have ended for good: rondache forget",
+            );
+        }
         let status = self.build_status(node, view, (replication, reports), cluster_id);
         // The store divides cluster-wide limits by the number of owners.
         node.store.set_owner_count(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
