@@ -153,8 +153,8 @@ impl ClientBuilder {
     }
 
     /// Sets the time without a received byte after which a connection with outstanding requests is closed. Default 5 s.
-    /// It must be longer than the slowest command. Blocking commands, and `INVALIDATE` outside a pipeline, may take
-    /// longer: they wait on a separate connection while the node replies to `PING`.
+    /// It must be longer than the slowest command. Blocking commands, and `INVALIDATE` or a flush outside a pipeline,
+    /// may take longer: they wait on a separate connection while the node replies to `PING`.
     pub fn silence_max(mut self, silence: Duration) -> Self {
         self.config.link.silence_max = silence;
         self

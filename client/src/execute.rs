@@ -8,7 +8,7 @@ use std::{
 };
 
 use rondache_protocol::{
-    command::Merge,
+    command::{Merge, Spread},
     resp::{decoder::ReplyDecoder, value::Value},
 };
 
@@ -67,10 +67,10 @@ impl Inner {
                 Box::pin(self.read_by_policy(cmd, slot, started, deadline)).await
             }
             Routing::Slot(slot) => self.call_with_retries(cmd, Some(slot), started, deadline).await,
-            // INVALIDATE may take minutes. A shared connection cannot distinguish that from a frozen node.
+            // INVALIDATE or a flush may take minutes. A shared connection cannot distinguish that from a frozen node.
             Routing::Any
                 if deadline - started > self.config.link.silence_max
-                    && cmd.spec().is_some_and(|spec| spec.name == "invalidate") =>
+                    && cmd.spec().is_some_and(|spec| spec.spread == Spread::AllSlots(Merge::Flushed)) =>
             {
                 Box::pin(self.execute_blocking(cmd, started, deadline)).await
             }
