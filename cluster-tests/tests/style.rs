@@ -153,8 +153,14 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     // `spawn_blocking` is not listed: the memory of its threads is counted with their runtime.
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
     // Exempt are the program's own threads, which do not belong to the node, and the simulation, which has only one
-    // thread.
-    let exempt = ["server/node/src/memory/", "server/cli/", "server/fuzz/", "server/src/simulation/"];
+    // thread. `advertise.rs` runs before there is a node.
+    let exempt = [
+        "server/node/src/memory/",
+        "server/src/runtime/advertise.rs",
+        "server/cli/",
+        "server/fuzz/",
+        "server/src/simulation/",
+    ];
     let is_node = |source: &&Source| {
         source.path.starts_with("server/")
             && source.path.contains("/src/")

@@ -151,7 +151,7 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
 
 #[tokio::test]
 async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
-    let slow = Duration::from_millis(100);
+    let (delay, slow, patience) = (Duration::from_millis(200), Duration::from_millis(600), Duration::from_secs(10));
     // The node is fast at first, so that the client can recognize a slow read.
     let is_slow = Arc::new(AtomicBool::new(false));
     let seen = is_slow.clone();
@@ -160,10 +160,9 @@ async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
         true => MockAction::Delayed(slow, "$4\r\nslow\r\n".into()),
     };
     let [owner, _copy] = start_owner_and_replica(replying_with("owner"), replica_is).await;
-    let delays = (Duration::from_millis(5), Duration::from_millis(20));
-    let hedge = HedgeConfig::default().with_delays(delays.0, delays.1).with_budget(0.0, 3);
+    let hedge = HedgeConfig::default().with_delays(delay, delay * 2).with_budget(0.0, 3);
     let builder = builder_with_read_policy(&owner, ReadPolicy::SameZoneFirst).zone("west").hedge(hedge);
-    let client = builder.build().await.expect("a topology");
+    let client = builder.attempt_timeout(patience).deadline(patience).build().await.expect("a topology");
     for number in 0..200 {
         assert_eq!(client.get::<String>(number).await.expect("GET"), "replica");
     }

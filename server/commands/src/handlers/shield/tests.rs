@@ -246,7 +246,7 @@ fn fetch_lease_token(harness: &mut Harness, key: &str) -> String {
 fn change_makes_a_token_void() {
     let changes = "DEL K|SET K new|SETEX K 100 new|MSET K new|GETDEL K|FLUSHALL|SWAPDB 0 1|INCR K|APPEND K a|\
                    SETRANGE K 1 a|SETBIT K 1 1|PFADD K a|RPUSH K a|HSET K f v|SADD K a|ZADD K 1 a|XADD K * f v|\
-                   XGROUP CREATE K g $ MKSTREAM";
+                   XGROUP CREATE K g $ mkstream";
     for change in changes.split('|') {
         let mut harness = node_with_shield_rule("");
         for key in ["page:1", "other:1"] {
