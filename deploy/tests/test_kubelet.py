@@ -97,7 +97,11 @@ class Kubelet(unittest.TestCase):
         load.check("password changed")
 
     def test_writes_of_changing_sizes_get_no_pod_killed(self):
-        self.fill(self.password())
+        try:
+            self.fill(self.password())
+        except OSError:
+            step(kubectl("describe", "pods") + "".join(kubectl("logs", f"rondache-{at}", "--container=rondache") for at in range(3)))
+            raise
         states = [state for pod in get("pods")["items"] for state in pod["status"]["containerStatuses"]]
         self.assertEqual([(state["restartCount"], state["ready"]) for state in states], [(0, True)] * 3, states)
 
