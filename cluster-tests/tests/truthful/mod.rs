@@ -302,17 +302,20 @@ fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
-fn slots_wait_under_majority_for_the_last_of_three_frozen_nodes() {
-    let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
-    wait_until_slot_tables_agree(&mut cluster.nodes);
-    run_on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
-    let last = cluster.nodes.pop().expect("three nodes");
-    last.freeze();
-    cluster.freeze_for(std::time::Duration::from_secs(4));
-    cluster.nodes[0].wait_until("reports its wait", |node| node.log().contains("slots wait for other members"));
-    last.thaw();
-    cluster.nodes.push(last);
-    cluster.nodes.iter_mut().for_each(|node| wait_for_live_members(node, 3));
-    wait_until_slot_tables_agree(&mut cluster.nodes);
-    assert_eq!(count_keys_with_value(&cluster.nodes[0], 0..1_000, "old"), 1_000);
+fn slots_wait_for_the_last_of_three_frozen_nodes() {
+    for policy in ["available", "majority"] {
+        let mut cluster = ClusterProcess::start(3, &["--partition-policy", policy]);
+        wait_until_slot_tables_agree(&mut cluster.nodes);
+        run_on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
+        let last = cluster.nodes.pop().expect("three nodes");
+        last.freeze();
+        cluster.freeze_for(std::time::Duration::from_secs(4));
+        let awaited = if policy == "majority" { "slots wait for other members" } else { "has checked its slots" };
+        cluster.nodes[0].wait_until("has missed the last node", |node| node.log().contains(awaited));
+        last.thaw();
+        cluster.nodes.push(last);
+        cluster.nodes.iter_mut().for_each(|node| wait_for_live_members(node, 3));
+        wait_until_slot_tables_agree(&mut cluster.nodes);
+        assert_eq!(count_keys_with_value(&cluster.nodes[0], 0..1_000, "old"), 1_000, "{policy}");
+    }
 }

@@ -22,7 +22,7 @@ use rondache_protocol::bus::{
     replicate::SlotPosition,
 };
 
-use super::{ANSWER_TIMEOUT_MS, Message, Output, Report, Role, Step, owner::ParkReason};
+use super::{ANSWER_TIMEOUT_MS, Message, Output, PartitionPolicy, Report, Role, Step, owner::ParkReason};
 use crate::{
     member::Standing,
     proof::Verdict,
@@ -67,11 +67,20 @@ impl Step<'_> {
         self.owner_state_mut().wait = Some(ParkReason::Dispute(rival));
     }
 
-    /// Ends the dispute if the rival owner is dead. Waits `ANSWER_TIMEOUT_MS` first, because a live rival may still look dead
-    /// just after a partition.
+    /// Whether this node goes on without a dead rival. It waits `ANSWER_TIMEOUT_MS` first, because a live rival may still
+    /// look dead just after a partition.
+    pub(super) fn gives_up_on(&self, rival: &Identity) -> bool {
+        match self.standing(rival) {
+            Standing::Alive | Standing::Unknown => false,
+            // The slot would begin empty, although the rival may return with its keys.
+            Standing::Missing if self.slot.lacks_proof && self.context.policy == PartitionPolicy::Majority => false,
+            Standing::Missing | Standing::Ended | Standing::Gone => self.slot.waited_ms >= ANSWER_TIMEOUT_MS,
+        }
+    }
+
+    /// Ends the dispute if the rival owner is dead.
     pub(super) fn advance_dispute(&mut self, rival: Row) {
-        let is_dead = !matches!(self.standing(&rival.owner), Standing::Alive | Standing::Unknown);
-        if !is_dead || self.slot.waited_ms < ANSWER_TIMEOUT_MS || self.freshness_verdict() == Verdict::Wait {
+        if !self.gives_up_on(&rival.owner) || self.freshness_verdict() == Verdict::Wait {
             return;
         }
         // If a quorum has confirmed the rival's claim, this node's data is known to be behind.

@@ -53,6 +53,8 @@ const ANSWER_TIMEOUT_MS: u32 = 800;
 /// How long to wait for a node that is in a row but not in the view, because it may have just joined. After this time
 /// it counts as forgotten.
 const UNKNOWN_NODE_WAIT_MS: u32 = 5_000;
+/// After several nodes were frozen together, how long a slot waits for a member that may continue later than they did.
+const LATE_THAW_WAIT_MS: u32 = 5_000;
 /// How long a whole database waits for its unreachable owner or replicas before it starts empty, under
 /// [`PartitionPolicy::Available`].
 const WHOLE_DATABASE_WAIT_MS: u32 = 30_000;
@@ -259,10 +261,10 @@ impl Slot {
         matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
-    /// Whether this node has parked the slot, because too few members have answered since a freeze.
+    /// Whether this node has parked the slot for long, because members have not answered since a freeze.
     #[must_use]
     pub fn lacks_witnesses(&self) -> bool {
-        matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Proof), .. }))
+        self.lacks_proof && self.is_owner() && !self.is_serving() && self.waited_ms >= LATE_THAW_WAIT_MS
     }
 
     fn knows_rival(&self) -> bool {
@@ -435,6 +437,7 @@ impl Step<'_> {
             row: self.row,
             is_in_sync,
             is_admitted: self.is_admitted,
+            may_wait: self.slot.waited_ms < LATE_THAW_WAIT_MS,
         })
     }
 

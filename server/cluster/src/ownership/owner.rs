@@ -235,12 +235,7 @@ impl Step<'_> {
                 self.end_transfer(to, theirs, &behind);
             }
             Some(ParkReason::Dispute(rival)) => self.advance_dispute(rival),
-            // A live rival may still look dead just after a partition.
-            Some(ParkReason::Changes(rival))
-                if !self.context.is_alive(&rival) && self.slot.waited_ms >= ANSWER_TIMEOUT_MS =>
-            {
-                self.apply_freshness_verdict()
-            }
+            Some(ParkReason::Changes(rival)) if self.gives_up_on(&rival) => self.apply_freshness_verdict(),
             Some(ParkReason::Transfer { .. } | ParkReason::Proof | ParkReason::Changes(_)) | None => {}
         }
         if self.slot.is_serving()

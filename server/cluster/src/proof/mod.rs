@@ -83,6 +83,8 @@ pub enum FreshnessEvidence<'a> {
         is_in_sync: bool,
         /// Whether the node has compared its changes with those of a live owner since the freeze.
         is_admitted: bool,
+        /// Whether the slot still has time to wait for a member that may only continue later.
+        may_wait: bool,
     },
     /// The whole cluster stops, and the data is about to be saved.
     Stopping {
@@ -150,7 +152,7 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
     use Verdict::{Flush, Serve, Wait};
     match facts {
         FreshnessEvidence::Thawed { is_admitted: true, .. } => Serve(FreshnessProof::Admitted),
-        FreshnessEvidence::Thawed { context, row, is_in_sync, .. } => {
+        FreshnessEvidence::Thawed { context, row, is_in_sync, may_wait, .. } => {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
@@ -168,12 +170,14 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
                 || known_before
                     .iter()
                     .any(|node| has_answered(node) && (writes_need_quorum || !also_frozen.contains(node)));
+            let is_late = |node| !has_answered(node) && !has_ended(node);
+            let expects_late_thaw = may_wait && !also_frozen.is_empty() && known_before.iter().any(is_late);
             match is_in_sync {
                 _ if context.witnesses.has_pending_answers(context.others) => Wait,
                 false => Flush(StalenessReason::ServedSince),
                 true if known_before.is_empty() || is_irreplaceable => Serve(FreshnessProof::Alone),
                 true if are_enough && is_gap_covered => Serve(FreshnessProof::InSync),
-                true if writes_need_quorum && !(has_quorum && are_enough) => Wait,
+                true if writes_need_quorum && !(has_quorum && are_enough) || expects_late_thaw => Wait,
                 true => Flush(StalenessReason::NoWitness),
             }
         }
