@@ -109,7 +109,7 @@ fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<
     Ok(Target {
         node: Endpoint { port: place.port.or(Some(6379)), ..place }.to_string(),
         is_default: false,
-        password: decoded(password).or_else(|| text("server-password")),
+        password: decoded(password).or_else(|| text("server-password").filter(|word| !word.is_empty())),
         fallback_password: None,
         user: decoded(user),
         tls,
