@@ -12,7 +12,7 @@ use rondache_client::{
     Client, HedgeConfig, ReadPolicy,
     cache::{Cache, Table},
 };
-use rondache_test_kit::process::ClusterProcess;
+use rondache_test_kit::process::{ClusterProcess, wait_until_slot_tables_agree};
 
 use crate::support::{Load, wait_until};
 
@@ -147,8 +147,10 @@ async fn replicas_serve_reads_under_every_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/ignored alone"]
 async fn reads_from_replicas_do_not_wait_for_a_frozen_owner() {
-    let cluster = ClusterProcess::start(3, &[]);
+    let mut cluster = ClusterProcess::start(3, &[]);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
     let hedge = HedgeConfig::default().with_budget(1.0, 1000);
     let builder = Client::builder().seed(cluster.addrs(&[0])[0].to_string()).read_policy(ReadPolicy::RoundRobin);
     let client = builder.hedge(hedge).build().await.expect("a seed");
