@@ -40,6 +40,7 @@ impl StepTimings {
     }
 }
 
+/// The change list has 14,000 entries here. An overflow of the longest one, with 32,768, takes 1 to 3 ms.
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
@@ -51,7 +52,6 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     world.assign_slot_to_first_node(slot);
     world.0[0].session.db = WHOLE_DB;
     node.store.set_evicting(true, Scope::All);
-    node.store.changes().configure(usize::MAX, false);
 
     (0..KEYS).for_each(|key| assert_eq!(steps.time(|| world.0[0].run(&format!("SET key:{key} value"))), "+OK|"));
     let mut is_fast = steps.report_and_check_limit("SET with resizes");
