@@ -55,9 +55,9 @@ fn seeds(scenario: u64, usual: u64) -> Vec<u64> {
     if let Some(seed) = number("RONDACHE_SIM_SEED") {
         return if seed / SEEDS_PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
     }
-    let first = scenario * SEEDS_PER_SCENARIO + number("RONDACHE_SIM_FIRST").unwrap_or(0);
+    let first = number("RONDACHE_SIM_FIRST").unwrap_or(0);
     let count = number("RONDACHE_SIM_SEEDS").unwrap_or(usual);
-    (first..first + count).collect()
+    (first..first + count).map(|offset| scenario * SEEDS_PER_SCENARIO + offset % SEEDS_PER_SCENARIO).collect()
 }
 
 /// Runs all seeds of a scenario, then panics if any failed. Returns the number of seeds. `run` returns a hash of its
