@@ -150,6 +150,11 @@ fn node_that_is_cut_off_again_and_again_revives_no_key() {
 }
 
 #[test]
+fn death_while_three_sides_meet_again_revives_no_key() {
+    run_all(Scenario::Shattered, &[TwoOwners, Outdated, Checked(NoLie)]);
+}
+
+#[test]
 fn upgrade_and_the_way_back_cause_no_error() {
     run_all(Scenario::Upgrade, &[CoveragePoint::VersionRaised, Checked(Linearizable)]);
 }

@@ -54,6 +54,8 @@ pub(super) enum Scenario {
     /// All nodes are stopped, together or in turn, and started in any order and at any address. They may be stopped again
     /// at any moment, or lose their power.
     Restart,
+    /// The cluster is cut into three or more sides, which meet again one by one. Meanwhile a node dies.
+    Shattered,
 }
 
 /// How long a cluster may take to recover.
@@ -66,7 +68,9 @@ impl Scenario {
         let write_acks = usize::from(match self {
             Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
             // Mostly use `write-acks 0` in these scenarios, because otherwise an isolated node could not write.
-            Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart => random.u8(..3) == 0,
+            Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart | Self::Shattered => {
+                random.u8(..3) == 0
+            }
             _ => random.u8(..4) > 0,
         });
         let is_whole = random.u8(..if matches!(self, Self::Returning | Self::Restart) { 2 } else { 6 }) == 0;
@@ -99,6 +103,7 @@ impl Scenario {
             | Self::Returning
             | Self::Flapping
             | Self::Upgrade
+            | Self::Shattered
             | Self::LostClaim => options,
         }
     }
@@ -136,6 +141,7 @@ impl Scenario {
                 Self::LostClaim => play_lost_ownership_claim(world),
                 Self::Split => play_partition(world),
                 Self::Returning => play_return_then_crash(world),
+                Self::Shattered => play_stepwise_heal_with_crash(world),
                 Self::Flapping => play_repeated_isolation(world),
             }
             world.end_round();
@@ -257,6 +263,37 @@ fn play_repeated_isolation(world: &mut World) {
         world.heal();
         world.run(whole_ms);
     }
+    recover(world);
+}
+
+/// After this time without faults and writes, all change lists are empty.
+const CHANGES_DROPPED_AFTER_MS: u64 = 7_000;
+
+fn play_stepwise_heal_with_crash(world: &mut World) {
+    // Two replicas must save the old keys from two faults, except for keys that are still in a change list. A side that
+    // began empty cannot tell those from changes of the partition.
+    if world.options.replicas > 1 {
+        world.set_clients_running(false);
+        world.run(CHANGES_DROPPED_AFTER_MS);
+        world.set_clients_running(true);
+    }
+    world.history.cut_off.extend(0..world.hosts.len());
+    let mut hosts = world.active_hosts();
+    world.random.shuffle(&mut hosts);
+    for &host in &hosts[..2] {
+        world.cut_off(&BTreeSet::from([host]), false);
+        let ms = world.random.u64(..5_000);
+        world.run(ms);
+    }
+    // The two meet each other, or one of them meets the rest, or all meet at once.
+    let side = BTreeSet::from_iter(hosts[..2].iter().copied().filter(|_| world.random.u8(..4) > 0));
+    world.heal();
+    world.cut_off(&side, false);
+    let (killed, ms) = (hosts[world.random.usize(..3)], world.random.u64(..2_500));
+    world.run(ms);
+    world.kill(killed);
+    let ms = world.random.u64(..4_000).saturating_sub(1_000);
+    world.run(ms);
     recover(world);
 }
 

@@ -92,6 +92,7 @@ impl Coordinator {
         let members = &self.members;
         let context = Context {
             me: self.me,
+            now_ms: io.now_ms,
             standing: &|node| members.standing(node),
             others: &members.others,
             quorum: members.quorum,
@@ -134,7 +135,12 @@ impl Coordinator {
     fn execute_output(&mut self, io: &mut Io<'_>, row: &Row, output: Output) {
         let slot = row.slot;
         let is_alive = |node: &Identity| self.members.standing(node) == Standing::Alive;
-        let report = |to| self.slots.get(slot).report(row, to, io.storage, is_alive).map(|report| (to, report));
+        let mut report = |to| {
+            let mut state = self.slots.get(slot).clone();
+            let report = state.report(row, to, io.storage, io.now_ms, is_alive)?;
+            self.slots.states.set(slot, state);
+            Some((to, report))
+        };
         let message = match output {
             Output::Ask(to) => report(to).map(|(to, report)| (to, Message::Ask(report))),
             Output::Answer(to) => report(to).map(|(to, report)| (to, Message::Answer(report))),

@@ -144,6 +144,7 @@ impl Step<'_> {
     }
 
     pub(super) fn on_dismissed(&mut self, from: Identity, row: Row, at: Option<SlotPosition>) {
+        self.on_changes_merged(from, at);
         let is_as_reported = self.context.held.is_some_and(|held| Some(held.at) == at);
         if is_as_reported && self.rival().is_some() && row.owner == from && supersedes(&row, self.row) {
             self.concede_to_rival(row.clone());
@@ -183,15 +184,11 @@ impl Step<'_> {
             }
         } else if is_rival && !has_yielded && dispute_rank(row, &theirs, mine) > dispute_rank(self.row, mine, &theirs) {
             return self.begin_dispute(row.clone());
-        } else if theirs.changes_missing_from(mine).any(|change| change.kind.outdates_earlier_value()) {
-            self.mark_out_of_sync(from);
-            self.push_storage_order(Order::Merge(theirs.clone()));
-            if !self.row.replicas.is_empty() {
-                return self.park_for_transfer(from, Some(theirs));
-            }
         }
         self.mark_out_of_sync(from);
-        self.record_merged(from, theirs.at);
+        if !self.merge_changes(from, &theirs, mine) {
+            return;
+        }
         if mine.differing_keys(&theirs).is_some() && (self.row.has_holder(&from) || self.make_room_in_row()) {
             self.remove_from_row(from);
             self.change_row(|row| row.learners.push(from));
@@ -201,6 +198,21 @@ impl Step<'_> {
             self.remove_from_row(from);
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));
         }
+    }
+
+    /// Deletes the keys that another node's changes have outdated. Returns `false` if the replicas have yet to confirm
+    /// that. The slot is then parked, and afterwards this node asks for the list again.
+    pub(super) fn merge_changes(&mut self, from: Identity, theirs: &Arc<ChangeList>, mine: &ChangeList) -> bool {
+        let is_new = !self.owner_state_mut().merged.contains(&(from, theirs.at));
+        if is_new && theirs.changes_missing_from(mine).any(|change| change.kind.outdates_earlier_value()) {
+            self.push_storage_order(Order::Merge(theirs.clone()));
+            if !self.row.replicas.is_empty() {
+                self.park_for_transfer(from, Some(theirs.clone()));
+                return false;
+            }
+        }
+        self.record_merged(from, theirs.at);
+        true
     }
 
     /// Records that the node's changes up to `at` are merged, and that the replicas have the resulting deletions.

@@ -208,6 +208,6 @@ impl Step<'_> {
             Some(Data::Part | Data::Whole) => row.replicas.contains(&me) && is_led_away(),
             Some(Data::Own) | None => false,
         };
-        (has_handed_off || is_amiss).then(|| vec![row.owner])
+        (has_handed_off || is_amiss || self.slot.changes_owed_to(row.owner).is_some()).then(|| vec![row.owner])
     }
 }

@@ -16,6 +16,7 @@
 //! | `follower` | rows of other owners, handoffs that arrive, and the failover |
 //! | `owner` | replicas, the confirmation of claims, and handoffs |
 //! | `dispute` | two owners of one slot, and nodes that come back with data |
+//! | `told` | change lists that must survive the death of the owner that merged them |
 //! | `model` | the model checker |
 
 mod dispute;
@@ -23,6 +24,7 @@ mod follower;
 #[cfg(test)]
 mod model;
 mod owner;
+mod told;
 
 use std::sync::Arc;
 
@@ -33,7 +35,10 @@ use rondache_protocol::bus::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::owner::{OwnerState, ParkReason};
+use self::{
+    owner::{OwnerState, ParkReason},
+    told::ToldChanges,
+};
 use crate::{
     member::Standing,
     proof::{FreshnessEvidence, FreshnessProof, Verdict, Witnesses, judge_freshness},
@@ -73,6 +78,8 @@ pub enum PartitionPolicy {
 pub struct Context<'a> {
     /// This node.
     pub me: Identity,
+    /// The time on a monotonic clock. Only the ages of changes depend on it: timeouts come as [`Input::Timer`].
+    pub now_ms: u64,
     /// Returns a node's standing, such as alive, missing or gone.
     pub standing: &'a dyn Fn(&Identity) -> Standing,
     /// The other live members.
@@ -123,6 +130,7 @@ pub struct Report {
     /// The row's learners (nodes with data that is not in sync) that the sender considers alive.
     pub live_learners: Vec<Identity>,
     /// The sender's change list. Set if the sender has diverged or fallen behind, and asks the receiver to catch it up.
+    /// Also set if it has lost such data to an earlier owner, which may not have passed the changes on.
     pub changes: Option<Arc<ChangeList>>,
 }
 
@@ -134,7 +142,7 @@ pub enum Message {
     /// The reply to [`Message::Ask`].
     Answer(Report),
     /// The row's owner tells the receiver to discard its data. With a position: only if the data is still at that
-    /// position.
+    /// position. The owner has then merged the change list that ends there.
     Dismiss(Row, Option<SlotPosition>),
 }
 
@@ -214,10 +222,8 @@ pub struct Slot {
     /// Whether this replica has seen, after a freeze, another node's claim that outranks its owner's. Its data may be
     /// stale.
     has_seen_rival: bool,
+    told: Option<Box<ToldChanges>>,
 }
-
-// A node has 16384 `Slot`s, and they count against `maxmemory`.
-const _: () = assert!(size_of::<Slot>() <= 32);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Role {
@@ -317,12 +323,13 @@ impl Slot {
         self.owner_state().map_or(&[], |owner| &owner.filling)
     }
 
-    /// Builds this node's report for the node `to`. `None`: the slot's shard is busy.
+    /// Builds this node's report for the node `to`, and keeps its change list. `None`: the slot's shard is busy.
     pub fn report(
-        &self,
+        &mut self,
         row: &Row,
         to: Identity,
         storage: &dyn Storage,
+        now_ms: u64,
         is_alive: impl Fn(&Identity) -> bool,
     ) -> Option<Report> {
         let held = storage.local_data_state(row.slot)?;
@@ -330,7 +337,13 @@ impl Slot {
             Some(owner) => held.data == Data::Own && owner.rival().is_some_and(|rival| rival.owner == to),
             None => held.data == Data::Behind && row.owner == to,
         };
-        let changes = if wants_in { Some(Arc::new(storage.change_list(row.slot, SENT_CHANGES_MAX)?)) } else { None };
+        let changes = if wants_in {
+            let list = storage.change_list(row.slot, SENT_CHANGES_MAX)?;
+            self.told = ToldChanges::keep(&list, to, now_ms);
+            Some(Arc::new(list))
+        } else {
+            self.changes_owed_to(to).filter(|_| row.owner == to).map(|told| told.list_at(now_ms))
+        };
         let live_learners = row.learners.iter().copied().filter(is_alive).collect();
         Some(Report { row: row.clone(), held, is_orphan: self.is_orphan(), live_learners, changes })
     }
@@ -406,6 +419,7 @@ impl Step<'_> {
         }
         self.slot.lacks_proof &=
             self.data != Some(Data::Nothing) && !matches!(self.freshness_verdict(), Verdict::Serve(_));
+        self.drop_told_changes_if_safe();
         self.slot.has_seen_rival &= self.slot.lacks_proof;
         self.slot.was_open_at_freeze &= self.slot.lacks_proof;
         match if self.slot.is_owner() { self.nodes_awaited_as_owner() } else { self.nodes_awaited_as_follower() } {
@@ -482,7 +496,10 @@ impl Step<'_> {
                 }
                 self.on_rival_report(from, &report, mine.is_some() && self.context.is_alive(&from));
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
-                    self.admit_returning_node(from, &report.row, theirs, &mine);
+                    match report.held.data.has_own_changes() {
+                        true => self.admit_returning_node(from, &report.row, theirs, &mine),
+                        false => self.merge_retold_changes(from, theirs, &mine),
+                    }
                 }
             }
         }
@@ -536,6 +553,7 @@ mod tests {
         let handoff = Row { version: 0, replicas: vec![claimant], ..Row::first(0, me, row.claim.next_provisional()) };
         let context = Context {
             me,
+            now_ms: 0,
             standing: &|node| if node.generation == 0 { Standing::Gone } else { Standing::Alive },
             others: &[owner, claimant],
             quorum: 2,

@@ -71,10 +71,12 @@ impl Step<'_> {
             merged: before.merged,
             ..OwnerState::default()
         })));
+        let told = self.slot.told.take().filter(|_| !self.data.is_some_and(Data::has_own_changes));
         (*self.row, self.data) = (row, Some(Data::Own));
         self.slot.lacks_proof &= start == EpochStartData::Continued;
         self.update_whether_acks_count();
         self.push_storage_order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
+        self.out.extend(told.map(|told| Output::Order(Order::Merge(told.list_at(self.context.now_ms)))));
         self.out.push(Output::Broadcast);
     }
 

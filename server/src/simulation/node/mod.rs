@@ -325,6 +325,8 @@ impl SimNode {
         let is_round = age_ms.is_multiple_of(IDLE_ROUND_MS);
         if is_round {
             self.node.activity.begin_round();
+            (0..self.slots)
+                .for_each(|slot| rondache_store::replicate::testing::trim_change_list(&self.node.store, slot));
         }
         let has_ticks = is_round || !self.node.activity.is_idle();
         if !self.is_coordinating() {

@@ -457,9 +457,12 @@ impl SlotControl<'_> {
         // Do not adopt changes of keys that this node overwrote later. A replica that inherits the change list would
         // report them as deletions that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
-        for change in
-            theirs.changes_missing_from(&mine).filter(|change| change.kind.outdates_earlier_value()).filter(counts)
-        {
+        let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
+        // Also take back common changes that this node has dropped with its data. A third node may lack them.
+        let forgotten_until = mine.fork_seq(theirs).min(Some(mine.complete_from));
+        let forgotten =
+            theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);
+        for (change, seq) in forgotten.chain(missing).filter(|(change, _)| change.kind.outdates_earlier_value()) {
             let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };
             let at_ms = (now_boot_ms as u32).wrapping_sub(change.age_ms);
             listed.push(ChangeEntry { hash: change.hash, seq, at_ms, slot, db: change.db, kind });

@@ -124,3 +124,8 @@ impl super::control::SlotControl<'_> {
         self.state().at.seq = seq;
     }
 }
+
+/// Drops the old changes of a slot's shard, as the sweep for expired keys does.
+pub fn trim_change_list(store: &Store, slot: u16) {
+    store.with_slot_control(slot, |control| control.slots().trim_changes(store.changes()));
+}

@@ -207,6 +207,7 @@ impl World {
         let others = self.peers_seen_alive(at);
         let context = Context {
             me,
+            now_ms: now.into(),
             standing: &|node| match index(*node) {
                 known if node.generation == 0 || contains_node(forgotten, known) => Standing::Gone,
                 known if contains_node(sees, known) => Standing::Alive,
@@ -240,8 +241,8 @@ impl World {
         }
         for output in outputs {
             let Node { slot, row, storage, .. } = &mut self.nodes[at];
-            let report = |to| {
-                slot.report(row, to, &StorageAtTime(storage, now), |node| contains_node(sees, index(*node)))
+            let mut report = |to| {
+                slot.report(row, to, &StorageAtTime(storage, now), now.into(), |node| contains_node(sees, index(*node)))
                     .expect("no lock")
             };
             let (to, message) = match output {

@@ -1,0 +1,83 @@
+//! Change lists that must outlive the data that they describe.
+//!
+//! A node drops its change list when an owner admits or dismisses it. If that owner has no replica, it is then the only
+//! node that knows the changes. Should it die, a third side of the partition would go on with the older values. So the
+//! sender keeps the list that it has sent, and sends it to each next owner, until one of them has a replica.
+
+use std::sync::Arc;
+
+use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate::SlotPosition};
+
+use super::{Message, Output, Slot, Step};
+use crate::storage::Data;
+
+/// A kept list ages by a day at most, because the store's clock wraps. Too low an age never makes a value wrong.
+const ADDED_AGE_MS_MAX: u64 = 86_400_000;
+
+/// A change list of this node, and the owner that was last sent it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ToldChanges {
+    owner: Identity,
+    list: Arc<ChangeList>,
+    /// The time that the list's ages refer to.
+    kept_at_ms: u64,
+}
+
+impl ToldChanges {
+    /// Keeps the changes of `sent` that outdate values. `None` if it has none.
+    pub(super) fn keep(sent: &ChangeList, owner: Identity, kept_at_ms: u64) -> Option<Box<Self>> {
+        let changes =
+            Vec::from_iter(sent.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()));
+        // An incomplete list keeps an owner of version 0.1 from trying a partial resync.
+        let list = ChangeList { history: sent.history.clone(), at: sent.at, complete_from: u64::MAX, changes };
+        (!list.changes.is_empty()).then(|| Box::new(Self { owner, list: Arc::new(list), kept_at_ms }))
+    }
+
+    /// The list, with the ages that its changes have at `now_ms`.
+    pub(super) fn list_at(&self, now_ms: u64) -> Arc<ChangeList> {
+        let elapsed_ms = now_ms.saturating_sub(self.kept_at_ms).min(ADDED_AGE_MS_MAX) as u32;
+        let mut list = ChangeList::clone(&self.list);
+        list.changes.iter_mut().for_each(|change| change.age_ms = change.age_ms.saturating_add(elapsed_ms));
+        Arc::new(list)
+    }
+}
+
+impl Slot {
+    /// The kept change list, unless `owner` has got it.
+    pub(super) fn changes_owed_to(&self, owner: Identity) -> Option<&ToldChanges> {
+        self.told.as_deref().filter(|told| told.owner != owner)
+    }
+}
+
+impl Step<'_> {
+    /// Handles an owner's confirmation that it has merged the change list that ends at `at`.
+    pub(super) fn on_changes_merged(&mut self, owner: Identity, at: Option<SlotPosition>) {
+        if let Some(told) = self.slot.told.as_mut().filter(|told| Some(told.list.at) == at) {
+            told.owner = owner;
+        }
+    }
+
+    /// Drops the kept change list once a second node has it, or no node is left that could serve older values.
+    pub(super) fn drop_told_changes_if_safe(&mut self) {
+        let row = &*self.row;
+        let is_shared = !row.replicas.is_empty();
+        let is_undisputed = row.claim.provisional == 0 && row.learners.is_empty() && !self.context.misses_members;
+        if self.data.is_some_and(|data| !data.has_own_changes()) && (is_shared || is_undisputed) {
+            self.slot.told.take_if(|told| row.owner == told.owner || row.replicas.contains(&told.owner));
+        }
+    }
+
+    /// Merges a change list whose sender no longer has the data, and confirms that. The sender's role stays as it is.
+    pub(super) fn merge_retold_changes(&mut self, from: Identity, theirs: Arc<ChangeList>, mine: &ChangeList) {
+        if self.slot.is_serving() && self.merge_changes(from, &theirs, mine) {
+            self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));
+        }
+    }
+}
+
+impl Data {
+    /// Whether the storage may list changes that the slot's other nodes lack.
+    pub(super) fn has_own_changes(self) -> bool {
+        matches!(self, Self::Own | Self::Behind)
+    }
+}
