@@ -40,7 +40,7 @@ impl StepTimings {
     }
 }
 
-/// The change list has 14,000 entries here. An overflow of the longest one, with 32,768, takes 1 to 3 ms.
+/// The change list has 14,000 entries here. Removing repeated keys from the longest one, with 32,768, takes 1 to 3 ms.
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {

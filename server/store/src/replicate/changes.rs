@@ -164,17 +164,19 @@ impl Shard {
         let whole = self.whole_database_mask();
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let capacity = slots.changes.capacity();
-        let has_room = |changes: &Vec<ChangeEntry>| changes.len() * 3 < capacity * 2;
+        let has_room = |len: usize| len * 3 < capacity * 2;
         slots.drop_old_changes(limits);
-        if has_room(&slots.changes) {
+        if has_room(slots.changes.len()) {
             return;
         }
         let more = (capacity / 2).min(CHANGE_LIST_CAPACITY_MAX.saturating_sub(capacity)).max(CHANGE_LIST_CAPACITY_MIN);
         let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
             && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
         if capacity > 0 && !may_grow {
-            dedup_changes(&mut slots.changes);
-            if !has_room(&slots.changes) {
+            if has_room(distinct_keys_at_least(&slots.changes)) {
+                dedup_changes(&mut slots.changes);
+            }
+            if !has_room(slots.changes.len()) {
                 let lost = truncate_to_latest(&mut slots.changes, capacity / 2, whole);
                 for (state, seq) in slots.states.iter_mut().zip(lost) {
                     state.listed_from = state.listed_from.max(seq);
@@ -187,14 +189,17 @@ impl Shard {
         }
     }
 
-    /// The slot's latest changes, at most about `len_max`. Two sorts of single-key changes are omitted or reported as
+    /// The slot's latest changes of the wanted kinds, at most about `len_max`.
+    ///
+    /// Two sorts of single-key changes are omitted or reported as
     /// `Kind::Touch`, so that they delete no key on another node: those in a whole database, and writes that still
     /// awaited their replicas when this node yielded the slot. Such writes are never confirmed to their clients.
-    pub(super) fn changes_of(
+    fn changes_of(
         &mut self,
         slot: u16,
         limits: &SharedChangeListState,
         len_max: usize,
+        is_wanted: impl Fn(Kind) -> bool,
         now_ms: u32,
     ) -> ChangeList {
         let (whole, slots) = (self.whole_database_mask(), self.slots.get_or_insert_default());
@@ -208,7 +213,7 @@ impl Shard {
             Kind::Lapse | Kind::Touch | Kind::Flush => Some(change),
         };
         let of_slot = slots.changes.iter().filter(|change| change.slot == slot);
-        let mut listed: Vec<ChangeEntry> = of_slot.filter_map(weigh).collect();
+        let mut listed: Vec<ChangeEntry> = of_slot.filter_map(weigh).filter(|change| is_wanted(change.kind)).collect();
         dedup_changes(&mut listed);
         let lost = truncate_to_latest(&mut listed, len_max, whole)[slot_index_in_shard(slot)];
         let change = |&ChangeEntry { hash, seq, at_ms, db, kind, .. }: &ChangeEntry| Change {
@@ -221,6 +226,11 @@ impl Shard {
         let state = slots.state_mut(slot);
         let (history, at, complete_from) = (state.history(), state.at, state.listed_from.max(lost));
         ChangeList { history, at, complete_from, changes: listed.iter().map(change).collect() }
+    }
+
+    /// The slot's latest overwrites and deletions, which a replica inherits.
+    pub(super) fn changes_for_replica(&mut self, slot: u16, limits: &SharedChangeListState) -> ChangeList {
+        self.changes_of(slot, limits, SENT_CHANGES_MAX, Kind::outdates_earlier_value, limits.now_ms())
     }
 
     /// One bit for each database that is whole.
@@ -293,6 +303,17 @@ impl ChangeEntry {
         self.seq = self.seq.max(other.seq);
         self.at_ms = self.at_ms.wrapping_add(age_ms(other.at_ms, self.at_ms));
     }
+}
+
+/// A lower bound of the number of keys in `changes`, about a tenth too low. It takes far less time than
+/// `dedup_changes`, because its bitmap stays in the processor's first cache.
+fn distinct_keys_at_least(changes: &[ChangeEntry]) -> usize {
+    let mut seen = vec![0_u64; changes.len().div_ceil(16).next_power_of_two()];
+    let mask = seen.len() - 1;
+    for change in changes {
+        seen[(change.hash / 64) as usize & mask] |= 1 << (change.hash % 64);
+    }
+    seen.iter().map(|bits| bits.count_ones() as usize).sum()
 }
 
 /// Keeps one change of each kind for each key, with the latest time.
@@ -379,7 +400,7 @@ impl SlotControl<'_> {
 
     /// The slot's latest changes, at most about `len_max`.
     pub fn changes(&mut self, len_max: usize, now_boot_ms: u64) -> ChangeList {
-        self.shard.changes_of(self.slot, &self.store.changes, len_max, now_boot_ms as u32)
+        self.shard.changes_of(self.slot, &self.store.changes, len_max, |_| true, now_boot_ms as u32)
     }
 
     /// Returns the slot's overwrites and deletions, for the cluster into which this one merges. If changes were dropped
@@ -542,6 +563,7 @@ mod tests {
             let is_latest = |a: &&ChangeEntry| all.iter().all(|b| (a.hash, a.db) != (b.hash, b.db) || a.seq >= b.seq);
             let mut kept = all.clone();
             dedup_changes(&mut kept);
+            assert!(distinct_keys_at_least(&all) <= kept.len());
             assert!(kept.iter().map(|change| change.seq).eq(all.iter().filter(is_latest).map(|change| change.seq)));
         }
     }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use rondache_protocol::bus::{
-    changes::{ChangeList, SENT_CHANGES_MAX},
+    changes::ChangeList,
     identity::Identity,
     replicate::{
         PartialCopy, SlotCopyStart, SlotPosition, put_caught_up, put_changes, put_digest, put_drop_replica,
@@ -300,7 +300,7 @@ impl SlotControl<'_> {
     /// Sends the next part of the slot to a replica that is being filled.
     pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64, now_boot_ms: u64) -> FillStep {
         let (slot, limits) = (self.slot, &self.store.changes);
-        let changes = |shard: &mut Shard| shard.changes_of(slot, limits, SENT_CHANGES_MAX, limits.now_ms());
+        let changes = |shard: &mut Shard| shard.changes_for_replica(slot, limits);
         let step = self.shard.fill_chunk(slot, to, changes, now_ms, now_boot_ms, self.wakes);
         if matches!(step, FillStep::Done(_)) {
             self.advance_past_listed_changes(now_ms);
@@ -373,7 +373,7 @@ impl SlotControl<'_> {
         self.set_role(Role::Parked);
         let slot = self.slot;
         let epoch = self.state().at.epoch;
-        let listed = self.changes(SENT_CHANGES_MAX, self.store.changes.now_ms().into());
+        let listed = self.shard.changes_for_replica(slot, &self.store.changes);
         let put = |buf: &mut Vec<u8>| {
             put_changes(buf, slot, epoch, &listed.changes);
             put_caught_up(buf, slot);
