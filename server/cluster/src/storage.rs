@@ -129,9 +129,14 @@ pub enum Event {
 
 /// The coordinator's interface to this node's keys and replication streams. No call waits for a shard's lock.
 pub trait Storage {
-    /// Carries out an order. If another thread holds the slot's shard, that happens later, but before any further order
-    /// for the slot.
-    fn execute_order(&mut self, slot: u16, order: Order);
+    /// Carries out the orders, with no command between them. If another thread holds the slot's shard, that happens
+    /// later, but before any further order for the slot.
+    fn execute_orders(&mut self, slot: u16, orders: Vec<Order>);
+
+    /// As [`Self::execute_orders`], for one order.
+    fn execute_order(&mut self, slot: u16, order: Order) {
+        self.execute_orders(slot, vec![order]);
+    }
 
     /// This node's data of the slot. `None`: another thread holds its shard, or orders for the slot are still queued.
     fn local_data_state(&self, slot: u16) -> Option<HeldData>;

@@ -21,7 +21,7 @@ const SLOTS: u16 = 16;
 struct AcceptingStorage;
 
 impl Storage for AcceptingStorage {
-    fn execute_order(&mut self, _: u16, _: Order) {}
+    fn execute_orders(&mut self, _: u16, _: Vec<Order>) {}
     fn local_data_state(&self, _: u16) -> Option<HeldData> {
         Some(HeldData::default())
     }

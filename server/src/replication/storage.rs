@@ -1,7 +1,7 @@
 //! Carries out the coordinator's orders: changes the state of slots in the store, and their routes.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
@@ -54,7 +54,7 @@ pub struct NodeStorage {
     kept_from_ms: u64,
     /// The coordinator's orders that were deferred because the slot's shard was locked, oldest first. Bound: a few per
     /// slot, because a node whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
-    late: BTreeMap<u16, VecDeque<Order>>,
+    late: BTreeMap<u16, Vec<Order>>,
     /// The number of keys that were deleted as a precaution, because a change list had overflowed.
     pub(crate) doubtful_keys: u64,
 }
@@ -101,99 +101,105 @@ impl NodeStorage {
 
     /// Carries out deferred orders whose shards are free now. Call it at least with every tick.
     pub(crate) fn retry_deferred(&mut self) {
-        for (slot, mut orders) in std::mem::take(&mut self.late) {
-            while let Some(order) = orders.front() {
-                if !self.try_execute_order(slot, order) {
-                    self.late.insert(slot, orders);
-                    break;
-                }
-                orders.pop_front();
-            }
+        for (slot, orders) in std::mem::take(&mut self.late) {
+            self.execute_or_defer(slot, orders);
         }
     }
 
-    /// Carries out an order. Returns `false` if the slot's shard stays locked. The route follows from the slot's role
-    /// in the store, and both change under the shard's lock.
-    fn try_execute_order(&mut self, slot: u16, order: &Order) -> bool {
+    /// Carries out the orders under one lock of the slot's shard, or defers them if the shard stays locked. The route
+    /// follows from the slot's role in the store, and both change under that lock.
+    fn execute_or_defer(&mut self, slot: u16, orders: Vec<Order>) {
         let replication = self.replication.clone();
         let (cluster, now_ms) = (&replication.node.cluster, (self.now_ms)());
-        let route = match order {
+        let route_of = |order: &Order| match order {
             Order::Follow { epoch, owner, .. } => self.route_to(*owner, *epoch),
             _ => Route::Parked,
         };
-        let streams: Vec<Arc<Outgoing>> = match order {
-            Order::Own { replicas, .. } => {
-                replicas.iter().map(|to| replication.get_or_open_stream(*to, slot)).collect()
-            }
-            Order::Admit { to, .. } => vec![replication.get_or_open_stream(*to, slot)],
-            _ => Vec::new(),
-        };
-        let mut doubtful_keys = 0;
-        let done = self.try_with_slot_control(slot, |control| {
-            let mut must_invalidate_clients = false;
+        let streams_of = |order: &Order| -> Vec<Arc<Outgoing>> {
             match order {
-                Order::Doubt(is_in_doubt) => control.set_provisional(*is_in_doubt),
-                Order::Own { epoch, start, .. } => {
-                    must_invalidate_clients = *start != EpochStartData::Continued || control.role() == Role::Filling;
-                    control.become_owner(*epoch, *start != EpochStartData::Empty, &streams, now_ms);
-                    if *start == EpochStartData::WholeDatabase {
-                        control.drop_keys_outside_whole_database();
+                Order::Own { replicas, .. } => {
+                    replicas.iter().map(|to| replication.get_or_open_stream(*to, slot)).collect()
+                }
+                Order::Admit { to, .. } => vec![replication.get_or_open_stream(*to, slot)],
+                _ => Vec::new(),
+            }
+        };
+        let prepared = Vec::from_iter(orders.iter().map(|order| (order, route_of(order), streams_of(order))));
+        let (mut doubtful_keys, mut must_invalidate_clients) = (0, false);
+        let parked = self.try_with_slot_control(slot, |control| {
+            for (order, route, streams) in prepared {
+                match order {
+                    Order::Doubt(is_in_doubt) => control.set_provisional(*is_in_doubt),
+                    Order::Own { epoch, start, .. } => {
+                        must_invalidate_clients |=
+                            *start != EpochStartData::Continued || control.role() == Role::Filling;
+                        control.become_owner(*epoch, *start != EpochStartData::Empty, &streams, now_ms);
+                        if *start == EpochStartData::WholeDatabase {
+                            control.drop_keys_outside_whole_database();
+                        }
                     }
-                }
-                Order::Follow { epoch, is_replica, .. } => {
-                    must_invalidate_clients = control.is_sealed();
-                    cluster.routing.set(slot, route, control.follow_new_owner(*epoch, *is_replica, now_ms));
-                }
-                Order::Discard => {
-                    control.discard_data();
-                    cluster.routing.forget_replica(slot);
-                }
-                Order::Fill(to) => replication.enqueue_slot_copy(slot, *to),
-                Order::Merge(theirs) => {
-                    let deleted = control.merge_peer_changes(theirs, now_ms, clock::boot_ms());
-                    replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
-                    must_invalidate_clients = deleted > 0;
-                    if theirs.changes.iter().any(|change| change.db == ALL_DATABASES && change.hash != FULL_FLUSH_HASH)
-                    {
-                        doubtful_keys = deleted as u64;
+                    Order::Follow { epoch, is_replica, .. } => {
+                        must_invalidate_clients |= control.is_sealed();
+                        cluster.routing.set(slot, route, control.follow_new_owner(*epoch, *is_replica, now_ms));
                     }
-                }
-                Order::Admit { to, theirs, row } => {
-                    let is_begun = codec::encode(row)
-                        .is_ok_and(|row| control.begin_partial_resync(&streams[0], theirs, &row, now_ms));
-                    match is_begun.then(|| control.send_fill_chunk(*to, now_ms, clock::boot_ms())) {
-                        Some(FillStep::More(_)) => replication.enqueue_slot_copy(slot, *to),
-                        Some(FillStep::Done(_) | FillStep::Gone) => {}
-                        None => replication.report_event(slot, Event::Lost { epoch: row.epoch, to: *to }),
+                    Order::Discard => {
+                        control.discard_data();
+                        cluster.routing.forget_replica(slot);
                     }
+                    Order::Fill(to) => replication.enqueue_slot_copy(slot, *to),
+                    Order::Merge(theirs) => {
+                        let deleted = control.merge_peer_changes(theirs, now_ms, clock::boot_ms());
+                        replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
+                        must_invalidate_clients |= deleted > 0;
+                        if theirs
+                            .changes
+                            .iter()
+                            .any(|change| change.db == ALL_DATABASES && change.hash != FULL_FLUSH_HASH)
+                        {
+                            doubtful_keys += deleted as u64;
+                        }
+                    }
+                    Order::Admit { to, theirs, row } => {
+                        let is_begun = codec::encode(row)
+                            .is_ok_and(|row| control.begin_partial_resync(&streams[0], theirs, &row, now_ms));
+                        match is_begun.then(|| control.send_fill_chunk(*to, now_ms, clock::boot_ms())) {
+                            Some(FillStep::More(_)) => replication.enqueue_slot_copy(slot, *to),
+                            Some(FillStep::Done(_) | FillStep::Gone) => {}
+                            None => replication.report_event(slot, Event::Lost { epoch: row.epoch, to: *to }),
+                        }
+                    }
+                    Order::List(to) => control.mark_replica_listed(*to),
+                    Order::Stop(to) => {
+                        replication.cancel_queued_slot_copy(slot, to);
+                        control.stop_replica(*to, now_ms);
+                    }
+                    Order::Park => control.park(now_ms),
+                    Order::Unpark => _ = control.unpark(),
+                    Order::Yield => control.yield_to_rival(),
                 }
-                Order::List(to) => control.mark_replica_listed(*to),
-                Order::Stop(to) => {
-                    replication.cancel_queued_slot_copy(slot, to);
-                    control.stop_replica(*to, now_ms);
-                }
-                Order::Park => control.park(now_ms),
-                Order::Unpark => _ = control.unpark(),
-                Order::Yield => control.yield_to_rival(),
             }
             match control.role() {
                 Role::Owner => cluster.routing.set(slot, Route::Mine, false),
                 Role::Parked => cluster.routing.set(slot, Route::Parked, false),
                 _ => {}
             }
-            (must_invalidate_clients, if *order == Order::Park { control.replica_streams() } else { Vec::new() })
+            if orders.contains(&Order::Park) { control.replica_streams() } else { Vec::new() }
         });
-        let Some((must_invalidate_clients, parked)) = done else { return false };
+        let Some(parked) = parked else {
+            self.late.insert(slot, orders);
+            return;
+        };
         // After parking a slot, report at once which replicas have all its effects, so that the handoff can proceed.
         parked.iter().for_each(|outgoing| replication.forward_events(outgoing));
         self.doubtful_keys += doubtful_keys;
         self.must_invalidate_clients |= must_invalidate_clients;
-        self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
-        if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {
-            // Clear the slot's "writes wait for replicas" flag. Writes that still lack replicas set it again.
-            cluster.awaited.remove(slot);
+        for order in &orders {
+            self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
+            if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {
+                // Clear the slot's "writes wait for replicas" flag. Writes that still lack replicas set it again.
+                cluster.awaited.remove(slot);
+            }
         }
-        true
     }
 
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
@@ -243,17 +249,16 @@ impl NodeStorage {
 }
 
 impl Storage for NodeStorage {
-    fn execute_order(&mut self, slot: u16, order: Order) {
+    fn execute_orders(&mut self, slot: u16, orders: Vec<Order>) {
         let node = &self.replication.node;
         node.stay_awake();
         if node.cluster.routing.is_clustered() {
             node.store.set_records_effects(true);
             node.memory.prolong_rebalance_bonus();
         }
-        if let Some(late) = self.late.get_mut(&slot) {
-            late.push_back(order);
-        } else if !self.try_execute_order(slot, &order) {
-            self.late.insert(slot, VecDeque::from([order]));
+        match self.late.get_mut(&slot) {
+            Some(late) => late.extend(orders),
+            None => self.execute_or_defer(slot, orders),
         }
     }
 

@@ -129,7 +129,18 @@ impl Coordinator {
         if row != before {
             self.table.merge(&row);
         }
+        Self::execute_orders(io, slot, &outputs);
         outputs.into_iter().for_each(|output| self.execute_output(io, &row, output));
+    }
+
+    /// Passes all orders of one step to the storage together. Otherwise a read could run after the slot has resumed, and
+    /// before a rival's deletions are merged.
+    fn execute_orders(io: &mut Io<'_>, slot: u16, outputs: &[Output]) {
+        let as_order = |output: &Output| if let Output::Order(order) = output { Some(order.clone()) } else { None };
+        let orders = Vec::from_iter(outputs.iter().filter_map(as_order));
+        if !orders.is_empty() {
+            io.storage.execute_orders(slot, orders);
+        }
     }
 
     fn execute_output(&mut self, io: &mut Io<'_>, row: &Row, output: Output) {
@@ -145,12 +156,8 @@ impl Coordinator {
             Output::Ask(to) => report(to).map(|(to, report)| (to, Message::Ask(report))),
             Output::Answer(to) => report(to).map(|(to, report)| (to, Message::Answer(report))),
             Output::Send(to, message) => Some((to, message)),
-            Output::Order(order) => {
-                if let Order::Own { start, .. } = order {
-                    self.failovers.record(self.members.has_quorum(), start);
-                }
-                return io.storage.execute_order(slot, order);
-            }
+            Output::Order(Order::Own { start, .. }) => return self.failovers.record(self.members.has_quorum(), start),
+            Output::Order(_) => return,
             Output::Broadcast => {
                 self.slots.changed.insert(slot);
                 return;

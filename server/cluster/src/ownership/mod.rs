@@ -189,7 +189,7 @@ pub enum Input {
     HandOff(Identity),
 }
 
-/// Something that the caller has to do, in the order given.
+/// Something that the caller has to do. It carries out all orders first, with no command between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Pass an order to the storage.

@@ -1,5 +1,10 @@
 //! Two nodes that have both served a slot reconcile their data, using their change lists.
 
+use std::sync::{
+    Barrier,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
 use rondache_cluster::table::{Claim, Row};
 use rondache_protocol::command::{self, Flags};
 
@@ -180,4 +185,28 @@ fn refusal_of_an_earlier_record_does_not_end_a_rejoin() {
     heal_partition(&mut world);
     let events = world.0[1].drain_events();
     assert!(matches!(events[..], [(_, Event::Synced { .. })]), "{events:?}");
+}
+
+#[test]
+fn slot_does_not_resume_before_the_rivals_deletions_are_merged() {
+    let mut world = split_brain_world(&["SET {t}k old"]);
+    world.0[0].run("DEL {t}k");
+    let theirs = Arc::new(world.0[0].storage.change_list(slot(), 1_000).expect("no lock is held"));
+    let TestNode { node, storage, .. } = &mut world.0[1];
+    let (is_done, began) = (AtomicBool::new(false), Barrier::new(2));
+    storage.execute_order(slot(), Order::Park);
+    // Many orders in between give the reader time.
+    let orders = [vec![Order::Unpark; 100_000], vec![Order::Merge(theirs)]].concat();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            began.wait();
+            while !is_done.load(SeqCst) {
+                assert!(!node.cluster.routing.is_mine(slot()) || slot_key_digests(&node.store, slot()).is_empty());
+            }
+        });
+        began.wait();
+        storage.execute_orders(slot(), orders);
+        is_done.store(true, SeqCst);
+    });
+    assert!(node.cluster.routing.is_mine(slot()));
 }

@@ -83,8 +83,8 @@ pub(super) struct ModelStorage {
 pub(super) struct StorageAtTime<'a>(pub(super) &'a ModelStorage, pub(super) u32);
 
 impl Storage for StorageAtTime<'_> {
-    fn execute_order(&mut self, _: u16, _: Order) {
-        unreachable!("orders go to ModelStorage::order");
+    fn execute_orders(&mut self, _: u16, _: Vec<Order>) {
+        unreachable!("orders go to ModelStorage::execute_order");
     }
 
     fn local_data_state(&self, _: u16) -> Option<HeldData> {

@@ -226,8 +226,8 @@ impl World {
         let (node, is_timer) = (&mut self.nodes[at], matches!(input, Input::Timer(_)));
         let before = node.row.clone();
         let mut outputs = step(&mut node.slot, &mut node.row, input, &context);
-        // Send broadcasts last, as `Coordinator::flush` does.
-        outputs.sort_by_key(|output| *output == Output::Broadcast);
+        // Orders come first and broadcasts last, as in the `Coordinator`.
+        outputs.sort_by_key(|output| (!matches!(output, Output::Order(_)), *output == Output::Broadcast));
         if !node.slot.is_unproven_after_freeze() {
             node.witnesses = Witnesses::default();
         }
