@@ -41,6 +41,7 @@ impl World {
         self.hosts[host].inbox.clear();
         self.hosts[host].frozen_until_ms = 0;
         self.faults.ends += 1;
+        self.ledger.note_node_end(&node);
         self.hosts[host].disk.lose_power();
         if self.faults.faulty.contains(&host) {
             self.faults.killed.insert(node.identity);

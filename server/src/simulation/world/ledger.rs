@@ -2,7 +2,9 @@
 //! overwritten once, by a random command at any node that executes their slot. So an old value that reappears stays
 //! until the check finds it.
 
-use rondache_protocol::resp::value::Value;
+use std::collections::BTreeMap;
+
+use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 
 use super::{Guarantee, STEP_MS, World};
 use crate::simulation::{clients::hash_tag_of, node::SimNode};
@@ -59,12 +61,30 @@ pub(super) struct CanaryKeys {
     missed: Vec<(usize, usize)>,
     /// The time of each node's latest reported loss before the round.
     losses_before_ms: Vec<u64>,
+    /// For each node, how many slots it had begun empty before the round.
+    empty_slots_before: BTreeMap<Identity, u64>,
+    /// Whether a node has begun a slot empty in this round, and has ended since.
+    has_lost_report: bool,
+}
+
+impl CanaryKeys {
+    pub(super) fn note_node_end(&mut self, node: &SimNode) {
+        let before = self.empty_slots_before.get(&node.identity).copied().unwrap_or(0);
+        self.has_lost_report |= node.coordinator().failovers().cold > before;
+    }
 }
 
 impl World {
     /// Writes the keys for a new round. Writes none with `write-acks`, because these commands do not wait for replicas.
     pub(in crate::simulation) fn write_canary_keys(&mut self) {
-        self.ledger = CanaryKeys { losses_before_ms: self.last_losses_ms().collect(), ..CanaryKeys::default() };
+        self.ledger = CanaryKeys {
+            losses_before_ms: self.last_losses_ms().collect(),
+            empty_slots_before: self
+                .nodes()
+                .map(|(_, node)| (node.identity, node.coordinator().failovers().cold))
+                .collect(),
+            ..CanaryKeys::default()
+        };
         for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
             let slot = if number % 4 == 0 { 0 } else { self.random.u16(..self.options.slots) };
             let (name, (write, read)) = (
@@ -141,7 +161,7 @@ impl World {
     pub(super) fn check_canary_keys(&self) {
         let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
         // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.
-        let may_be_silent = self.options.lacks_memory || self.faults.ends > 1;
+        let may_be_silent = self.options.lacks_memory || self.faults.ends > 1 || self.ledger.has_lost_report;
         let may_be_lost =
             self.faults.expected_guarantee(&self.options) == Guarantee::NoLie && (is_reported || may_be_silent);
         for key in &self.ledger.keys {
