@@ -16,6 +16,10 @@ use rustix::time::{ClockId, clock_gettime};
 use super::*;
 use crate::replication::link;
 
+/// The program's allocator. The one of glibc merges freed blocks in batches, which takes a random step milliseconds.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 const KEYS: usize = 10_000_000;
 const STEP_CPU_TIME_MAX: Duration = Duration::from_millis(1);
 
@@ -34,9 +38,9 @@ impl StepTimings {
     /// Prints a summary of the recorded times, and clears them. Returns whether none exceeded `STEP_CPU_TIME_MAX`.
     fn report_and_check_limit(&mut self, what: &str) -> bool {
         let steps = std::mem::take(&mut self.0);
-        let (longest, slow) = (steps.iter().max(), steps.iter().filter(|step| **step > STEP_CPU_TIME_MAX).count());
-        eprintln!("{what}: {} steps, {slow} above {STEP_CPU_TIME_MAX:?}, the longest {longest:?}", steps.len());
-        slow == 0
+        let slow = Vec::from_iter(steps.iter().enumerate().filter(|(_, step)| **step > STEP_CPU_TIME_MAX));
+        eprintln!("{what}: {} steps, the longest {:?}. Too long: {slow:?}", steps.len(), steps.iter().max());
+        slow.is_empty()
     }
 }
 
